@@ -7,8 +7,8 @@ mod mistake;
 pub use help::example;
 pub use mistake::Mistake;
 
-use crate::report::log;
-use crate::server::ready::Check;
+use crate::report::log::LogFormat;
+use crate::server::ready::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
 use clap::builder::{NonEmptyStringValueParser, Resettable};
@@ -52,7 +52,7 @@ pub struct Cli {
         default_value = "auto",
         global = true
     )]
-    pub log_format: log::Format,
+    pub log_format: LogFormat,
     /// The least important messages that are logged: error, warn, info, debug or trace
     #[arg(long, env = "CONVENE_LOG_LEVEL", default_value = "info", global = true)]
     pub log_level: Level,
@@ -177,7 +177,7 @@ pub struct LeaveArgs {
 pub struct CheckArgs {
     /// ready: the server is a healthy voter, or the client has joined; live: the agent answers, or
     /// is starting or stopping; joined: the agent knows a leader
-    pub what: Check,
+    pub what: Probe,
     #[command(flatten)]
     pub data_dir: DataDirArg,
 }

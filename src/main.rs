@@ -4,7 +4,7 @@ use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
 use convene::cli::Mistake;
 use convene::report::failure::Failure;
-use convene::report::log::{self, Format};
+use convene::report::log::{self, LogFormat};
 use convene::report::reason::{Code, Reason};
 use convene::{cli, commands};
 use std::ffi::OsString;
@@ -36,8 +36,8 @@ fn main() -> ExitCode {
         Err(error) => return not_parsed(error, &arguments, is_container),
     };
     let log_format = match cli.log_format {
-        Format::Auto if commands::logs_json(&cli.command) => Format::Json,
-        Format::Auto if is_container => Format::Plain,
+        LogFormat::Auto if commands::logs_json(&cli.command) => LogFormat::Json,
+        LogFormat::Auto if is_container => LogFormat::Plain,
         format => format,
     };
     log::start(log_format, cli.log_level);
@@ -59,8 +59,8 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(failure) => {
             match log_format {
-                Format::Auto => print_error(&failure),
-                Format::Json | Format::Plain => error!(reason = %failure.reason, "{failure}"),
+                LogFormat::Auto => print_error(&failure),
+                LogFormat::Json | LogFormat::Plain => error!(reason = %failure.reason, "{failure}"),
             }
             ended(&failure, is_container)
         }

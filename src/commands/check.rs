@@ -13,7 +13,7 @@ use crate::report::failure::Failure;
 use crate::report::reason::{Code, Reason};
 use crate::server::cluster::ready::confirm_ready;
 use crate::server::context::Context;
-use crate::server::ready::{self, Check};
+use crate::server::ready::{self, Probe};
 use crate::server::rejoin::join_running_servers;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
@@ -34,7 +34,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let begun = Instant::now();
     let (mut config, state) = started(&args.data_dir)?;
     // With ACLs, Consul says only for a token whether this server votes.
-    if args.what == Check::Ready
+    if args.what == Probe::Ready
         && config.chart_secret().is_some()
         && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
     {
@@ -43,7 +43,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     match ready::check(args.what, &config).await {
         Ok(line) => {
             print_line!("{line}");
-            if args.what == Check::Ready {
+            if args.what == Probe::Ready {
                 // If this fails or takes too long, the next probe tries again.
                 let _ =
                     timeout_at(begun + TIMEOUT, confirm(config, state.unwrap_or_default())).await;
@@ -53,7 +53,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Err(failure) if failure.reason == Reason::AgentNotLocal => Err(failure),
         Err(failure) => {
             print_line!("{}: {failure}", failure.reason);
-            if args.what == Check::Ready
+            if args.what == Probe::Ready
                 && failure.reason == Reason::NoLeader
                 && state.is_some_and(|state| state.server && state.discovery.is_some())
             {

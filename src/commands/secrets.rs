@@ -3,7 +3,7 @@
 
 use crate::cli::SecretsArgs;
 use crate::consul::access::Endpoint;
-use crate::controllers::secrets::{Secrets, Settings};
+use crate::controllers::secrets::{Secrets, SecretsConfig};
 use crate::dns::Host;
 use crate::kube::Kube;
 use crate::report::failure::Failure;
@@ -18,7 +18,7 @@ const CONSUL: &str = "https://consul:8501";
 
 pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::install()?;
-    let settings = Settings {
+    let settings = SecretsConfig {
         config_dir: args.config_dir,
         extra_config: args.extra_config,
         policies: args.policies,

@@ -45,7 +45,7 @@ pub(crate) enum Right<'a> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Token {
+struct AclToken {
     #[serde(rename = "AccessorID")]
     accessor_id: String,
 }
@@ -88,7 +88,7 @@ impl Acl {
 
     /// The accessor ID of a token. `None` if Consul does not know the token.
     pub async fn accessor_id(&self, token: &Secret) -> Result<Option<String>, Error> {
-        let own: Result<Token, Error> = self
+        let own: Result<AclToken, Error> = self
             .call(Method::GET, "/v1/acl/token/self", token, None)
             .await;
         match own {
@@ -111,7 +111,7 @@ impl Acl {
             Right::Policy(name) => json!({"Name": name}),
         };
         let body = json!({"SecretID": token.0, "Policies": [policy], "Description": description});
-        self.call::<Token>(Method::PUT, "/v1/acl/token", management, Some(body))
+        self.call::<AclToken>(Method::PUT, "/v1/acl/token", management, Some(body))
             .await
             .map(drop)
     }

@@ -26,7 +26,7 @@ use crate::tls;
 use acls::Policies;
 use k8s_openapi::ByteString;
 use k8s_openapi::jiff::Timestamp;
-use objects::{Data, Objects};
+use objects::{Entries, Store};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 use std::ffi::OsString;
@@ -65,7 +65,7 @@ enum Error {
     File(#[from] io::Error),
     /// Consul's configuration cannot be read.
     #[error("{0}")]
-    Settings(String),
+    SecretsConfig(String),
     /// An object in Kubernetes needs a person. The text has the fix.
     #[error("{0}")]
     Unusable(String),
@@ -73,7 +73,7 @@ enum Error {
 
 /// What `convene secrets` needs to know.
 #[derive(Debug)]
-pub struct Settings {
+pub struct SecretsConfig {
     /// The directory with the servers' configuration.
     pub config_dir: PathBuf,
     /// More of it, which overrides the files.
@@ -88,8 +88,8 @@ pub struct Settings {
 }
 
 pub struct Secrets {
-    objects: Objects,
-    settings: Settings,
+    objects: Store,
+    settings: SecretsConfig,
     /// What was logged last. The same text is not logged again.
     said: String,
     waiting: Limit,
@@ -107,9 +107,9 @@ struct Credentials {
 }
 
 impl Secrets {
-    pub fn new(kube: Kube, settings: Settings) -> Self {
+    pub fn new(kube: Kube, settings: SecretsConfig) -> Self {
         Self {
-            objects: Objects(kube),
+            objects: Store(kube),
             settings,
             said: String::new(),
             waiting: Limit::default(),
@@ -149,7 +149,7 @@ impl Secrets {
         let names = self.names()?;
         let name = names.first().cloned().unwrap_or_default();
         if self.objects.secret(GOSSIP).await?.is_none() {
-            let data = Data::from([("gossip.json".to_owned(), gossip_settings()?)]);
+            let data = Entries::from([("gossip.json".to_owned(), gossip_settings()?)]);
             self.objects.create_secret(GOSSIP, &data).await?;
         }
         let authorities = certificates::ensure(&self.objects, &names).await?;
@@ -194,10 +194,10 @@ impl Secrets {
         if let Some(extra) = &self.settings.extra_config {
             command.push(format!("-hcl={extra}").into());
         }
-        let agent =
-            AgentCommand::read(command).map_err(|failure| Error::Settings(failure.to_string()))?;
+        let agent = AgentCommand::read(command)
+            .map_err(|failure| Error::SecretsConfig(failure.to_string()))?;
         if !agent.unclear.is_empty() {
-            return Err(Error::Settings(agent.unclear.join("; ")));
+            return Err(Error::SecretsConfig(agent.unclear.join("; ")));
         }
         let service = format!("consul.{}.svc", self.objects.0.namespace);
         let domain = Dns::new(&[]).cluster_domain().to_owned();
@@ -358,7 +358,7 @@ impl Error {
                 (Reason::AclRefused, false)
             }
             Self::Consul(_) => (Reason::AgentUnavailable, false),
-            Self::Settings(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
+            Self::SecretsConfig(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
             Self::Certificate(_) | Self::Unusable(_) => (Reason::SecretUnusable, true),
         }
     }

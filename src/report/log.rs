@@ -9,7 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum LogFormat {
     /// The agent's format, since both write into the same log. Without an agent, plain text.
     /// Commands that a person runs leave out the timestamps.
     Auto,
@@ -20,7 +20,7 @@ pub enum Format {
 }
 
 /// Starts logging. A second call does nothing.
-pub fn start(format: Format, level: Level) {
+pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)
         .with_writer(stderr)
@@ -33,7 +33,7 @@ pub fn start(format: Format, level: Level) {
         .with_target("kube_runtime", LevelFilter::OFF);
     // Ignore the error if logging has already started.
     let _ = match format {
-        Format::Json => {
+        LogFormat::Json => {
             let base = base
                 .json()
                 .flatten_event(true)
@@ -41,8 +41,8 @@ pub fn start(format: Format, level: Level) {
                 .with_span_list(false);
             base.finish().with(targets).try_init()
         }
-        Format::Plain => base.with_ansi(false).finish().with(targets).try_init(),
-        Format::Auto => {
+        LogFormat::Plain => base.with_ansi(false).finish().with(targets).try_init(),
+        LogFormat::Auto => {
             let base = base.with_ansi(false).without_time();
             base.finish().with(targets).try_init()
         }

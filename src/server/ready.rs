@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Check {
+pub enum Probe {
     /// The server is a healthy voter.
     Ready,
     /// The agent does not need a restart.
@@ -39,12 +39,12 @@ pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failur
 }
 
 /// Does one check on this server's agent. Returns the result as one line for people.
-pub async fn check(what: Check, config: &Config) -> Result<String, Failure> {
+pub async fn check(what: Probe, config: &Config) -> Result<String, Failure> {
     let agent = &config.access;
     match what {
-        Check::Live => live(agent).await,
-        Check::Joined => joined(agent).await,
-        Check::Ready => {
+        Probe::Live => live(agent).await,
+        Probe::Joined => joined(agent).await,
+        Probe::Ready => {
             let data = DataDir::open(&config.data_dir).ok();
             let state = data.as_ref().and_then(|data| data.state().ok().flatten());
             ready(agent, state.as_ref(), data.as_ref()).await

@@ -49,7 +49,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
         return prepare_client(context).await;
     }
     let mut progress = Progress::new(context);
-    let lock = wait_for_lock(context, &mut progress).await?;
+    let lock = lock_data_dir(context, &mut progress).await?;
     // Until the agent starts, convene answers at the server port in its place.
     let greeting = advertise::greet(&context.config, context.data.has_raft_data()?);
     let config_argument = tokio::select! {
@@ -64,7 +64,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
 
 /// Takes the lock of the data directory. After a Pod was deleted by force, its agent may still run
 /// and hold the lock. Returns `None` if the volume cannot be written.
-async fn wait_for_lock(
+async fn lock_data_dir(
     context: &Context,
     progress: &mut Progress<'_>,
 ) -> Result<Option<File>, Failure> {
@@ -244,7 +244,7 @@ async fn record_start(
                 Ok(Recorded::Done(_)) => return Ok(Ok(start)),
                 Ok(Recorded::Changed(marker)) => {
                     if needs_marker
-                        && let Err(obstacle) = confirm(context, start, found, &marker, begun)
+                        && let Err(obstacle) = recheck(context, start, found, &marker, begun)
                     {
                         return Ok(Err(obstacle));
                     }
@@ -268,7 +268,7 @@ async fn record_start(
 
 /// Checks that a start is still right with a marker that has changed since the decision. Any other
 /// start needs new answers from the other servers, so it counts as an obstacle.
-fn confirm(
+fn recheck(
     context: &Context,
     start: Start,
     found: &Found,

@@ -21,6 +21,6 @@ pub use crate::consul::agent::{Agent, CatalogNode};
 pub use crate::consul::{Member, RaftServer};
 pub use crate::settings::remote::Settings;
 pub use known::Known;
-pub use raft::{Role, Voter, Writes};
+pub use raft::{RaftRole, Voter, Writes};
 pub use server::{Claim, Disk, PodState, Server, Storage, names};
 pub use view::{ClusterView, RescueNote, Rollout};

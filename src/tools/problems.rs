@@ -16,7 +16,7 @@ mod pods;
 mod table;
 mod zones;
 
-pub use check::{Check, Finding, Found, Kind, Severity};
+pub use check::{Check, Finding, Kind, Severity, Verdict};
 pub use logged::last_errors;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 

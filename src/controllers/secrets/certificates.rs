@@ -3,7 +3,7 @@
 
 use super::Error;
 use super::authority::{self, Authority, Pair, is_accepted};
-use super::objects::{Data, Objects, Stored};
+use super::objects::{Entries, Store, StoredObject};
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
@@ -24,7 +24,7 @@ const MIN_REST: Duration = Duration::from_hours(335 * 24);
 
 /// Makes sure that the servers have a valid certificate for all `names`. Returns the certificates
 /// of the authorities that clients must trust.
-pub async fn ensure(objects: &Objects, names: &[String]) -> Result<String, Error> {
+pub async fn ensure(objects: &Store, names: &[String]) -> Result<String, Error> {
     let now = SystemTime::now();
     let certificate = objects.secret(SERVERS).await?;
     let mut trusted = objects.config_map(TRUSTED).await?;
@@ -50,7 +50,7 @@ pub async fn ensure(objects: &Objects, names: &[String]) -> Result<String, Error
     let trusted = match trusted {
         Some(map) => map.text(TRUSTED_KEY).unwrap_or_default().to_owned(),
         None => {
-            let data = Data::from([(TRUSTED_KEY.to_owned(), pair.certificate.clone())]);
+            let data = Entries::from([(TRUSTED_KEY.to_owned(), pair.certificate.clone())]);
             objects.create_config_map(TRUSTED, &data).await?;
             pair.certificate
         }
@@ -82,8 +82,8 @@ pub async fn ensure(objects: &Objects, names: &[String]) -> Result<String, Error
 /// Creates an authority. If agents already trust another one, they must trust both until all
 /// servers have new certificates.
 async fn new_authority(
-    objects: &Objects,
-    trusted: Option<&mut Stored>,
+    objects: &Store,
+    trusted: Option<&mut StoredObject>,
     now: SystemTime,
 ) -> Result<Pair, Error> {
     let new = authority::create(now)?;
@@ -99,7 +99,7 @@ async fn new_authority(
         let both = format!("{old}\n{}", new.certificate)
             .trim_start()
             .to_owned();
-        let data = Data::from([(TRUSTED_KEY.to_owned(), both)]);
+        let data = Entries::from([(TRUSTED_KEY.to_owned(), both)]);
         objects.update_config_map(TRUSTED, map, &data).await?;
         map.data = data;
         warn!(
@@ -112,7 +112,7 @@ async fn new_authority(
     Ok(new)
 }
 
-fn pair(secret: &Stored) -> Pair {
+fn pair(secret: &StoredObject) -> Pair {
     let text = |key: &str| secret.text(key).unwrap_or_default().to_owned();
     Pair {
         certificate: text(CERTIFICATE_KEY),
@@ -120,8 +120,8 @@ fn pair(secret: &Stored) -> Pair {
     }
 }
 
-fn data(pair: &Pair) -> Data {
-    Data::from([
+fn data(pair: &Pair) -> Entries {
+    Entries::from([
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
     ])

@@ -15,21 +15,21 @@ const OWNER: (&str, &str) = ("app.kubernetes.io/managed-by", "consul-secure");
 const TLS_KEY: &str = "tls.key";
 
 /// What a Secret or a ConfigMap contains, by its keys.
-pub type Data = BTreeMap<String, String>;
+pub type Entries = BTreeMap<String, String>;
 
 /// A Secret or ConfigMap that exists. It has no `Debug`, since no message may show its content.
 #[derive(Default)]
-pub struct Stored {
-    pub data: Data,
+pub struct StoredObject {
+    pub data: Entries,
     /// Whether convene has created the object. Anything else stays as it is.
     pub is_own: bool,
     pub version: Option<String>,
 }
 
-pub struct Objects(pub Kube);
+pub struct Store(pub Kube);
 
-impl Stored {
-    fn new(metadata: ObjectMeta, data: Data) -> Self {
+impl StoredObject {
+    fn new(metadata: ObjectMeta, data: Entries) -> Self {
         let labels = metadata.labels.unwrap_or_default();
         Self {
             data,
@@ -45,25 +45,25 @@ impl Stored {
     }
 }
 
-impl Objects {
-    pub async fn secret(&self, name: &str) -> Result<Option<Stored>, Error> {
+impl Store {
+    pub async fn secret(&self, name: &str) -> Result<Option<StoredObject>, Error> {
         let found = self.0.get::<Secret>(name).await?;
         Ok(found.map(|secret| {
             let data = secret.data.unwrap_or_default().into_iter();
             let data = data.map(|(key, ByteString(value))| {
                 (key, String::from_utf8_lossy(&value).into_owned())
             });
-            Stored::new(secret.metadata, data.collect())
+            StoredObject::new(secret.metadata, data.collect())
         }))
     }
 
-    pub async fn config_map(&self, name: &str) -> Result<Option<Stored>, Error> {
+    pub async fn config_map(&self, name: &str) -> Result<Option<StoredObject>, Error> {
         let found = self.0.get::<ConfigMap>(name).await?;
-        Ok(found.map(|map| Stored::new(map.metadata, map.data.unwrap_or_default())))
+        Ok(found.map(|map| StoredObject::new(map.metadata, map.data.unwrap_or_default())))
     }
 
     /// Fails with [`Error::Conflict`] if somebody else has just created the Secret.
-    pub async fn create_secret(&self, name: &str, data: &Data) -> Result<(), Error> {
+    pub async fn create_secret(&self, name: &str, data: &Entries) -> Result<(), Error> {
         let is_certificate = data.contains_key(TLS_KEY);
         let secret = Secret {
             metadata: metadata(name),
@@ -74,7 +74,7 @@ impl Objects {
         created("Secret", name, self.0.write(&secret).await?)
     }
 
-    pub async fn create_config_map(&self, name: &str, data: &Data) -> Result<(), Error> {
+    pub async fn create_config_map(&self, name: &str, data: &Entries) -> Result<(), Error> {
         let map = ConfigMap {
             metadata: metadata(name),
             data: Some(data.clone()),
@@ -85,7 +85,12 @@ impl Objects {
 
     /// Replaces some values of a Secret. Fails with [`Error::Conflict`] if somebody else has
     /// changed the Secret since it was read.
-    pub async fn update_secret(&self, name: &str, old: &Stored, new: &Data) -> Result<(), Error> {
+    pub async fn update_secret(
+        &self,
+        name: &str,
+        old: &StoredObject,
+        new: &Entries,
+    ) -> Result<(), Error> {
         let change = change(old, json!(encoded(new)));
         self.0.patch::<Secret>(name, &change).await
     }
@@ -93,8 +98,8 @@ impl Objects {
     pub async fn update_config_map(
         &self,
         name: &str,
-        old: &Stored,
-        new: &Data,
+        old: &StoredObject,
+        new: &Entries,
     ) -> Result<(), Error> {
         let change = change(old, json!(new));
         self.0.patch::<ConfigMap>(name, &change).await
@@ -110,13 +115,13 @@ fn metadata(name: &str) -> ObjectMeta {
     }
 }
 
-fn encoded(data: &Data) -> BTreeMap<String, ByteString> {
+fn encoded(data: &Entries) -> BTreeMap<String, ByteString> {
     data.iter()
         .map(|(key, text)| (key.clone(), ByteString(text.clone().into_bytes())))
         .collect()
 }
 
-fn change(old: &Stored, data: Value) -> Value {
+fn change(old: &StoredObject, data: Value) -> Value {
     json!({"metadata": {"resourceVersion": old.version}, "data": data})
 }
 

@@ -2,7 +2,7 @@
 //! later: see `acls`.
 
 use super::Error;
-use super::objects::{Data, Objects, Stored};
+use super::objects::{Entries, Store, StoredObject};
 use crate::consul::access::Secret;
 use crate::settings::agent_config::{AgentConfig, Format};
 use crate::uuid;
@@ -35,7 +35,7 @@ pub fn secret_of(policy: &str) -> String {
 
 /// Creates the Secrets that are missing, and returns all tokens.
 pub async fn ensure(
-    objects: &Objects,
+    objects: &Store,
     policies: impl Iterator<Item = &String>,
 ) -> Result<Tokens, Error> {
     let servers = objects.secret(SERVERS).await?;
@@ -55,7 +55,7 @@ pub async fn ensure(
                 Some(token) => token,
                 None => uuid::random()?,
             };
-            let data = Data::from([(TOKEN.to_owned(), token.clone())]);
+            let data = Entries::from([(TOKEN.to_owned(), token.clone())]);
             objects.create_secret(MANAGEMENT, &data).await?;
             token
         }
@@ -85,13 +85,13 @@ pub async fn ensure(
 
 /// Puts the new management token into the servers' Secret, which may be somebody's own, and keeps
 /// its other settings.
-pub async fn replace_management(objects: &Objects, old: &str, new: &str) -> Result<(), Error> {
+pub async fn replace_management(objects: &Store, old: &str, new: &str) -> Result<(), Error> {
     let Some(secret) = objects.secret(SERVERS).await? else {
         return Ok(());
     };
     let settings = secret.data.get(SETTINGS).map_or("", String::as_str);
     let settings = replace(settings, old, new)?;
-    let data = Data::from([(SETTINGS.to_owned(), settings)]);
+    let data = Entries::from([(SETTINGS.to_owned(), settings)]);
     Ok(objects.update_secret(SERVERS, &secret, &data).await?)
 }
 
@@ -106,7 +106,7 @@ fn replace(settings: &str, old: &str, new: &str) -> Result<String, Error> {
     )))
 }
 
-async fn create(objects: &Objects, name: &str, management: &str) -> Result<String, Error> {
+async fn create(objects: &Store, name: &str, management: &str) -> Result<String, Error> {
     let token = uuid::random()?;
     let management = match name {
         SERVERS => format!(", initial_management = {management:?}"),
@@ -115,7 +115,7 @@ async fn create(objects: &Objects, name: &str, management: &str) -> Result<Strin
     // The agent uses its token for DNS too.
     let settings =
         format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management} }} }}\n");
-    let data = Data::from([
+    let data = Entries::from([
         (TOKEN.to_owned(), token.clone()),
         (SETTINGS.to_owned(), settings),
     ]);
@@ -124,18 +124,18 @@ async fn create(objects: &Objects, name: &str, management: &str) -> Result<Strin
 }
 
 /// The token in a Secret. Somebody's own Secret may have it only in the agent's settings.
-fn agents_token(secret: &Stored) -> Result<Option<String>, Error> {
+fn agents_token(secret: &StoredObject) -> Result<Option<String>, Error> {
     match secret.text(TOKEN) {
         Some(token) => Ok(Some(token.to_owned())),
         None => setting(secret, "acl.tokens.agent"),
     }
 }
 
-fn initial_management(secret: &Stored) -> Result<Option<String>, Error> {
+fn initial_management(secret: &StoredObject) -> Result<Option<String>, Error> {
     setting(secret, "acl.tokens.initial_management")
 }
 
-fn setting(secret: &Stored, path: &str) -> Result<Option<String>, Error> {
+fn setting(secret: &StoredObject, path: &str) -> Result<Option<String>, Error> {
     secret
         .data
         .get(SETTINGS)
@@ -161,13 +161,13 @@ mod tests {
     const OLD: &str = "6b1e3c2a-0000-4000-8000-000000000001";
     const NEW: &str = "6b1e3c2a-0000-4000-8000-000000000002";
 
-    fn secret(data: &[(&str, &str)]) -> Stored {
+    fn secret(data: &[(&str, &str)]) -> StoredObject {
         let data = data
             .iter()
             .map(|(key, text)| ((*key).to_owned(), (*text).to_owned()));
-        Stored {
+        StoredObject {
             data: data.collect(),
-            ..Stored::default()
+            ..StoredObject::default()
         }
     }
 

@@ -1,7 +1,7 @@
 //! Asks Kubernetes about the servers' PersistentVolumeClaims: whose data is lost, and which volume
 //! is a copy.
 
-use super::marker::{Claim, Marker};
+use super::marker::{ClaimId, Marker};
 use super::{Cluster, if_allowed};
 use crate::kube::Error;
 use crate::kube::pod::{claim_at, mounts_claim};
@@ -16,7 +16,7 @@ pub async fn deleted_claim(
     cluster: Cluster<'_>,
     marker: &Marker,
     server: &str,
-) -> Result<Option<Claim>, Error> {
+) -> Result<Option<ClaimId>, Error> {
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };

@@ -51,17 +51,17 @@ pub enum MarkerStatus {
 /// Where a server's latest data is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Latest {
-    On(Claim),
+    On(ClaimId),
     /// The server started without data, to take part in the next election, and was not ready since.
     /// Whatever it has by now comes from the others.
-    Votes(Claim),
+    Votes(ClaimId),
     /// It is lost permanently.
     Lost,
 }
 
 /// A PersistentVolumeClaim. A new claim can have the same name, but not the same UID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct ClaimId {
     pub name: String,
     pub uid: String,
 }
@@ -157,7 +157,7 @@ impl Marker {
         } else {
             Latest::On
         };
-        match claim.map(Claim::from) {
+        match claim.map(ClaimId::from) {
             Some(claim) => self.claims.insert(server.to_owned(), latest(claim)),
             None => self.claims.remove(server),
         };
@@ -185,8 +185,8 @@ impl Marker {
     }
 
     /// Adds where the data of the other servers is, as this server's volume remembers it. Without
-    /// that, a new marker would hold back empty servers for data that is lost, and would go with
-    /// this server's claim.
+    /// that, a new marker would hold back empty servers for data that is lost, and Kubernetes would
+    /// delete it together with this server's claim.
     pub(super) fn recall(
         &mut self,
         server: &str,
@@ -209,7 +209,7 @@ impl Marker {
                 uid: uid.clone(),
                 ..claim.clone()
             };
-            let latest = Latest::On(Claim::from(&claim));
+            let latest = Latest::On(ClaimId::from(&claim));
             self.claims.insert(other.to_owned(), latest);
             self.add_owner(Some(&claim));
         }
@@ -271,7 +271,7 @@ impl Marker {
 
     /// Returns the PersistentVolumeClaim with a server's latest data. `None` if the data is lost,
     /// or if the claim is unknown.
-    pub fn claim_of(&self, server: &str) -> Option<&Claim> {
+    pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
         match self.claims.get(server)? {
             Latest::On(claim) | Latest::Votes(claim) => Some(claim),
             Latest::Lost => None,
@@ -396,7 +396,7 @@ impl MarkerStatus {
     }
 }
 
-impl From<&OwnerReference> for Claim {
+impl From<&OwnerReference> for ClaimId {
     fn from(owner: &OwnerReference) -> Self {
         Self {
             name: owner.name.clone(),
@@ -408,8 +408,8 @@ impl From<&OwnerReference> for Claim {
 impl Display for Latest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::On(Claim { name, uid }) => write!(f, "{name}/{uid}"),
-            Self::Votes(Claim { name, uid }) => write!(f, "{name}/{uid}{VOTES}"),
+            Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
+            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES}"),
             Self::Lost => f.write_str(LOST),
         }
     }
@@ -427,7 +427,7 @@ impl FromStr for Latest {
             None => (text, false),
         };
         let (name, uid) = path.split_once('/').ok_or(())?;
-        let claim = Claim {
+        let claim = ClaimId {
             name: name.to_owned(),
             uid: uid.to_owned(),
         };

@@ -9,7 +9,7 @@ use crate::consul::Error;
 use crate::report::failure::Failure;
 use crate::report::metrics::{METRICS, TYPE as METRICS_TYPE};
 use crate::report::reason::Reason;
-use crate::server::ready::{Check, check};
+use crate::server::ready::{Probe, check};
 use crate::server::start::progress::obstacle;
 use crate::settings::Config;
 use clap::ValueEnum;
@@ -76,7 +76,7 @@ impl FromStr for ProbePort {
 
 struct Probes {
     config: Config,
-    last: Mutex<BTreeMap<Check, ProbeResult>>,
+    last: Mutex<BTreeMap<Probe, ProbeResult>>,
 }
 
 pub async fn serve(port: ProbePort, config: Config) -> Infallible {
@@ -132,7 +132,7 @@ async fn respond(
 ) -> Result<Response<String>, Infallible> {
     let path = request.uri().path().trim_start_matches('/');
     let access = &probes.config.access;
-    let (kind, answer) = match (path, Check::from_str(path, false)) {
+    let (kind, answer) = match (path, Probe::from_str(path, false)) {
         (_, Ok(check)) => (TEXT, probes.answer(check).await.map(|line| line + "\n")),
         ("metrics", _) => (METRICS_TYPE, Ok(METRICS.text())),
         (LEADER, _) => {
@@ -172,8 +172,8 @@ fn as_json<T: Serialize>(answer: Result<T, Error>) -> ProbeResult {
 }
 
 impl Probes {
-    async fn answer(self: Arc<Self>, what: Check) -> ProbeResult {
-        if let Some(wait) = obstacle().filter(|_| what != Check::Live) {
+    async fn answer(self: Arc<Self>, what: Probe) -> ProbeResult {
+        if let Some(wait) = obstacle().filter(|_| what != Probe::Live) {
             return Err(wait);
         }
         let this = Arc::clone(&self);
@@ -186,7 +186,7 @@ impl Probes {
             return answer;
         }
         let unknown = match what {
-            Check::Live => Ok("live: the agent has not answered yet".to_owned()),
+            Probe::Live => Ok("live: the agent has not answered yet".to_owned()),
             _ => Err(Failure::new(
                 Reason::AgentUnavailable,
                 "the agent has not answered yet",

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// than the leader have already restarted, the highest one longest ago. The others will still
 /// restart, the lowest one last. In this order, a rollout moves leadership once, or twice if the
 /// first server leads.
-pub fn successors<'a>(
+pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
     healthy: &BTreeSet<SocketAddr>,
     behind: &BTreeSet<SocketAddr>,
@@ -38,11 +38,11 @@ pub fn successors<'a>(
     let is_in = |servers: &BTreeSet<SocketAddr>, server: &RaftServer| {
         server.socket().is_some_and(|at| servers.contains(&at))
     };
-    let mut successors: Vec<&RaftServer> = servers
+    let mut next_leaders: Vec<&RaftServer> = servers
         .iter()
         .filter(|server| server.voter && !server.leader && is_in(healthy, server))
         .collect();
-    successors.sort_by_key(|server| {
+    next_leaders.sort_by_key(|server| {
         let number = number(server);
         let order = if number > own {
             (0, u32::MAX - number.unwrap_or_default())
@@ -51,7 +51,7 @@ pub fn successors<'a>(
         };
         (is_in(behind, server), order, &server.node)
     });
-    successors
+    next_leaders
 }
 
 /// How far a server's log reaches, and how far the server has applied it. The second is `None` if
@@ -124,19 +124,19 @@ pub async fn transfer(agent: &Access, own: &BTreeSet<SocketAddr>) -> Result<Opti
     let mut last_error = None;
     // A server whose log is behind can lose the election, and this server then leads again. So try
     // the next one. Give up after a while, since all other servers may be stopping too.
-    let successors = successors(&servers, &healthy, &behind);
-    for successor in successors.iter().chain(&successors) {
+    let next_leaders = next_leaders(&servers, &healthy, &behind);
+    for next_leader in next_leaders.iter().chain(&next_leaders) {
         if begun.elapsed() >= TRANSFER_TIMEOUT || last_error.as_ref().is_some_and(Error::is_denied)
         {
             break;
         }
-        last_error = agent.transfer_leadership(&successor.id).await.err();
+        last_error = agent.transfer_leadership(&next_leader.id).await.err();
         let asked = Instant::now();
         while begun.elapsed() < TRANSFER_TIMEOUT {
             // While there is no leader, the transfer is still in progress.
             match agent.leader().await {
                 Ok(Some(leader)) if !own.contains(&leader) => {
-                    return Ok(Some(successor.node.clone()));
+                    return Ok(Some(next_leader.node.clone()));
                 }
                 Ok(Some(_)) if last_error.is_some() || asked.elapsed() >= STEP_DOWN_TIMEOUT => {
                     break;
@@ -176,7 +176,7 @@ mod tests {
             (10, &[], ["0", "2", "3"]),
         ] {
             let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
-            let ids: Vec<&str> = successors(&servers, &at(&[0, 1, 2, 3, 10]), &at(behind))
+            let ids: Vec<&str> = next_leaders(&servers, &at(&[0, 1, 2, 3, 10]), &at(behind))
                 .iter()
                 .map(|server| server.id.as_str())
                 .collect();
@@ -191,8 +191,8 @@ mod tests {
             for stops in [14, 13, 12, 11, 10] {
                 if stops == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
-                    let successors = successors(&servers, &at(&[10, 11, 12, 13, 14]), &at(&[]));
-                    leader = successors[0].id.parse().unwrap();
+                    let next_leaders = next_leaders(&servers, &at(&[10, 11, 12, 13, 14]), &at(&[]));
+                    leader = next_leaders[0].id.parse().unwrap();
                     moves += 1;
                 }
             }

@@ -20,7 +20,7 @@ pub enum Writes {
 
 /// What a server does in the cluster. `doctor` prints these names in its JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
-pub enum Role {
+pub enum RaftRole {
     Leader,
     Voter,
     NonVoter,
@@ -199,34 +199,36 @@ impl ClusterView {
         })
     }
 
-    pub fn role(&self, server: &Server) -> Role {
+    pub fn role(&self, server: &Server) -> RaftRole {
         let Known::Is(agent) = &server.agent else {
             return if server.is_down() {
-                Role::Down
+                RaftRole::Down
             } else {
-                Role::Unknown
+                RaftRole::Unknown
             };
         };
         match agent.leader {
-            Some(leader) if server.addresses.contains(&leader.ip()) => Role::Leader,
-            Some(_) if self.voters_of(server).iter().any(|voter| voter.is(server)) => Role::Voter,
-            Some(_) => Role::NonVoter,
-            None if agent.has_data() => Role::NoLeader,
-            None => Role::Empty,
+            Some(leader) if server.addresses.contains(&leader.ip()) => RaftRole::Leader,
+            Some(_) if self.voters_of(server).iter().any(|voter| voter.is(server)) => {
+                RaftRole::Voter
+            }
+            Some(_) => RaftRole::NonVoter,
+            None if agent.has_data() => RaftRole::NoLeader,
+            None => RaftRole::Empty,
         }
     }
 
     /// Says what a server does, as the rest of a sentence that begins with its name.
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
-            Role::Leader => "leads",
-            Role::Voter => "votes",
-            Role::NonVoter => "does not vote",
-            Role::NoLeader => "sees no leader",
-            Role::Down if server.state != PodState::Running => server.state.text(),
+            RaftRole::Leader => "leads",
+            RaftRole::Voter => "votes",
+            RaftRole::NonVoter => "does not vote",
+            RaftRole::NoLeader => "sees no leader",
+            RaftRole::Down if server.state != PodState::Running => server.state.text(),
             _ if server.is_empty() => "has no data",
-            Role::Down => "runs, but its agent has not started",
-            Role::Empty | Role::Unknown => {
+            RaftRole::Down => "runs, but its agent has not started",
+            RaftRole::Empty | RaftRole::Unknown => {
                 let why = server.agent.why_unknown().unwrap_or_default();
                 return format!("does not answer: {why}");
             }
@@ -235,7 +237,7 @@ impl ClusterView {
     }
 
     pub fn votes(&self, server: &Server) -> bool {
-        matches!(self.role(server), Role::Leader | Role::Voter)
+        matches!(self.role(server), RaftRole::Leader | RaftRole::Voter)
     }
 
     /// Returns how many more servers may fail before Consul accepts no writes.

@@ -23,7 +23,7 @@ struct Document {
 }
 
 /// The place of an object: the number of the document, and the number in the document's `List`.
-pub type Place = (usize, usize);
+pub type Position = (usize, usize);
 
 impl Manifest {
     pub fn read(text: &str) -> Result<Self, Failure> {
@@ -47,7 +47,7 @@ impl Manifest {
     }
 
     /// Returns the places of all objects, with those in a `List`.
-    pub fn places(&self) -> Vec<Place> {
+    pub fn places(&self) -> Vec<Position> {
         let documents = self.documents.iter().enumerate();
         documents
             .flat_map(|(at, document)| (0..document.objects().len()).map(move |item| (at, item)))
@@ -58,11 +58,11 @@ impl Manifest {
         self.documents.iter().flat_map(Document::objects)
     }
 
-    fn get(&self, (document, item): Place) -> Option<&Value> {
+    fn get(&self, (document, item): Position) -> Option<&Value> {
         self.documents.get(document)?.objects().get(item)
     }
 
-    pub fn get_mut(&mut self, (document, item): Place) -> Option<&mut Value> {
+    pub fn get_mut(&mut self, (document, item): Position) -> Option<&mut Value> {
         let value = &mut self.documents.get_mut(document)?.value;
         if is_list(value) {
             value.get_mut("items")?.get_mut(item)
@@ -81,7 +81,7 @@ impl Manifest {
     }
 
     /// Puts objects in front of another one, so that they exist first.
-    pub fn insert(&mut self, (document, item): Place, objects: Vec<Value>) {
+    pub fn insert(&mut self, (document, item): Position, objects: Vec<Value>) {
         let Some(Document { value, .. }) = self.documents.get_mut(document) else {
             return;
         };

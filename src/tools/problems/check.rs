@@ -36,7 +36,7 @@ pub struct Finding {
 }
 
 #[derive(Debug)]
-pub enum Found {
+pub enum Verdict {
     No,
     Yes(Finding),
     /// Nothing was found, but these facts are missing.
@@ -76,11 +76,11 @@ pub struct Check {
 }
 
 impl Check {
-    pub fn run(&self, view: &ClusterView) -> Found {
+    pub fn run(&self, view: &ClusterView) -> Verdict {
         if let Some(mut finding) = (self.find)(view) {
             let message = format!("{}\n{}", self.description, finding.message);
             message.trim_end().clone_into(&mut finding.message);
-            return Found::Yes(finding);
+            return Verdict::Yes(finding);
         }
         let missing: Vec<_> = self
             .needs
@@ -88,9 +88,9 @@ impl Check {
             .filter_map(|need| need.missing(view))
             .collect();
         if missing.is_empty() {
-            Found::No
+            Verdict::No
         } else {
-            Found::Unknown(missing)
+            Verdict::Unknown(missing)
         }
     }
 }

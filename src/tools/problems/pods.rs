@@ -9,7 +9,7 @@ use crate::consul::log::{Logged, without_secrets};
 use crate::kube::pod;
 use crate::report::reason::Reason;
 use crate::server::cluster::marker;
-use crate::tools::cluster::{ClusterView, PodState, Role, Server};
+use crate::tools::cluster::{ClusterView, PodState, RaftRole, Server};
 use ::kube::ResourceExt;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use serde_json::{Value, json};
@@ -412,7 +412,7 @@ fn prefer_other_hosts(view: &ClusterView) -> Value {
 fn move_server(view: &ClusterView, servers: &[&str]) -> String {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
-            .is_some_and(|server| view.role(server) != Role::Leader)
+            .is_some_and(|server| view.role(server) != RaftRole::Leader)
     });
     let name = follower.copied().unwrap_or_default();
     let delete = view.kubectl(&format!("delete pod {name}"));

@@ -1,6 +1,6 @@
 //! The table of all problems.
 
-use super::check::{Check, Finding, Found, Kind, Need, Severity};
+use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{agents, applications, backups, diagnosis, logs, manifests, pods, zones};
 use crate::tools::cluster::ClusterView;
 
@@ -142,9 +142,9 @@ pub fn examine(view: &ClusterView) -> Report {
     let mut report = Report::default();
     for check in CHECKS {
         match check.run(view) {
-            Found::No => {}
-            Found::Yes(finding) => report.findings.push((check, finding)),
-            Found::Unknown(reasons) => report.not_checked.extend(reasons),
+            Verdict::No => {}
+            Verdict::Yes(finding) => report.findings.push((check, finding)),
+            Verdict::Unknown(reasons) => report.not_checked.extend(reasons),
         }
     }
     let changing = view.changing().join(", ");

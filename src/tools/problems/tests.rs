@@ -1,7 +1,7 @@
 //! Tries each check on the cluster of `deploy/server`: once with a mistake that the check must
 //! find, and once with a harmless change.
 
-use super::{CHECKS, Check, Finding, Found, examine};
+use super::{CHECKS, Check, Finding, Verdict, examine};
 use crate::consul::agent::Tuning;
 use crate::kube::LogLine;
 use crate::report::reason::Reason;
@@ -1737,10 +1737,10 @@ fn a_check_without_its_facts_answers_unknown() {
     ];
     for (reason, hide) in hidden {
         let mut view = deploy_server(3);
-        assert!(matches!(answer(&view, reason), Found::No));
+        assert!(matches!(answer(&view, reason), Verdict::No));
         hide(&mut view);
         assert!(
-            matches!(answer(&view, reason), Found::Unknown(_)),
+            matches!(answer(&view, reason), Verdict::Unknown(_)),
             "{reason}"
         );
         assert_eq!(examine(&view).not_checked.len(), 1, "{reason}");

@@ -179,8 +179,8 @@ impl Others<'_> {
         let is_stopped = self.is_stopped(name, listed, peer);
         let claim = claim(context, name).await;
         let place = match claim {
-            Claim::Deleted => Place::Gone,
-            Claim::Exists(_) | Claim::Unknown => Place::Doubtful,
+            ClaimId::Deleted => Place::Gone,
+            ClaimId::Exists(_) | ClaimId::Unknown => Place::Doubtful,
         };
         let is_empty =
             peer.is_some_and(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty));
@@ -213,7 +213,7 @@ impl Others<'_> {
                          cluster"
                             .to_owned()
                     }
-                    (_, Claim::Exists(claim)) => return Fate::GivenUp { claim },
+                    (_, ClaimId::Exists(claim)) => return Fate::GivenUp { claim },
                     _ => return Fate::Gone,
                 },
             },
@@ -268,7 +268,7 @@ async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
 }
 
 /// A server's PersistentVolumeClaim.
-enum Claim {
+enum ClaimId {
     Exists(String),
     Deleted,
     Unknown,
@@ -276,20 +276,20 @@ enum Claim {
 
 /// Returns whether a server's claim was deleted. A Pod that waits for its volume is no proof of
 /// that.
-async fn claim(context: &Context, server: &str) -> Claim {
+async fn claim(context: &Context, server: &str) -> ClaimId {
     let (Some((kube, stateful_set)), Some(prefix)) =
         (context.stateful_set_api(), claim_prefix(context).await)
     else {
-        return Claim::Unknown;
+        return ClaimId::Unknown;
     };
     if !server.starts_with(stateful_set) {
-        return Claim::Unknown;
+        return ClaimId::Unknown;
     }
     let name = format!("{prefix}{server}");
     match kube.get::<PersistentVolumeClaim>(&name).await {
-        Ok(Some(_)) => Claim::Exists(name),
-        Ok(None) => Claim::Deleted,
-        Err(_) => Claim::Unknown,
+        Ok(Some(_)) => ClaimId::Exists(name),
+        Ok(None) => ClaimId::Deleted,
+        Err(_) => ClaimId::Unknown,
     }
 }
 

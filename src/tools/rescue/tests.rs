@@ -7,8 +7,8 @@ use super::{
 };
 use crate::kube::LogLine;
 use crate::tools::cluster::{
-    Agent, CatalogNode, Claim, ClusterView, Disk, Known, PodState, RaftServer, RescueNote, Role,
-    Server, Storage, Writes,
+    Agent, CatalogNode, Claim, ClusterView, Disk, Known, PodState, RaftRole, RaftServer,
+    RescueNote, Server, Storage, Writes,
 };
 use crate::tools::collect::view_of;
 use crate::tools::show;
@@ -1015,7 +1015,7 @@ fn behind_acls_the_disks_say_which_server_a_voter_was() {
         .iter()
         .map(|server| view.role(server))
         .collect();
-    assert_eq!(roles, [Role::Leader, Role::Voter, Role::Voter]);
+    assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
     let mut view = hidden(two_disks());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
     // An address that two servers had names neither.

@@ -3,7 +3,7 @@
 //! its data.
 
 use super::situation::{Advice, Situation, owned};
-use crate::tools::cluster::{Role, Server, Storage, names};
+use crate::tools::cluster::{RaftRole, Server, Storage, names};
 use crate::tools::rescue::action::{Action, Loss, Needs, Obstacle};
 use std::cmp::Reverse;
 
@@ -48,7 +48,9 @@ pub fn adopt(now: &Situation) -> Advice {
     foreign
         .iter()
         .try_for_each(|server| require_restartable(server))?;
-    let leader = main.iter().find(|server| view.role(server) == Role::Leader);
+    let leader = main
+        .iter()
+        .find(|server| view.role(server) == RaftRole::Leader);
     let source = leader.map_or_else(|| now.newest(&main), |leader| Ok(*leader))?;
     let reason = format!(
         "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",

@@ -2,7 +2,7 @@
 
 use super::situation::{Advice, Situation, owned};
 use crate::consul::log::Logged;
-use crate::tools::cluster::{ClusterView, PodState, Role, Server, names};
+use crate::tools::cluster::{ClusterView, PodState, RaftRole, Server, names};
 use crate::tools::rescue::action::{Action, Obstacle};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -79,7 +79,7 @@ pub fn expect(now: &Situation) -> Advice {
     // The leader comes last.
     let first = alone
         .iter()
-        .min_by_key(|server| (view.votes(server), view.role(server) == Role::Leader));
+        .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
     let Some(first) =
         first.filter(|_| alone.len() > 1 && is_safe && !all_vote && view.accepts_writes())
     else {
