@@ -108,8 +108,8 @@ pub struct State {
     /// Whether this volume is a copy of another server's volume that was adopted with `convene
     /// recover --adopt`. The agent then starts only with the `peers.json` that this command wrote.
     pub adopted: bool,
-    /// Whether the server is restarting and holds the restart lock. It releases the lock when it is
-    /// ready.
+    /// Whether the server may hold the restart lock: from a restart or a start until it is ready.
+    /// Then it releases the lock.
     pub restarting: bool,
     /// How long each step of the last restart took, in seconds.
     pub last_restart: BTreeMap<String, f64>,

@@ -146,7 +146,7 @@ pub async fn shut_down(
         state,
         begun,
         grace_period: stop.grace_period.unwrap_or(args.grace_period),
-        // SIGINT would make the agent leave. `leave` chooses it if that is needed.
+        // SIGINT would make the agent leave. Only `leave_by_signal` chooses it.
         signal: signal.map(|_| Signal::SIGTERM),
         left: Left::No,
         steps: Vec::new(),
@@ -172,6 +172,7 @@ pub async fn shut_down(
         shutdown.steps.push(failure.message.clone());
     }
     shutdown.report(reason).await;
+    // An agent that gets SIGINT leaves by itself, which takes longer than a stop.
     let leaves = shutdown.signal == Some(Signal::SIGINT);
     let rest = shutdown
         .last_moment(STOP_RESERVE)

@@ -14,6 +14,10 @@
 //! | it archives old data and starts empty | marker | The volume still has the old data, which is old again. |
 //! | it is ready | marker | It is ready again after its next start. But after another server's `convene recover`, its data is old. |
 //! | `convene recover` gives up the other servers | volume | Their data still counts, and the recovery goes on at the next start. |
+//!
+//! Each method of [`Ledger`] is one event. The code that sees the event passes the method to
+//! [`super::record`]: a start `find_empty` and `start`, [`super::ready`] `ready`, and a stop
+//! `leave` and `left`.
 
 use super::marker::{Marker, MarkerStatus};
 use crate::consul::RaftPeer;
@@ -228,8 +232,9 @@ impl Ledger<'_> {
         First::Marker
     }
 
-    /// This server has left the cluster, and its own log says so. Unless it `returns`, it gives up
-    /// its part in the marker. Any other server may have the latest data, and keeps its part.
+    /// This server has left the cluster, and its own log says so. Unless it `returns`, its claim
+    /// no longer owns the marker. A server that could not leave may have the latest data, so its
+    /// claim stays an owner.
     pub fn left(&mut self, returns: bool) -> First {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {

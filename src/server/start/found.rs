@@ -42,7 +42,8 @@ pub(super) struct Found {
 pub(super) struct Stored {
     pub(super) volume: Volume,
     pub(super) marker: MarkerStatus,
-    /// The server beside which this volume may be an older copy.
+    /// If this volume is on a new claim: another server that still has its old claim. Then this
+    /// volume may be an older copy.
     copy_beside: Option<String>,
 }
 

@@ -154,8 +154,9 @@ impl Shutdown<'_> {
     }
 
     /// Whether the voters elsewhere go on without this StatefulSet. If all StatefulSets of the
-    /// cluster stop at the same time, all servers must keep their votes for their return. Then the
-    /// one with the lowest address may still leave, and the others notice that.
+    /// cluster stop at the same time, all servers must keep their votes for their return. So this
+    /// server watches the others for a moment. If two StatefulSets watch each other, the server with
+    /// the lowest address decides first, and the others stay when they see that it has left.
     async fn do_successors_go_on(&self, until: Instant) -> bool {
         let begun = Instant::now();
         let mut led = begun;

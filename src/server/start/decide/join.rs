@@ -181,7 +181,10 @@ fn may_vote(facts: &Facts<'_>) -> Result<(), String> {
     }
     let voters = view.voters.as_ref().unwrap_or(&view.raft_peers);
     if !voters.iter().any(|voter| is_this(facts, voter)) {
-        return Err("this server does not vote yet".to_owned());
+        return Err(format!(
+            "{} does not list this server as a voter",
+            with_data.name
+        ));
     }
     for voter in voters.iter().filter(|voter| !with_data.is_at(voter.ip())) {
         if is_this(facts, voter) {
