@@ -2,10 +2,10 @@
 //! it at a Service, behind which any server can answer.
 
 use super::access::Secret;
-use super::{Error, client, one_line, percent_encoded};
+use super::{Error, client, percent_encoded, response};
 use crate::dns::{Dns, Host};
 use reqwest::header::HeaderValue;
-use reqwest::{Certificate, Client, Method, StatusCode};
+use reqwest::{Certificate, Client, Method};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -145,7 +145,6 @@ impl Acl {
         body: Option<Value>,
     ) -> Result<T, Error> {
         let url = format!("{}{path}", self.url);
-        let failed = |error: reqwest::Error| client::failed(url.clone(), TIMEOUT, &error);
         let unexpected = |reason: String| Error::Unexpected {
             url: url.clone(),
             reason,
@@ -154,18 +153,9 @@ impl Acl {
             .map_err(|_| unexpected("the token has characters that no token has".to_owned()))?;
         header.set_sensitive(true);
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let request = self.client.request(method, &url).timeout(TIMEOUT);
+        let request = self.client.request(method, &url);
         let request = request.header("X-Consul-Token", header).body(body);
-        let response = request.send().await.map_err(failed)?;
-        let status = response.status();
-        let answer = response.bytes().await.map_err(failed)?;
-        if status != StatusCode::OK {
-            return Err(Error::Status {
-                url,
-                status: status.as_u16(),
-                message: one_line(&answer),
-            });
-        }
+        let answer = response(request, url.clone(), TIMEOUT).await?;
         // The message of serde_json could quote a token.
         serde_json::from_slice(&answer)
             .map_err(|error| unexpected(format!("not the expected JSON, line {}", error.line())))

@@ -132,13 +132,13 @@ impl Remote {
     /// Asks for the first management token.
     pub async fn bootstrap_acls(&self) -> Result<Bootstrap, Error> {
         #[derive(serde::Deserialize)]
-        struct OwnToken {
+        struct NewToken {
             #[serde(rename = "SecretID")]
             secret: String,
         }
         match self.send(Method::PUT, BOOTSTRAP, Vec::new(), TIMEOUT).await {
             Ok(body) => {
-                let OwnToken { secret } = parse(BOOTSTRAP, &body)?;
+                let NewToken { secret } = parse(BOOTSTRAP, &body)?;
                 Ok(Bootstrap::Token(Secret(secret)))
             }
             Err(error) => reset_index(&error.to_string())
