@@ -54,6 +54,18 @@ pub enum Action {
     Restore,
 }
 
+/// The kinds of actions that a later run must know of. The annotation has these names, and earlier
+/// versions refuse any others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Noted {
+    Adopt,
+    Start,
+    Keyring,
+    Undo,
+    Lead,
+    Expect,
+}
+
 /// What a step can lose. The person must have seen it before it happens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Loss {
@@ -136,18 +148,23 @@ impl Action {
         )
     }
 
-    /// The word by which the annotation tells a later run of this action. Earlier versions refuse
-    /// any other words.
-    pub fn noted(&self) -> Option<&'static str> {
+    /// What the annotation tells a later run of this action.
+    pub fn noted(&self) -> Option<Noted> {
         match self {
-            Self::Adopt { .. } => Some("Adopt"),
-            Self::CreatePod(_) | Self::Place { .. } | Self::Scale(_) => Some("Start"),
-            Self::ShareKeys { .. } => Some("Keyring"),
-            Self::Undo { .. } => Some("Undo"),
-            Self::Lead { .. } => Some("Lead"),
-            Self::CorrectExpect => Some("Expect"),
+            Self::Adopt { .. } => Some(Noted::Adopt),
+            Self::CreatePod(_) | Self::Place { .. } | Self::Scale(_) => Some(Noted::Start),
+            Self::ShareKeys { .. } => Some(Noted::Keyring),
+            Self::Undo { .. } => Some(Noted::Undo),
+            Self::Lead { .. } => Some(Noted::Lead),
+            Self::CorrectExpect => Some(Noted::Expect),
             _ => None,
         }
+    }
+}
+
+impl Noted {
+    pub fn word(self) -> String {
+        format!("{self:?}")
     }
 }
 

@@ -1,5 +1,6 @@
 //! Writes the annotation that tells other people of a rescue, and lets a later run finish it.
 
+use super::action::Noted;
 use crate::kube::{Error, Kube};
 use crate::report::failure::Failure;
 use crate::tools::cluster::{ClusterView, RescueNote};
@@ -18,7 +19,7 @@ const TRIES: usize = 5;
 pub async fn write(
     kube: &Kube,
     name: &str,
-    noted: Option<&str>,
+    noted: Option<Noted>,
 ) -> Result<Option<String>, Failure> {
     let mut tries = 1;
     loop {
@@ -29,7 +30,7 @@ pub async fn write(
     }
 }
 
-async fn try_write(kube: &Kube, name: &str, noted: Option<&str>) -> Result<Option<String>, Error> {
+async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Option<String>, Error> {
     let missing = Error::Missing {
         name: name.to_owned(),
     };
@@ -43,7 +44,7 @@ async fn try_write(kube: &Kube, name: &str, noted: Option<&str>) -> Result<Optio
         note.strategy = json!(view.objects.stateful_set.update_strategy);
     }
     (note.by, note.at) = (person(), view.now);
-    note.done.extend(noted.map(str::to_owned));
+    note.done.extend(noted.map(Noted::word));
     let version = &view.objects.metadata.resource_version;
     patch(
         kube,

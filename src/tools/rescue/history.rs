@@ -1,6 +1,6 @@
 //! What the person wants, and what has happened since.
 
-use super::action::{Action, Needs, Obstacle};
+use super::action::{Action, Needs, Noted, Obstacle};
 use crate::tools::cluster::{ClusterView, Server};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -71,12 +71,8 @@ impl History {
         if let (Action::SetAside(server) | Action::ReplaceDisk(server), None) = (&action, &failed) {
             self.emptied.insert(server.clone());
         }
-        self.noted.extend(
-            action
-                .noted()
-                .filter(|_| failed.is_none())
-                .map(str::to_owned),
-        );
+        self.noted
+            .extend(action.noted().filter(|_| failed.is_none()).map(Noted::word));
         self.done.push(Done { action, at, failed });
         (self.acted_at, self.waiting) = (at, None);
     }
@@ -95,9 +91,9 @@ impl History {
         }
     }
 
-    /// Whether this run, or an earlier one, has done what [`Action::noted`] calls so.
-    pub(super) fn has(&self, noted: &str) -> bool {
-        self.noted.contains(noted)
+    /// Whether this run, or an earlier one, has done an action of this kind.
+    pub(super) fn has(&self, noted: Noted) -> bool {
+        self.noted.contains(&noted.word())
     }
 
     pub(super) fn tries(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Done> {

@@ -1,6 +1,6 @@
 //! What a rescue prints.
 
-use super::action::{Obstacle, Step};
+use super::action::{Noted, Obstacle, Step};
 use super::commands::{Command, Commands};
 use super::manager::Manager;
 use crate::tools::cluster::{ClusterView, PodState, names};
@@ -132,16 +132,16 @@ pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
             replicas != replicas_before,
             format!("set replicas to {replicas} in your manifest"),
         ),
-        (history.has("Undo"), undo),
+        (history.has(Noted::Undo), undo),
         (
-            history.has("Expect"),
+            history.has(Noted::Expect),
             format!(
                 "set bootstrap_expect to {replicas}: with 1, an empty server starts a cluster of \
                  its own"
             ),
         ),
         (
-            history.has("Keyring"),
+            history.has(Noted::Keyring),
             "all servers know all gossip keys: see `consul keyring -use` before you remove one"
                 .into(),
         ),
@@ -150,7 +150,7 @@ pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
             "add volumeClaimTemplates: the data is lost with its Pod".into(),
         ),
         (
-            history.has("Start") && !is_parallel,
+            history.has(Noted::Start) && !is_parallel,
             "set podManagementPolicy to Parallel: a server needs the others to become ready".into(),
         ),
         (!waiting.is_empty(), format!("find a node for {waiting}")),
@@ -190,8 +190,8 @@ pub fn left_behind(now: &Commands) -> Vec<String> {
         ));
     }
     if let Some(manager) = Manager::of(view).filter(|_| {
-        ["Start", "Undo", "Expect"]
-            .iter()
+        [Noted::Start, Noted::Undo, Noted::Expect]
+            .into_iter()
             .any(|noted| now.history.has(noted))
     }) {
         lines.push(format!(

@@ -5,7 +5,7 @@ use crate::server::cluster::quorum::is_majority;
 use crate::tools::cluster::loss::Place;
 use crate::tools::cluster::{Agent, ClusterView, PodState, Server, Voter, Writes};
 use crate::tools::problems::is_found;
-use crate::tools::rescue::action::{Action, Loss, Obstacle};
+use crate::tools::rescue::action::{Action, Loss, Noted, Obstacle};
 use crate::tools::rescue::history::History;
 
 /// Serf's status of a member that has failed.
@@ -65,7 +65,8 @@ fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String
         .and_then(|leader| leader.agent.get()?.catalog.as_ref());
     let address = server.addresses.first().map(ToString::to_string);
     // After its own change, a rescue waits until Kubernetes has replaced the remaining Pods.
-    let rolls_out = history.has("Expect") && !view.rollout.is_manual && !view.rollout.has_partition;
+    let rolls_out =
+        history.has(Noted::Expect) && !view.rollout.is_manual && !view.rollout.has_partition;
     let text = if server.agent.get()?.commits != Some(true) {
         "fails to write"
     } else if !server.is_ready || server.state != PodState::Running {
@@ -179,7 +180,7 @@ pub fn token(now: &Situation) -> Advice {
             .history
             .successes()
             .any(|action| *action == Action::NewToken);
-    if !is_denied || has_token || !(now.history.has("Lead") || now.history.has("Adopt")) {
+    if !is_denied || has_token || !(now.history.has(Noted::Lead) || now.history.has(Noted::Adopt)) {
         return Ok(Vec::new());
     }
     let reason =

@@ -3,7 +3,7 @@
 use super::situation::{Advice, Situation, owned};
 use crate::consul::log::Logged;
 use crate::tools::cluster::{ClusterView, PodState, RaftRole, Server, names};
-use crate::tools::rescue::action::{Action, Obstacle};
+use crate::tools::rescue::action::{Action, Noted, Obstacle};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub fn undo(now: &Situation) -> Advice {
     // The last change may be the rescue's own.
     if new.iter().all(|server| now.is_named(server))
         || new.iter().any(|server| view.votes(server))
-        || now.history.has("Expect")
+        || now.history.has(Noted::Expect)
     {
         return Ok(Vec::new());
     }
@@ -99,7 +99,7 @@ pub fn expect(now: &Situation) -> Advice {
     );
     let renew = Action::Renew(first.name.clone())
         .because(format!("replace the Pods one by one: now {}", first.name));
-    if now.history.has("Expect") {
+    if now.history.has(Noted::Expect) {
         return Ok(vec![renew]);
     }
     let replicas = view.servers.len();
