@@ -55,6 +55,9 @@ priorityClassName: ""
 podDisruptionBudget:
   # Lets a drain stop only one server at a time. Turn it off if you have your own budget: with two, Kubernetes cannot drain a node.
   enabled: true
+fastFailover:
+  # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.
+  enabled: false
 # How long a server may take to stop, at least 30. It needs only seconds, unless it must wait for another server's restart.
 terminationGracePeriodSeconds: 120
 

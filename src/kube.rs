@@ -2,6 +2,7 @@
 //! objects that convene reads or writes there.
 
 mod call;
+mod conditions;
 pub mod events;
 pub mod pod;
 pub mod restart_lock;
@@ -21,7 +22,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
@@ -436,28 +437,6 @@ impl Kube {
         })
         .await
         .map(drop)
-    }
-
-    /// Sets a condition of a Pod to True. Fails if the Pod was replaced by a new one with the same
-    /// name.
-    pub(crate) async fn set_condition(
-        &self,
-        pod: &Pod,
-        condition: &str,
-        reason: &str,
-    ) -> Result<(), Error> {
-        let condition = json!({"type": condition, "status": "True", "reason": reason, "lastTransitionTime": Timestamp::now()});
-        let change =
-            json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        let (name, params, patch) = (
-            pod.name_any(),
-            PatchParams::default(),
-            Patch::Strategic(&change),
-        );
-        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
-        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
-            .await
-            .map(drop)
     }
 
     /// Watches the Pods of a node, except those that have completed. After a failure, the stream

@@ -20,6 +20,8 @@
   {{- fail "components: secure/step-2 replaces secure/step-1." -}}
 {{- else if and .Values.sync.enabled (not .Values.client.enabled) -}}
   {{- fail "sync.enabled: this also needs client.enabled=true." -}}
+{{- else if and (.Values.fastFailover).enabled (not $on.kubernetesApi) -}}
+  {{- fail "fastFailover.enabled: This needs the Kubernetes API, which the component no-kubernetes-api takes away. Remove one of both." -}}
 {{- else if and (eq true (.Values.external).enabled) $on.podIp -}}
   {{- fail "external.enabled: The component pod-ip deletes the servers' own Services, which would be the load balancers. Remove one of both." -}}
 {{- end -}}

@@ -36,4 +36,24 @@ metadata:
   {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul-server}
 subjects: [{kind: ServiceAccount, name: consul-server, namespace: {{ .Release.Namespace | quote }}}]
+{{- if (.Values.fastFailover).enabled }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: consul-server-failover
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [pods/status], resourceNames: {{ $servers }}, verbs: [patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: consul-server-failover
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul-server-failover}
+subjects: [{kind: ServiceAccount, name: consul-server, namespace: {{ .Release.Namespace | quote }}}]
+{{- end }}
 {{- end }}

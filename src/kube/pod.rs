@@ -55,6 +55,12 @@ pub fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
         .map(String::as_str)
 }
 
+/// Returns the revision of its StatefulSet from which a Pod was made.
+pub fn revision(pod: &Pod) -> Option<&str> {
+    let labels = pod.metadata.labels.as_ref()?;
+    labels.get("controller-revision-hash").map(String::as_str)
+}
+
 pub fn is_ready(pod: &Pod) -> bool {
     has_condition(pod, "Ready")
 }

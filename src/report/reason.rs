@@ -231,6 +231,10 @@ reasons! {
     /// The server cannot be reached through its own Service. To do: Compare the Service with
     /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`.
     ServiceUnreachable => Unavailable,
+    /// Nothing has answered at a server's address for three seconds. So the leader marked the server
+    /// as not ready: see [a node dies](../how-it-works.md#a-node-dies). To do: Repair the server's
+    /// node, or the network.
+    ServerSilent => Unavailable,
     /// The server could not leave the cluster. To do: Repair the other servers. If this server does
     /// not return, remove its Raft peer: `consul operator raft remove-peer -id=ID`.
     NotLeft => TryAgain,

@@ -1,6 +1,7 @@
 //! Runs the agent: prepares its start, watches it while it runs, and does the steps before it
 //! stops.
 
+mod failover;
 pub mod probes;
 pub mod process;
 mod watch;
@@ -119,10 +120,10 @@ async fn run_once(
     info!("started the agent");
     set_obstacle(None);
     METRICS.enter("running");
-    let end = agent
-        .run_beside(pin!(watch::watch(context, begun, min_run)))
-        .await;
-    let result = match end {
+    let result = match agent
+        .run_beside(pin!(attend(context, begun, min_run)))
+        .await
+    {
         End::Exited(code) => return Ok(code),
         End::Stopped(signal) => {
             agent
@@ -151,6 +152,14 @@ async fn run_once(
         return Ok(ExitCode::SUCCESS);
     }
     result
+}
+
+/// Does what convene does while the agent runs. Returns why the agent must be restarted.
+async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Failure {
+    tokio::select! {
+        failure = watch::watch(context, begun, min_run) => failure,
+        never = failover::mark_silent_servers(context) => match never {},
+    }
 }
 
 /// Runs a command that convene does not prepare. Forwards all signals to it, and returns its exit

@@ -15,7 +15,7 @@ mod values;
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
 /// The values whose objects are compared.
-const COMPARED: [&str; 21] = [
+const COMPARED: [&str; 22] = [
     "",
     "secure=false,extraConfig.log_level=debug",
     "replicaCount=5,podAntiAffinityPreset=hard,priorityClassName=high,persistence.size=2Gi,persistence.storageClass=fast,resources.requests.cpu=2",
@@ -30,6 +30,7 @@ const COMPARED: [&str; 21] = [
     "client.enabled=true,sync.enabled=true",
     "client.enabled=true,sync.enabled=true,secure=false",
     "components={locks,pod-ip},replicaCount=1",
+    "fastFailover.enabled=true",
     "components={no-kubernetes-api},replicaCount=5",
     "components={openshift},client.enabled=true,backup.enabled=true",
     "components={node-address},client.enabled=true",
@@ -254,6 +255,10 @@ fn wrong_values_are_refused_by_name() {
         (
             "external.enabled=true,components={pod-ip}",
             "external.enabled",
+        ),
+        (
+            "fastFailover.enabled=true,components={no-kubernetes-api}",
+            "fastFailover.enabled",
         ),
         ("limits.memory=1Mi", "limits.memory: "),
         ("resources.limits.memory=1Mi", "resources.limits.memory"),

@@ -39,7 +39,7 @@ const EARLIER: [&str; 27] = [
 ];
 
 /// The components for `deploy/server`.
-const SERVERS: [&str; 14] = [
+const SERVERS: [&str; 15] = [
     "backup",
     "backup-volume",
     "secure",
@@ -54,6 +54,7 @@ const SERVERS: [&str; 14] = [
     "openshift",
     "external",
     "locks",
+    "fast-failover",
 ];
 
 /// The components that `secure` contains.

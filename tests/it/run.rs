@@ -4,6 +4,7 @@
 mod clients;
 pub mod cluster;
 mod configuration;
+mod failover;
 mod kubernetes;
 mod lost_write;
 mod manifests;

@@ -33,6 +33,10 @@ struct Store {
     failures: Vec<(&'static str, &'static str, u16)>,
     /// How many calls have failed.
     failed: usize,
+    /// How often a client has asked whether it has a right.
+    access_reviews: usize,
+    /// The answer to these questions.
+    allows: bool,
 }
 
 impl Kubernetes {
@@ -110,6 +114,15 @@ impl Kubernetes {
             .into_iter()
             .for_each(|method| self.fail(method, "", 403));
         self.fail("GET", "readyz", 403);
+    }
+
+    /// From now on, a client that asks whether it has a right gets the answer yes.
+    pub fn allow(&self) {
+        self.lock().allows = true;
+    }
+
+    pub fn access_reviews(&self) -> usize {
+        self.lock().access_reviews
     }
 
     pub fn failed(&self) -> usize {
@@ -197,6 +210,10 @@ impl Store {
             } else {
                 (200, json!("ok"))
             };
+        }
+        if request.path.ends_with("/selfsubjectaccessreviews") {
+            self.access_reviews += 1;
+            return (201, json!({"status": {"allowed": self.allows}}));
         }
         // Paths: /api/v1/namespaces/demo/pods/NAME,
         // /apis/apps/v1/namespaces/demo/statefulsets/NAME, and /api/v1/pods for all namespaces.

@@ -67,7 +67,8 @@ pub fn has_committed_peers(agent: &AgentSelf) -> bool {
     latest.is_some() && latest <= agent.raft("commit_index")
 }
 
-async fn leads(context: &Context, access: &Access) -> bool {
+/// Whether this server is the leader, as far as its agent knows. Needs no token.
+pub async fn leads(context: &Context, access: &Access) -> bool {
     let leader = access.leader().await.ok().flatten();
     leader.is_some_and(|leader| context.own_addresses().contains(&leader.ip()))
 }

@@ -1,6 +1,6 @@
 //! What a server's Pod says about it.
 
-use crate::kube::pod::{addresses, has_condition, is_ready, unmet};
+use crate::kube::pod::{addresses, has_condition, is_ready, revision, unmet};
 use crate::tools::cluster::{PodState, Server};
 use crate::tools::zones::ZONE;
 use ::kube::ResourceExt;
@@ -44,7 +44,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
     server.is_ready = is_ready(pod);
     server.node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     server.zone = node.and_then(|node| node.labels().get(ZONE).cloned());
-    server.revision = pod.labels().get("controller-revision-hash").cloned();
+    server.revision = revision(pod).map(str::to_owned);
     server.addresses = addresses(pod);
     let service = server.service.get().and_then(Option::as_ref);
     server.addresses.extend(service.and_then(|service| {

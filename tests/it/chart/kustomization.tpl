@@ -31,6 +31,9 @@ components:
   {{- if .Values.monitoring.enabled }}
   - components/monitoring
   {{- end }}
+  {{- if .Values.fastFailover.enabled }}
+  - components/fast-failover
+  {{- end }}
   {{- if .Values.sync.enabled }}
   - components/sync
   {{- end }}

@@ -240,6 +240,10 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/args/5
     expected: '-hcl=telemetry { dogstatsd_addr = "$(HOST_IP):8125" }'
+  - values: {fastFailover: {enabled: true}}
+    object: Role consul-server-failover
+    field: /rules/0/resources
+    expected: [pods/status]
   - values: {terminationGracePeriodSeconds: 1000000}
     object: StatefulSet consul-server
     field: /spec/template/spec/terminationGracePeriodSeconds
@@ -252,7 +256,7 @@ cases:
 # Values that exclude each other, such as the kinds of security.
 bases:
   - {}
-  - {secure: false, service: {type: NodePort}}
+  - {secure: false, service: {type: NodePort}, fastFailover: {enabled: true}}
   - {secure: false, components: [acls, tls, gossip-encryption, openshift], external: {enabled: true}}
   - {components: [secure/step-1, node-address, locks], client: {enabled: true}}
   - {components: [no-kubernetes-api, pod-ip], podAntiAffinityPreset: hard, replicaCount: 5}

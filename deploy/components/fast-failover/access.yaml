@@ -1,0 +1,18 @@
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: consul-server-failover
+rules:
+  # To mark a server as not ready when its node has died. Kubernetes cannot limit this right to one condition.
+  # Without it: the Service `consul` sends connections to a dead server until Kubernetes misses the node.
+  - apiGroups: [""]
+    resources: [pods/status]
+    resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: consul-server-failover
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul-server-failover}
+subjects: [{kind: ServiceAccount, name: consul-server}]

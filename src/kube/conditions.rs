@@ -1,0 +1,78 @@
+//! Changes the conditions of Pods, which needs the right to patch `pods/status`.
+
+use super::{Error, Kube};
+use ::kube::api::{Patch, PatchParams, PostParams};
+use ::kube::{Api, ResourceExt};
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
+};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use serde_json::{Value, json};
+
+impl Kube {
+    /// Whether convene has the right to change the conditions of this Pod. Everybody may ask that.
+    pub(crate) async fn may_set_conditions(&self, pod: &str) -> Result<bool, Error> {
+        let review = SelfSubjectAccessReview {
+            spec: SelfSubjectAccessReviewSpec {
+                resource_attributes: Some(ResourceAttributes {
+                    verb: Some("patch".to_owned()),
+                    resource: Some("pods".to_owned()),
+                    subresource: Some("status".to_owned()),
+                    namespace: Some(self.namespace.clone()),
+                    name: Some(pod.to_owned()),
+                    ..ResourceAttributes::default()
+                }),
+                ..SelfSubjectAccessReviewSpec::default()
+            },
+            ..SelfSubjectAccessReview::default()
+        };
+        let (api, params) = (Api::all(self.client.clone()), PostParams::default());
+        let answer = self
+            .within::<SelfSubjectAccessReview, _, _>("create", pod, || api.create(&params, &review))
+            .await?;
+        Ok(answer.status.is_some_and(|status| status.allowed))
+    }
+
+    /// Sets a condition of a Pod to True. Fails if the Pod was replaced by a new one with the same
+    /// name.
+    pub(crate) async fn set_condition(
+        &self,
+        pod: &Pod,
+        name: &str,
+        reason: &str,
+    ) -> Result<(), Error> {
+        let change = json!({
+            "metadata": {"uid": pod.uid()},
+            "status": {"conditions": [condition(name, "True", reason)]},
+        });
+        self.patch_status(pod, &change).await
+    }
+
+    /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was read.
+    pub(crate) async fn set_not_ready(&self, pod: &Pod, reason: &str) -> Result<(), Error> {
+        let change = json!({
+            "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},
+            "status": {"conditions": [condition("Ready", "False", reason)]},
+        });
+        self.patch_status(pod, &change).await
+    }
+
+    async fn patch_status(&self, pod: &Pod, change: &Value) -> Result<(), Error> {
+        let (name, params) = (pod.name_any(), PatchParams::default());
+        let patch = Patch::Strategic(change);
+        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
+        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
+            .await
+            .map(drop)
+    }
+}
+
+fn condition(name: &str, status: &str, reason: &str) -> Value {
+    json!({
+        "type": name,
+        "status": status,
+        "reason": reason,
+        "lastTransitionTime": Timestamp::now(),
+    })
+}

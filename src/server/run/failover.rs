@@ -1,0 +1,225 @@
+//! Takes a server whose node has died out of the Service for applications. Kubernetes itself does
+//! that only when it misses the node, after 50 s by default.
+//!
+//! Each server connects to the Pods of its StatefulSet twice a second. If one stays silent, the
+//! leader sets its condition `Ready` to false, as Kubernetes' node controller would do later. If
+//! the node lives, its kubelet corrects that. The other servers count too, so that a new leader can
+//! act at once.
+//!
+//! The right to patch `pods/status` turns this on.
+
+#[cfg(test)]
+mod tests;
+
+use crate::kube::events::Events;
+use crate::kube::{Error, Kube, pod};
+use crate::report::reason::Reason;
+use crate::server::cluster::quorum::is_majority;
+use crate::server::cluster::ready::leads;
+use crate::server::context::Context;
+use crate::server::peers::ordinals;
+use crate::settings::Role;
+use ::kube::ResourceExt;
+use futures_util::future::{join_all, try_join_all};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::{debug, warn};
+
+/// How often to connect to each Pod, and how long to wait for its answer.
+const ROUND: Duration = Duration::from_millis(500);
+/// In how many rounds a Pod must be silent. Together they take three seconds.
+const SILENT_ROUNDS: u32 = 6;
+/// How often to read the Pods, whose addresses change when they are replaced.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
+/// How often to ask whether convene has got the right.
+const RIGHT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A StatefulSet and its Pods, as the Kubernetes API last returned them.
+#[derive(Default)]
+struct ServerPods {
+    stateful_set: StatefulSet,
+    pods: Vec<Pod>,
+}
+
+/// The addresses that did not answer in the last round.
+#[derive(Default)]
+struct SilentAddresses(BTreeMap<IpAddr, Silence>);
+
+#[derive(Default)]
+struct Silence {
+    rounds: u32,
+    is_marked: bool,
+}
+
+/// Marks silent servers as not ready, whenever convene has the right for that.
+pub async fn mark_silent_servers(context: &Context) -> Infallible {
+    let is_server = context.config.role == Role::Server;
+    let Some((kube, stateful_set)) = context.stateful_set_api().filter(|_| is_server) else {
+        return pending().await;
+    };
+    loop {
+        if let Ok(true) = kube.may_set_conditions(&context.config.pod_name).await {
+            let error = run_until_forbidden(context, kube, stateful_set).await;
+            debug!(%error, "no longer looking for silent servers");
+        }
+        sleep(RIGHT_INTERVAL).await;
+    }
+}
+
+async fn run_until_forbidden(context: &Context, kube: &Kube, stateful_set: &str) -> Error {
+    let (mut servers, mut silent) = (ServerPods::default(), SilentAddresses::default());
+    let mut next_read = Instant::now();
+    loop {
+        let next_round = Instant::now() + ROUND;
+        let answers = servers.ask(context.config.server_port).await;
+        silent.count(&answers, servers.replicas());
+        // The Pods are read again before a mark, since a rollout may have begun.
+        let may_mark =
+            servers.to_mark(&silent).is_some() && leads(context, &context.config.access).await;
+        if may_mark || Instant::now() >= next_read {
+            next_read = Instant::now() + READ_INTERVAL;
+            let mut result = servers.read(kube, stateful_set).await;
+            if may_mark && result.is_ok() {
+                result = mark(kube, &servers, &mut silent).await;
+            }
+            match result {
+                Ok(()) => {}
+                Err(error) if error.is_forbidden() => return error,
+                Err(error) => debug!(%error, "could not look for silent servers; trying again"),
+            }
+        }
+        sleep_until(next_round).await;
+    }
+}
+
+async fn mark(
+    kube: &Kube,
+    servers: &ServerPods,
+    silent: &mut SilentAddresses,
+) -> Result<(), Error> {
+    let Some((pod, address)) = servers.to_mark(silent) else {
+        return Ok(());
+    };
+    let reason = Reason::ServerSilent;
+    kube.set_not_ready(pod, &reason.to_string()).await?;
+    silent.set_marked(address);
+    let message = format!(
+        "marked {} as not ready, since nothing has answered at {address} for {} s",
+        pod.name_any(),
+        (ROUND * SILENT_ROUNDS).as_secs()
+    );
+    warn!(%reason, "{message}");
+    Events::on(kube, pod).publish(reason, &message).await;
+    Ok(())
+}
+
+/// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
+/// too: the node lives, so its kubelet knows whether the Pod is ready.
+async fn answers(address: IpAddr, port: u16) -> bool {
+    match timeout(ROUND, TcpStream::connect((address, port))).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
+
+fn address_of(pod: &Pod) -> Option<IpAddr> {
+    pod::addresses(pod).first().copied()
+}
+
+impl ServerPods {
+    /// Returns the Pod to mark as not ready, and its address. A ready Pod is a voter, by convene's
+    /// readiness probe.
+    fn to_mark(&self, silent: &SilentAddresses) -> Option<(&Pod, IpAddr)> {
+        // During a rollout, Kubernetes 1.37 at once replaces a Pod that is not ready.
+        if self.is_rolling_out() {
+            return None;
+        }
+        let (not_answering, staying): (Vec<_>, Vec<_>) = self
+            .pods
+            .iter()
+            .filter(|pod| pod::is_ready(pod) && !pod::is_terminating(pod))
+            .filter_map(|pod| Some((pod, address_of(pod)?)))
+            .partition(|(_, address)| silent.contains(*address));
+        if !is_majority(staying.len(), self.replicas()) {
+            return None;
+        }
+        not_answering
+            .into_iter()
+            .find(|(_, address)| silent.is_due(*address))
+    }
+
+    fn is_rolling_out(&self) -> bool {
+        let Some(status) = &self.stateful_set.status else {
+            return true;
+        };
+        status.observed_generation != self.stateful_set.metadata.generation
+            || self
+                .pods
+                .iter()
+                .any(|pod| pod::revision(pod) != status.update_revision.as_deref())
+    }
+
+    fn replicas(&self) -> usize {
+        let (_, replicas) = ordinals(&self.stateful_set);
+        replicas as usize
+    }
+
+    /// Connects to each Pod. Returns for each address whether it has answered.
+    async fn ask(&self, port: u16) -> Vec<(IpAddr, bool)> {
+        let addresses = self.pods.iter().filter_map(address_of);
+        join_all(addresses.map(async |address| (address, answers(address, port).await))).await
+    }
+
+    /// Reads the StatefulSet and its Pods again. After a failure, the last ones stay.
+    async fn read(&mut self, kube: &Kube, name: &str) -> Result<(), Error> {
+        let stateful_set = kube.get(name).await?.ok_or_else(|| Error::Missing {
+            name: name.to_owned(),
+        })?;
+        let (start, replicas) = ordinals(&stateful_set);
+        let pods = (start..start + replicas)
+            .map(async |ordinal| kube.get::<Pod>(&format!("{name}-{ordinal}")).await);
+        self.pods = try_join_all(pods).await?.into_iter().flatten().collect();
+        self.stateful_set = stateful_set;
+        Ok(())
+    }
+}
+
+impl SilentAddresses {
+    /// Takes the answers of one round. Silence counts only if a majority has answered: otherwise
+    /// this server itself may be cut off.
+    fn count(&mut self, answers: &[(IpAddr, bool)], replicas: usize) {
+        let answered = answers.iter().filter(|(_, answered)| *answered).count();
+        let mut before = std::mem::take(&mut self.0);
+        for (address, _) in answers.iter().filter(|(_, answered)| !answered) {
+            let mut silence = before.remove(address).unwrap_or_default();
+            if is_majority(answered, replicas) {
+                silence.rounds = silence.rounds.saturating_add(1);
+            }
+            self.0.insert(*address, silence);
+        }
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        self.0.contains_key(&address)
+    }
+
+    /// Whether an address has been silent for long enough, and its Pod was not marked since.
+    fn is_due(&self, address: IpAddr) -> bool {
+        self.0
+            .get(&address)
+            .is_some_and(|silence| silence.rounds >= SILENT_ROUNDS && !silence.is_marked)
+    }
+
+    fn set_marked(&mut self, address: IpAddr) {
+        self.0.entry(address).or_default().is_marked = true;
+    }
+}
