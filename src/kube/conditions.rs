@@ -10,6 +10,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+/// The target of a question for a right. If it is silent, other calls still get their full time.
+const AUTHORIZER: &str = "authorizer";
+
 impl Kube {
     /// Whether convene has the right to change the conditions of this Pod. Everybody may ask that.
     pub(crate) async fn may_set_conditions(&self, pod: &str) -> Result<bool, Error> {
@@ -29,7 +32,9 @@ impl Kube {
         };
         let (api, params) = (Api::all(self.client.clone()), PostParams::default());
         let answer = self
-            .within::<SelfSubjectAccessReview, _, _>("create", pod, || api.create(&params, &review))
+            .ask::<SelfSubjectAccessReview, _, _>(AUTHORIZER, "create", pod, || {
+                api.create(&params, &review)
+            })
             .await?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
@@ -46,7 +51,12 @@ impl Kube {
             "metadata": {"uid": pod.uid()},
             "status": {"conditions": [condition(name, "True", reason)]},
         });
-        self.patch_status(pod, &change).await
+        let (name, params) = (pod.name_any(), PatchParams::default());
+        let patch = Patch::Strategic(&change);
+        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
+        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
+            .await
+            .map(drop)
     }
 
     /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was read.
@@ -55,16 +65,13 @@ impl Kube {
             "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},
             "status": {"conditions": [condition("Ready", "False", reason)]},
         });
-        self.patch_status(pod, &change).await
-    }
-
-    async fn patch_status(&self, pod: &Pod, change: &Value) -> Result<(), Error> {
-        let (name, params) = (pod.name_any(), PatchParams::default());
-        let patch = Patch::Strategic(change);
-        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
-        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
-            .await
-            .map(drop)
+        let (name, params) = (&pod.name_any(), &PatchParams::default());
+        let patch = &Patch::Strategic(&change);
+        self.call("patch", name, |api: Api<Pod>| async move {
+            api.patch_status(name, params, patch).await
+        })
+        .await
+        .map(drop)
     }
 }
 

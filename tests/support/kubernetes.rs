@@ -35,8 +35,8 @@ struct Store {
     failed: usize,
     /// How often a client has asked whether it has a right.
     access_reviews: usize,
-    /// The answer to these questions.
-    allows: bool,
+    /// The only right of which the answer is yes.
+    allowed: Value,
 }
 
 impl Kubernetes {
@@ -116,9 +116,9 @@ impl Kubernetes {
         self.fail("GET", "readyz", 403);
     }
 
-    /// From now on, a client that asks whether it has a right gets the answer yes.
-    pub fn allow(&self) {
-        self.lock().allows = true;
+    /// From now on, a client that asks whether it has this right gets the answer yes.
+    pub fn allow(&self, right: &Value) {
+        self.lock().allowed = right.clone();
     }
 
     pub fn access_reviews(&self) -> usize {
@@ -213,7 +213,9 @@ impl Store {
         }
         if request.path.ends_with("/selfsubjectaccessreviews") {
             self.access_reviews += 1;
-            return (201, json!({"status": {"allowed": self.allows}}));
+            let review: Value = serde_json::from_str(&request.body).unwrap();
+            let allowed = review["spec"]["resourceAttributes"] == self.allowed;
+            return (201, json!({"status": {"allowed": allowed}}));
         }
         // Paths: /api/v1/namespaces/demo/pods/NAME,
         // /apis/apps/v1/namespaces/demo/statefulsets/NAME, and /api/v1/pods for all namespaces.

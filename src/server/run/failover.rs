@@ -82,14 +82,12 @@ async fn run_until_forbidden(context: &Context, kube: &Kube, stateful_set: &str)
         let answers = servers.ask(context.config.server_port).await;
         silent.count(&answers, servers.replicas());
         // The Pods are read again before a mark, since a rollout may have begun.
-        let may_mark =
-            servers.to_mark(&silent).is_some() && leads(context, &context.config.access).await;
-        if may_mark || Instant::now() >= next_read {
+        if Instant::now() >= next_read || must_mark(context, &servers, &silent).await.is_some() {
             next_read = Instant::now() + READ_INTERVAL;
-            let mut result = servers.read(kube, stateful_set).await;
-            if may_mark && result.is_ok() {
-                result = mark(kube, &servers, &mut silent).await;
-            }
+            let result = match servers.read(kube, stateful_set).await {
+                Ok(()) => mark(context, kube, &servers, &mut silent).await,
+                Err(error) => Err(error),
+            };
             match result {
                 Ok(()) => {}
                 Err(error) if error.is_forbidden() => return error,
@@ -100,12 +98,25 @@ async fn run_until_forbidden(context: &Context, kube: &Kube, stateful_set: &str)
     }
 }
 
+/// Returns the Pod to mark and its address, if there is one, and if this server is the leader.
+async fn must_mark<'a>(
+    context: &Context,
+    servers: &'a ServerPods,
+    silent: &SilentAddresses,
+) -> Option<(&'a Pod, IpAddr)> {
+    let found = servers.to_mark(silent)?;
+    leads(context, &context.config.access)
+        .await
+        .then_some(found)
+}
+
 async fn mark(
+    context: &Context,
     kube: &Kube,
     servers: &ServerPods,
     silent: &mut SilentAddresses,
 ) -> Result<(), Error> {
-    let Some((pod, address)) = servers.to_mark(silent) else {
+    let Some((pod, address)) = must_mark(context, servers, silent).await else {
         return Ok(());
     };
     let reason = Reason::ServerSilent;

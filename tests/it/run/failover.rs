@@ -3,7 +3,7 @@
 
 use super::{agent, fake};
 use crate::check::{healthy, serve_agent};
-use crate::support::kubernetes::Kubernetes;
+use crate::support::kubernetes::{Kubernetes, NAMESPACE};
 use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -74,6 +74,15 @@ fn marks(kubernetes: &Kubernetes) -> usize {
         .count()
 }
 
+/// Returns the reason of each warning in the log that names the last server.
+fn warnings(server: &Server) -> Vec<Value> {
+    let log = server.log().into_iter();
+    log.filter(|line| line["level"] == "WARN" || line["level"] == "ERROR")
+        .filter(|line| line.to_string().contains("consul-server-2"))
+        .map(|line| line["reason"].clone())
+        .collect()
+}
+
 fn api() -> Kubernetes {
     Kubernetes::start(SocketAddr::new(new_ip(), 6443))
 }
@@ -83,8 +92,15 @@ fn api() -> Kubernetes {
 #[test]
 fn only_a_leader_with_the_right_marks_a_silent_server() {
     let [allowed, following, not_allowed, forbidden] = [api(), api(), api(), api()];
+    let right = json!({
+        "verb": "patch",
+        "resource": "pods",
+        "subresource": "status",
+        "namespace": NAMESPACE,
+        "name": "consul-server-0",
+    });
     for kubernetes in [&allowed, &following, &forbidden] {
-        kubernetes.allow();
+        kubernetes.allow(&right);
     }
     forbidden.fail("PATCH", "pods/consul-server-2/status", 403);
     let (leader, ips) = running(&allowed, 0);
@@ -108,12 +124,13 @@ fn only_a_leader_with_the_right_marks_a_silent_server() {
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);
 
+    assert_eq!(warnings(&leader), ["ServerSilent"]);
+
     leader.until("a refusal", || (forbidden.failed() > 0).then_some(()));
     for (kubernetes, server, _silent) in &others {
         assert!(kubernetes.access_reviews() > 0);
         assert_eq!(readiness(kubernetes, 2), "True");
         assert_eq!(marks(kubernetes), 0);
-        assert_eq!(server.count("ServerSilent"), 0);
-        assert_eq!(server.count("KubernetesForbidden"), 0);
+        assert_eq!(warnings(server), Vec::<Value>::new());
     }
 }

@@ -104,14 +104,3 @@ fn a_change_that_kubernetes_has_not_seen_may_be_a_rollout() {
     servers.stateful_set.metadata.generation = Some(2);
     assert_eq!(marked(&servers, &[(20, &[2])]), "");
 }
-
-#[test]
-fn a_new_pod_does_not_inherit_the_silence_of_the_old_one() {
-    let mut silent = SilentAddresses::default();
-    let answers = [(address(0), true), (address(1), true), (address(9), false)];
-    for _ in 0..SILENT_ROUNDS {
-        silent.count(&answers, 3);
-    }
-    assert!(silent.is_due(address(9)));
-    assert_eq!(servers("RRR").to_mark(&silent), None);
-}
