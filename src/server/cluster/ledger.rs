@@ -12,7 +12,7 @@
 //! | it starts with data | marker | Nothing has changed. |
 //! | it starts empty | volume | The marker still names the earlier data, so that counts if it returns. |
 //! | it archives old data and starts empty | marker | The volume still has the old data, which is old again. |
-//! | it is ready | marker | It is ready again after its next start. But after another server's `convene recover`, its data is old. |
+//! | it is ready | marker | It is ready again after its next start. But if it kept running through another server's `convene recover`, its volume has missed the new cluster ID, and counts as old. |
 //! | `convene recover` gives up the other servers | volume | Their data still counts, and the recovery goes on at the next start. |
 //!
 //! Each method of [`Ledger`] is one event. The code that sees the event passes the method to
@@ -141,8 +141,8 @@ impl Ledger<'_> {
     }
 
     /// Gives up the earlier data. With a new node ID, every earlier volume of this server is old. A
-    /// server that starts to vote keeps its ID, and so votes at once: the claim of its data was
-    /// deleted, so an earlier volume on a new claim counts as a copy.
+    /// server that starts to vote keeps its ID, since the voters list that ID. This is safe too: the
+    /// claim of its data was deleted, so an earlier volume on a new claim counts as a copy.
     fn begin_anew(&mut self, starting: &Starting) {
         let votes = starting.votes;
         let node_id = match (&starting.node_id, &self.marker) {
@@ -206,6 +206,8 @@ impl Ledger<'_> {
             if let Some(recovery) = recovery.filter(|recovery| recovery.unrecorded && ready.leads) {
                 marker.record_recovery(&recovery.id, self.claim);
             }
+            // The server no longer counts as leaving, or as voting without data. `record_data`
+            // records its claim again.
             marker.forget_data(self.server);
             let address = state.advertise.filter(|_| state.outlives_pod);
             marker.record_address(self.server, address);

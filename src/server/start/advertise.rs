@@ -105,7 +105,8 @@ pub async fn find(
     Ok(of_pod(config, service))
 }
 
-/// The address of this Pod, which `service` does not lead to.
+/// Chooses the address of this Pod. `service` has the addresses of the server's own Service, if
+/// any, since other servers may still list it there.
 pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Address {
     Address {
         ip: match config.advertise {

@@ -309,8 +309,9 @@ impl Shutdown<'_> {
         !peers.is_empty() && !peers.iter().any(|peer| self.own.contains(peer))
     }
 
-    /// Makes the agent leave by SIGINT, which needs no token. This works only for a server without
-    /// its own Service: for other servers, convene sets `skip_leave_on_interrupt`.
+    /// Chooses SIGINT as the signal that stops the agent after these steps. The agent then leaves,
+    /// which needs no token. This works only for a server without its own Service: for other
+    /// servers, convene sets `skip_leave_on_interrupt`.
     fn leave_by_signal(&mut self, denied: &Error) -> Result<Reason, Failure> {
         match &mut self.signal {
             Some(signal) if !self.state.outlives_pod => {

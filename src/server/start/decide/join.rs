@@ -64,7 +64,7 @@ fn has_majority_removed_this(facts: &Facts<'_>, view: &View, leader: SocketAddr)
         return false;
     };
     // A server that ran during `convene recover` still has the earlier Raft peers, until the leader
-    // adds it.
+    // adds it. It could win an election among those, with the vote of this empty server.
     let another_lists_this = facts.discovery.in_cluster().any(|(peer, view)| {
         lists_this(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
