@@ -14,6 +14,15 @@ spec:
     - {name: serf-lan, port: 8301}
     - {name: http, port: 8500}
 ---
+# Like the chart's Service for the UI, this one selects only servers that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul
+spec:
+  selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
+  ports: [{name: http, port: 8500}]
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:

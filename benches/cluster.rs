@@ -6,23 +6,26 @@
 //! Prints a Markdown table, and the aims that were missed. The exit code is 1 if an aim was missed.
 //! `CONVENE_BENCH_RUNS` is the number of runs (default: 5). `CONVENE_BENCH_SIDES` and
 //! `CONVENE_BENCH_ROWS` select a part, such as `convene,chart-shaped` and `formation,rolling
-//! restart`.
+//! restart`. `CONVENE_BENCH_AT_ONCE` is the number of clusters that are measured at the same time
+//! (default: 1).
 
 #![allow(clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the other bench uses the rest")]
+#[allow(dead_code, reason = "the other benches use the rest")]
 mod support;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use support::clients::{Clients, Noticed};
 use support::locks::{Locks, Lost};
 use support::picture;
-use support::servers::{Manifest, Servers};
-use support::{Result, choose, exit_code, setting};
+use support::servers::Servers;
+use support::sides::{self, Side};
+use support::{Result, Spread, choose, exit_code, print_aims, setting};
 use tokio::time::sleep;
 
 /// How long to wait for a cluster. Without convene, some clusters never recover.
@@ -71,43 +74,17 @@ const ROWS: [Row; 10] = [
     Row::InstalledAgain,
 ];
 
-/// One of the setups that are compared.
-struct Side {
-    name: &'static str,
-    manifest: Manifest,
-    /// The aim for the median of a formation, in seconds. `None` for the servers without convene.
-    formation: Option<f64>,
-}
-
-const SIDES: [Side; 4] = [
-    Side {
-        name: "convene",
-        manifest: manifest("deploy/server", &[]),
-        formation: Some(7.0),
-    },
-    Side {
-        name: "init-container",
-        manifest: manifest("deploy/server", &["init-container"]),
-        formation: Some(10.0),
-    },
-    Side {
-        name: "locks",
-        manifest: manifest("deploy/server", &["locks"]),
-        formation: Some(7.0),
-    },
-    Side {
-        name: "chart-shaped",
-        manifest: manifest("benches/chart-shaped.yaml", &[]),
-        formation: None,
-    },
+/// The setups that are compared. Those of `deploy/server` have aims, and the number is the aim for
+/// the median of a formation, in seconds.
+const SIDES: [(&str, Option<f64>); 7] = [
+    ("convene", Some(7.0)),
+    ("init-container", Some(10.0)),
+    ("locks", Some(7.0)),
+    ("entrypoint-dns", None),
+    ("init-container-selector", None),
+    ("chart-shaped", None),
+    ("chart-shaped-fast", None),
 ];
-
-const fn manifest(resource: &'static str, components: &'static [&'static str]) -> Manifest {
-    Manifest {
-        resource,
-        components,
-    }
-}
 
 /// One run of a measurement.
 struct Run {
@@ -130,11 +107,10 @@ struct Seen {
 /// The summary of all runs of one measurement and setup.
 struct Figures {
     runs: usize,
-    min: f64,
-    median: f64,
-    max: f64,
+    seconds: Spread,
     fewest_voters: Option<usize>,
-    pause: Option<Duration>,
+    /// The longest pause of writes in each run, in seconds.
+    pause: Option<Spread>,
     lost_writes: usize,
     locks: [Lost; 2],
 }
@@ -147,60 +123,60 @@ async fn main() -> ExitCode {
 /// Returns whether all aims were met.
 async fn bench() -> Result<bool> {
     let rounds: usize = setting("CONVENE_BENCH_RUNS", 5)?;
-    let sides = choose(
-        "CONVENE_BENCH_SIDES",
-        &SIDES.each_ref().map(|side| side.name),
-    )?;
-    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name))?;
-    let (mut runs, mut versions) = (Vec::new(), None);
-    for round in 1..=rounds {
-        for side in SIDES.iter().filter(|side| sides.contains(&side.name)) {
-            eprintln!("round {round} of {rounds}: {}", side.name);
-            let servers = Servers::new(&format!("bench-{}", side.name), &side.manifest).await?;
-            // The formation always runs, since every other measurement needs its cluster.
-            for row in ROWS
-                .into_iter()
-                .filter(|row| *row == Row::Formation || rows.contains(&row.name()))
-            {
-                let run = measure(&servers, row).await;
-                let (seconds, seen) = run.unwrap_or_else(|error| {
-                    eprintln!("  {error}");
-                    (f64::INFINITY, None)
-                });
-                eprintln!("  {}: {seconds:.1} s", row.name());
-                runs.push(Run {
-                    side: side.name,
-                    row,
-                    seconds,
-                    seen,
-                });
-                if seconds.is_infinite() {
-                    break;
-                }
-            }
-            versions = servers.versions().await.ok().or(versions);
-            servers.remove().await?;
-        }
+    let at_once: usize = setting("CONVENE_BENCH_AT_ONCE", 1)?;
+    let sides = sides::chosen(&SIDES.map(|(name, _)| name))?;
+    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name))?;
+    // The formation always runs, since every other measurement needs its cluster.
+    let rows: Vec<Row> = ROWS
+        .into_iter()
+        .filter(|row| *row == Row::Formation || names.contains(&row.name()))
+        .collect();
+    if at_once > 1 && rows.contains(&Row::Drain) {
+        return Err("CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters".into());
     }
-    let (kubernetes, consul) = versions.unwrap_or_default();
-    let date = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let date = date.split('T').next().unwrap_or_default();
-    println!(
-        "convene {}, Consul {consul}, Kubernetes {kubernetes}, {date}\n",
-        env!("CARGO_PKG_VERSION")
-    );
+    let clusters = (1..=rounds).flat_map(|round| sides.iter().map(move |side| (round, *side)));
+    let measured: Vec<_> = stream::iter(clusters)
+        .map(|(round, side)| measure_cluster(side, round, &rows))
+        .buffer_unordered(at_once.max(1))
+        .try_collect()
+        .await?;
+    let (runs, versions): (Vec<_>, Vec<_>) = measured.into_iter().unzip();
+    let runs: Vec<Run> = runs.into_iter().flatten().collect();
+    let versions = versions.into_iter().flatten().next();
+    println!("{}\n", versions.unwrap_or_default());
     let missed = print_table(&runs);
     draw(&runs)?;
-    println!(
-        "\n{}",
-        if missed.is_empty() {
-            "Every aim was met."
-        } else {
-            "Missed:"
+    Ok(print_aims(&missed))
+}
+
+/// Creates a cluster, and runs the measurements until one fails. Also returns the versions, if the
+/// cluster still answers.
+async fn measure_cluster(
+    side: &Side,
+    round: usize,
+    rows: &[Row],
+) -> Result<(Vec<Run>, Option<String>)> {
+    let servers = side.servers(round).await?;
+    let mut runs = Vec::new();
+    for row in rows.iter().copied() {
+        let (seconds, seen) = measure(&servers, row).await.unwrap_or_else(|error| {
+            eprintln!("{}: {error}", servers.namespace);
+            (f64::INFINITY, None)
+        });
+        eprintln!("{}: {}: {seconds:.1} s", servers.namespace, row.name());
+        runs.push(Run {
+            side: side.name,
+            row,
+            seconds,
+            seen,
+        });
+        if seconds.is_infinite() {
+            break;
         }
-    );
-    missed.iter().for_each(|aim| println!("- {aim}"));
-    Ok(missed.is_empty())
+    }
+    let versions = servers.versions().await.ok();
+    servers.remove().await?;
+    Ok((runs, versions))
 }
 
 /// Runs a measurement once. Returns the seconds until all servers were Ready and voted, and what
@@ -267,8 +243,8 @@ fn draw(runs: &[Run]) -> Result<()> {
     let sides = [
         ("with convene", restarts("convene")),
         (
-            "Consul alone, as in HashiCorp's chart",
-            restarts("chart-shaped"),
+            "as in HashiCorp's chart, with fast elections",
+            restarts("chart-shaped-fast"),
         ),
     ];
     if sides.iter().all(|(_, runs)| !runs.is_empty()) {
@@ -281,27 +257,26 @@ fn draw(runs: &[Run]) -> Result<()> {
 /// Prints a line for each measurement and setup, and returns the aims that were missed.
 fn print_table(runs: &[Run]) -> Vec<String> {
     println!(
-        "| | | runs | min s | median s | max s | fewest voters | longest write pause s | lost writes | lost locks | without node check |"
+        "| | | runs | seconds | fewest voters | longest write pause s | lost writes | lost locks | without node check |"
     );
-    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|");
+    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
     for row in ROWS {
-        for side in &SIDES {
+        for (side, formation) in SIDES {
             let runs: Vec<&Run> = runs
                 .iter()
-                .filter(|run| run.row == row && run.side == side.name)
+                .filter(|run| run.row == row && run.side == side)
                 .collect();
             let Some(figures) = Figures::new(&runs) else {
                 continue;
             };
-            println!("| {} | {} | {figures} |", row.name(), side.name);
-            let aims = side
-                .formation
+            println!("| {} | {side} | {figures} |", row.name());
+            let aims = formation
                 .map(|formation| figures.missed(row, formation))
                 .unwrap_or_default();
             missed.extend(
                 aims.into_iter()
-                    .map(|aim| format!("{}, {}: {aim}", row.name(), side.name)),
+                    .map(|aim| format!("{}, {side}: {aim}", row.name())),
             );
         }
     }
@@ -310,19 +285,12 @@ fn print_table(runs: &[Run]) -> Vec<String> {
 
 impl Figures {
     fn new(runs: &[&Run]) -> Option<Self> {
-        let mut seconds: Vec<f64> = runs.iter().map(|run| run.seconds).collect();
-        seconds.sort_by(f64::total_cmp);
         let seen = || runs.iter().filter_map(|run| run.seen.as_ref());
         Some(Self {
             runs: runs.len(),
-            min: *seconds.first()?,
-            median: f64::midpoint(
-                *seconds.get((seconds.len() - 1) / 2)?,
-                *seconds.get(seconds.len() / 2)?,
-            ),
-            max: *seconds.last()?,
+            seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
             fewest_voters: seen().map(|seen| seen.noticed.fewest_voters()).min(),
-            pause: seen().map(|seen| seen.noticed.pause()).max(),
+            pause: Spread::of(seen().map(|seen| seen.noticed.pause().as_secs_f64())),
             lost_writes: seen().map(|seen| seen.lost_writes).sum(),
             locks: [0, 1].map(|kind| seen().map(|seen| seen.locks[kind]).sum()),
         })
@@ -344,11 +312,11 @@ impl Figures {
         let is_formation = matches!(row, Row::Formation | Row::FormationAgain);
         let aims = [
             (
-                self.median <= seconds,
+                self.seconds.median <= seconds,
                 format!("a median of at most {seconds} s"),
             ),
             (
-                !is_formation || self.max <= 2.0 * self.median,
+                !is_formation || self.seconds.max <= 2.0 * self.seconds.median,
                 "no run over twice the median".to_owned(),
             ),
             (
@@ -356,7 +324,10 @@ impl Figures {
                 format!("never fewer than {SERVERS} voters"),
             ),
             (
-                !graceful || self.pause.is_some_and(|pause| pause <= PAUSE),
+                !graceful
+                    || self
+                        .pause
+                        .is_some_and(|pause| pause.max <= PAUSE.as_secs_f64()),
                 format!("no write pause over {PAUSE:?}"),
             ),
             (self.lost_writes == 0, "no lost write".to_owned()),
@@ -376,9 +347,7 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             runs,
-            min,
-            median,
-            max,
+            seconds,
             fewest_voters,
             pause,
             lost_writes,
@@ -386,10 +355,10 @@ impl fmt::Display for Figures {
         } = self;
         let none = || "–".to_owned();
         let fewest_voters = fewest_voters.map_or_else(none, |voters| voters.to_string());
-        let pause = pause.map_or_else(none, |pause| format!("{:.1}", pause.as_secs_f64()));
+        let pause = pause.map_or_else(none, |pause| pause.to_string());
         write!(
             f,
-            "{runs} | {min:.1} | {median:.1} | {max:.1} | {fewest_voters} | {pause} | {lost_writes} | {ordinary} | {without_node_check}"
+            "{runs} | {seconds} | {fewest_voters} | {pause} | {lost_writes} | {ordinary} | {without_node_check}"
         )
     }
 }

@@ -107,8 +107,7 @@ impl<'a> Clients<'a> {
     /// Returns the acknowledged writes that the cluster does not have any more. Each is returned
     /// only once.
     pub async fn lost(&self) -> Result<Vec<String>> {
-        let kept = self.servers.wait_for(0, "/v1/kv/?keys&consistent").await?;
-        let kept: BTreeSet<String> = serde_json::from_value(kept)?;
+        let kept = self.servers.keys().await?;
         let lost = self
             .acknowledged
             .borrow()

@@ -8,13 +8,62 @@ pub mod clients;
 pub mod locks;
 pub mod picture;
 pub mod servers;
+pub mod sides;
 
 use std::error::Error;
+use std::fmt;
 use std::io::Write;
 use std::process::{Command, ExitCode, Stdio};
 use std::str::FromStr;
 
 pub type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// The numbers of the test cluster's nodes, whose names are `node1` and so on.
+pub const NODES: [usize; 3] = [1, 2, 3];
+
+/// One figure of several runs.
+#[derive(Clone, Copy)]
+pub struct Spread {
+    pub min: f64,
+    pub median: f64,
+    pub max: f64,
+}
+
+impl Spread {
+    /// Returns `None` without a run.
+    pub fn of(figures: impl Iterator<Item = f64>) -> Option<Self> {
+        let mut figures: Vec<f64> = figures.collect();
+        figures.sort_by(f64::total_cmp);
+        Some(Self {
+            min: *figures.first()?,
+            median: f64::midpoint(
+                *figures.get((figures.len() - 1) / 2)?,
+                *figures.get(figures.len() / 2)?,
+            ),
+            max: *figures.last()?,
+        })
+    }
+}
+
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { min, median, max }, digits) = (self, f.precision().unwrap_or(1));
+        write!(f, "{median:.digits$} ({min:.digits$} to {max:.digits$})")
+    }
+}
+
+/// Prints the aims that were missed, and returns whether all were met.
+pub fn print_aims(missed: &[String]) -> bool {
+    if missed.is_empty() {
+        println!("\nEvery aim was met.");
+        return true;
+    }
+    println!("\nMissed:");
+    for aim in missed {
+        println!("- {aim}");
+    }
+    false
+}
 
 /// Turns a result into an exit code, which is 0 only for `Ok(true)`. Prints the error, if there is
 /// one.
@@ -81,4 +130,18 @@ pub async fn cluster(arguments: &[&str]) -> Result<()> {
     let program =
         std::env::var("CLUSTER").map_err(|_| "CLUSTER is not set: see tests/e2e/images")?;
     run(&program, arguments, "").await.map(drop)
+}
+
+/// Drops all packets between the Pods of two nodes, until `cluster heal`.
+pub async fn cut(node: usize, other: usize) -> Result<()> {
+    cluster(&["cut", &node.to_string(), &other.to_string()]).await
+}
+
+/// Lets a node die without a word, until `cluster heal` and `cluster up`. After `kill-node` alone,
+/// its addresses would still refuse connections.
+pub async fn let_die(node: usize) -> Result<()> {
+    for other in NODES.into_iter().filter(|other| *other != node) {
+        cut(node, other).await?;
+    }
+    cluster(&["kill-node", &node.to_string()]).await
 }

@@ -11,11 +11,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
 const NAME: &str = "consul-server";
-const SERVERS: &str = "app.kubernetes.io/component=server";
+/// The label selector of the servers' Pods in all manifests of this repository.
+pub const SELECTOR: &str = "app.kubernetes.io/component=server";
 /// How often the Pods are listed. No measured time is more exact than this.
 const POLL: Duration = Duration::from_millis(200);
 /// The timeout for an answer of Kubernetes or Consul.
@@ -94,7 +95,7 @@ impl Servers {
     /// that one first.
     pub async fn new(namespace: &str, manifest: &Manifest) -> Result<Self> {
         let manifest = manifest.render(namespace).await?;
-        Self::of(namespace, NAME, SERVERS, manifest).await
+        Self::of(namespace, NAME, SELECTOR, manifest).await
     }
 
     /// Does the same for a StatefulSet with any name.
@@ -409,16 +410,73 @@ impl Servers {
         serde_json::from_slice(&answer.error_for_status().ok()?.bytes().await.ok()?).ok()
     }
 
-    /// Returns the versions of Kubernetes and Consul.
-    pub async fn versions(&self) -> Result<(String, String)> {
+    /// Writes an empty value to a URL, and returns whether Consul has acknowledged that.
+    pub async fn put(&self, url: &str) -> bool {
+        match self.consul.put(url).send().await {
+            Ok(answer) => answer.text().await.is_ok_and(|text| text.trim() == "true"),
+            Err(_) => false,
+        }
+    }
+
+    /// Returns the names of all keys.
+    pub async fn keys(&self) -> Result<BTreeSet<String>> {
+        let keys = self.wait_for(0, "/v1/kv/?keys&consistent").await?;
+        Ok(serde_json::from_value(keys)?)
+    }
+
+    /// Returns the URL of the Service `consul`, which selects the servers that are ready.
+    pub async fn service(&self) -> Result<String> {
+        let service = self.api::<Service>().get("consul").await?;
+        let ip = service.spec.and_then(|spec| spec.cluster_ip);
+        Ok(format!("http://{}:8500", ip.ok_or("no ClusterIP")?))
+    }
+
+    /// How many Pods were Ready in the last list.
+    pub fn ready(&self) -> usize {
+        let pods = self.pods.borrow();
+        pods.iter().filter(|pod| pod::is_ready(pod)).count()
+    }
+
+    /// Makes the server on the node with this number the leader.
+    pub async fn move_leader_to(&self, node: usize) -> Result<()> {
+        let node = format!("node{node}");
+        let pods = self.pods.borrow().clone();
+        let pod = pods
+            .iter()
+            .find(|pod| {
+                pod.spec
+                    .iter()
+                    .any(|spec| spec.node_name == Some(node.clone()))
+            })
+            .ok_or_else(|| format!("{} has no server on {node}", self.namespace))?;
+        let begun = Instant::now();
+        while begun.elapsed() < ANSWER_WITHIN {
+            let configuration = self.wait_for(0, "/v1/operator/raft/configuration").await?;
+            let mut servers = configuration["Servers"].as_array().into_iter().flatten();
+            if let Some(server) = servers.find(|server| server["Node"] == pod.name_any()) {
+                if server["Leader"] == true {
+                    return Ok(());
+                }
+                let id = server["ID"].as_str().unwrap_or_default();
+                let path = format!("/v1/operator/raft/transfer-leader?id={id}");
+                self.ask(0, reqwest::Method::POST, &path).await;
+            }
+            // A new leader needs a moment until it serves requests.
+            sleep(ANSWER).await;
+        }
+        Err(format!("{} does not become the leader", pod.name_any()).into())
+    }
+
+    /// Returns a line with the versions of convene, Consul and Kubernetes, and today's date.
+    pub async fn versions(&self) -> Result<String> {
         let kubernetes = self.kubernetes.apiserver_version().await?.git_version;
-        let consul = self.wait_for(0, "/v1/agent/self").await?;
-        Ok((
-            kubernetes,
-            consul["Config"]["Version"]
-                .as_str()
-                .unwrap_or("unknown")
-                .to_owned(),
+        let agent = self.wait_for(0, "/v1/agent/self").await?;
+        let consul = agent["Config"]["Version"].as_str().unwrap_or("unknown");
+        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let date = now.split('T').next().unwrap_or_default();
+        let convene = env!("CARGO_PKG_VERSION");
+        Ok(format!(
+            "convene {convene}, Consul {consul}, Kubernetes {kubernetes}, {date}"
         ))
     }
 

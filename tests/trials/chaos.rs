@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use support::clients::Clients;
 use support::servers::{Manifest, Servers};
-use support::{Result, choose, cluster, exit_code, setting};
+use support::{Result, choose, cluster, cut, exit_code, let_die, setting};
 use tokio::time::sleep;
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
@@ -33,7 +33,7 @@ const SERVERS: usize = 3;
 const MORE_SERVERS: usize = 5;
 const ALL: [usize; SERVERS] = [0, 1, 2];
 
-const KINDS: [&str; 8] = [
+const KINDS: [&str; 9] = [
     "delete",
     "kill",
     "restart",
@@ -41,6 +41,7 @@ const KINDS: [&str; 8] = [
     "scale",
     "cut",
     "kill-node",
+    "dead-node",
     "stop-api",
 ];
 
@@ -59,8 +60,10 @@ enum Disturbance {
     Scale,
     /// The Pods of two nodes cannot reach each other.
     Cut(usize, usize),
-    /// A node loses power, and comes back.
+    /// All processes of a node are killed, and come back.
     KillNode(usize),
+    /// The same, but the node's addresses do not even refuse connections.
+    DeadNode(usize),
     /// The API server stops for a while.
     StopApi,
 }
@@ -77,7 +80,7 @@ async fn chaos() -> Result<()> {
     println!("CONVENE_CHAOS_SEED={seed}");
     let manifest = Manifest {
         resource: "deploy/server",
-        components: &["one-node"],
+        components: &["one-node", "fast-failover"],
     };
     let servers = Servers::new("bench-chaos", &manifest).await?;
     let result = disturb(&servers, duration, &kinds, fastrand::Rng::with_seed(seed)).await;
@@ -160,6 +163,7 @@ impl Disturbance {
             "scale" => Self::Scale,
             "cut" => Self::Cut(node, other_node),
             "kill-node" => Self::KillNode(node),
+            "dead-node" => Self::DeadNode(node),
             _ => Self::StopApi,
         }
     }
@@ -185,11 +189,10 @@ impl Disturbance {
                 servers.wait_until_well(MORE_SERVERS, &gone, LIMIT).await?;
                 servers.scale(SERVERS).await?;
             }
-            Self::Cut(one, other) => {
-                away(&["cut", &one.to_string(), &other.to_string()], "heal").await?
-            }
-            Self::KillNode(node) => away(&["kill-node", &node.to_string()], "up").await?,
-            Self::StopApi => away(&["stop", "apiserver"], "up").await?,
+            Self::Cut(one, other) => away(cut(*one, *other)).await?,
+            Self::KillNode(node) => away(cluster(&["kill-node", &node.to_string()])).await?,
+            Self::DeadNode(node) => away(let_die(*node)).await?,
+            Self::StopApi => away(cluster(&["stop", "apiserver"])).await?,
         }
         servers
             .wait_until_well(SERVERS, &gone, LIMIT)
@@ -199,10 +202,11 @@ impl Disturbance {
 }
 
 /// Breaks a part of the test cluster, and repairs it after a while.
-async fn away(break_it: &[&str], repair: &str) -> Result<()> {
-    let broken = cluster(break_it).await;
+async fn away(break_it: impl Future<Output = Result<()>>) -> Result<()> {
+    let broken = break_it.await;
     // Sleep for a fixed time, since the failure must last this long.
     sleep(AWAY).await;
-    cluster(&[repair]).await?;
+    cluster(&["heal"]).await?;
+    cluster(&["up"]).await?;
     broken
 }

@@ -1,0 +1,67 @@
+//! The setups that the benches compare.
+
+use super::servers::{Manifest, SELECTOR, Servers};
+use super::{Result, choose};
+
+pub struct Side {
+    pub name: &'static str,
+    manifest: Manifest,
+    stateful_set: &'static str,
+}
+
+const SIDES: [Side; 8] = [
+    Side::of_deploy("convene", &[]),
+    Side::of_deploy("fast-failover", &["fast-failover"]),
+    Side::of_deploy("init-container", &["init-container"]),
+    Side::of_deploy("locks", &["locks"]),
+    Side::of(
+        "entrypoint-dns",
+        "deploy/examples/entrypoint-dns.yaml",
+        "consul",
+    ),
+    Side::of(
+        "init-container-selector",
+        "deploy/examples/init-container-selector.yaml",
+        "consul",
+    ),
+    Side::of("chart-shaped", "benches/chart-shaped.yaml", "consul-server"),
+    Side::of(
+        "chart-shaped-fast",
+        "benches/chart-shaped-fast",
+        "consul-server",
+    ),
+];
+
+/// Returns the setups with these names, or those of them that `CONVENE_BENCH_SIDES` selects.
+pub fn chosen(names: &[&'static str]) -> Result<Vec<&'static Side>> {
+    let names = choose("CONVENE_BENCH_SIDES", names)?;
+    let sides = SIDES.iter().filter(|side| names.contains(&side.name));
+    Ok(sides.collect())
+}
+
+impl Side {
+    const fn of(name: &'static str, resource: &'static str, stateful_set: &'static str) -> Self {
+        let manifest = Manifest {
+            resource,
+            components: &[],
+        };
+        Self {
+            name,
+            manifest,
+            stateful_set,
+        }
+    }
+
+    const fn of_deploy(name: &'static str, components: &'static [&'static str]) -> Self {
+        let mut side = Self::of(name, "deploy/server", "consul-server");
+        side.manifest.components = components;
+        side
+    }
+
+    /// Creates an empty namespace for this setup. `number` tells several of them apart.
+    pub async fn servers(&self, number: usize) -> Result<Servers> {
+        let namespace = format!("bench-{}-{number}", self.name);
+        let manifest = self.manifest.render(&namespace).await?;
+        Servers::of(&namespace, self.stateful_set, SELECTOR, manifest).await
+    }
+}
