@@ -18,25 +18,28 @@ help: ## list these commands
 demo: ## restart Consul servers on this machine, with and without convene, while clients write
 	consul=$$(tests/support/find-consul); cargo build --locked --bin convene --example demo; $(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
 
-# The tests mostly wait, so twice as many tests run at a time as the machine has cores.
+# The tests mostly wait, so four times as many tests run at a time as the machine has cores.
 test: ## run all tests that need no Kubernetes, and list those that this machine cannot run
 	@tests/support/find-consul >/dev/null || echo "Tests that need Consul are skipped."
 	@mkdir -p $(TARGET) && : >$(TARGET)/skipped
-	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(nproc)))} cargo test --locked --no-fail-fast | tee $(TARGET)/test.log
+	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --no-fail-fast | tee $(TARGET)/test.log
 	@sort -u $(TARGET)/skipped | sed 's/^/skipped: /'
 	@grep '^test result: ' $(TARGET)/test.log
 
-E2E = cargo test --locked --features e2e --test e2e --
-# These tests measure how long writes pause, so only two of them run at a time.
+E2E = cargo test --locked --test e2e --
+# These tests measure how long writes pause, so only three of them run at a time.
 MEASURED = existing:: external:: formation:: restarts::
 
 e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of CLUSTER
-	$(ON_CLUSTER) $(E2E) --test-threads=2 $(MEASURED) && \
+	$(ON_CLUSTER) $(E2E) --test-threads=3 $(MEASURED) && \
 	$(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED))
 
 # The benches mostly wait, so they are built with the dev profile, which compiles faster.
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
 	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench cluster
+
+bench-node: ## measure how long applications see errors after a node has died
+	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench node
 
 MANIFESTS ?=
 

@@ -15,11 +15,18 @@ fn the_archive_of_a_release_has_the_program_and_the_plugin() {
         mkdir installed
         tar -C installed -xzf dist/convene-0.1.0-linux-amd64.tar.gz
     "#;
-    run(Command::new("bash")
-        .args(["-ec", release])
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", release])
         .env("ROOT", ROOT)
-        .current_dir(&directory))
-    .unwrap();
+        .current_dir(&directory);
+    // The script runs cargo. With the variables that cargo sets for a test, it would compile ring
+    // and everything that needs ring again.
+    for (name, _) in std::env::vars() {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            bash.env_remove(name);
+        }
+    }
+    run(&mut bash).unwrap();
     let installed = directory.path().join("installed");
     symlink("convene", installed.join("kubectl-convene")).unwrap();
     let (servers, _) = Servers::formed_with(&[]);
