@@ -44,7 +44,9 @@ fn replaced_secrets_stay_replaced() {
     });
     let new = value("consul-gossip", "gossip.json");
     assert_ne!(new, old);
-    let keys = servers.kubectl("exec deployment/consul-secure -- consul keyring -list");
+    let list = "exec deployment/consul-secure -- consul keyring -list";
+    let list: Vec<&str> = list.split(' ').collect();
+    let keys = servers.repeat("the keys of all agents", || servers.try_kubectl(&list));
     let key = |text: &str| text.split('"').nth(3).unwrap().to_owned();
     assert!(keys.contains(&key(&new)) && !keys.contains(&key(&old)));
     let members = servers.kubectl("exec daemonset/consul-client -c consul -- consul members");

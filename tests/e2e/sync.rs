@@ -12,13 +12,19 @@ const REPLICAS: usize = 5;
 /// Applies clients with `convene sync`, but without the port of the node, since the Pod Security
 /// level of the test's namespace forbids such ports.
 fn apply_clients(servers: &Servers) {
-    let no_host_port =
-        json!([{"op": "remove", "path": "/spec/template/spec/containers/0/ports/0/hostPort"}]);
+    let container = "/spec/template/spec/containers/0";
+    // The test stops all clients at once. With Consul's default, a server can then miss that one
+    // has left, and takes the next client of that name for failed until convene has repaired that.
+    let gossip = "-hcl=gossip_lan { retransmit_mult = 20 }";
+    let client = json!([
+        {"op": "remove", "path": format!("{container}/ports/0/hostPort")},
+        {"op": "add", "path": format!("{container}/args/-"), "value": gossip},
+    ]);
     // Give the ClusterRoleBinding a name of its own, since other tests may create one at the same
     // time.
     let own_name = json!([{"op": "replace", "path": "/metadata/name", "value": servers.namespace}]);
     let patches = json!([
-        {"target": {"kind": "DaemonSet"}, "patch": no_host_port.to_string()},
+        {"target": {"kind": "DaemonSet"}, "patch": client.to_string()},
         {"target": {"kind": "ClusterRoleBinding"}, "patch": own_name.to_string()},
     ]);
     servers.apply("client", patches);
