@@ -75,12 +75,8 @@ fn ids(voters: &[Voter]) -> Vec<&str> {
 fn a_server_with_data_leads_when_the_others_lost_theirs() {
     let (servers, before) = Servers::formed_with(&[]);
     put(&servers, "kept");
-    let delete = || {
-        servers.kubectl("delete pod consul-server-1 consul-server-2 --force --grace-period=0");
-        servers.wait_for("the loss of the leader", || {
-            servers.ask_any(Method::GET, "/v1/status/leader", "") == ""
-        });
-    };
+    let delete =
+        || servers.kubectl("delete pod consul-server-1 consul-server-2 --force --grace-period=0");
     let are_whole = || {
         let after = servers.formed(3);
         assert_eq!(after[0], before[0]);
@@ -107,6 +103,12 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
         servers.try_kubectl(&wipe).unwrap();
     }
     delete();
+    // Only this loss lasts, so that a test can wait for it. Ask Raft for the server's state: a
+    // candidate can still name its old leader.
+    servers.wait_for("the loss of the leader", || {
+        let agent = servers.ask(Method::GET, after[0].ip, "/v1/agent/self", "");
+        agent.is_some_and(|agent| agent["Stats"]["raft"]["state"] == "Candidate")
+    });
     // The last command can end with an error, since the restart of the container closes the
     // connection.
     servers.wait_for("the last command", || {
