@@ -130,10 +130,15 @@ impl Agent {
         let raft = raft
             .map(|raft| raft.servers)
             .or_else(|| own_raft(described.as_ref()?));
+        let (leader, commits) = if described.as_ref().is_some_and(AgentSelf::is_candidate) {
+            (None, Some(false))
+        } else {
+            (leader, commits(&written))
+        };
         Ok(Self {
             leader,
             peers,
-            commits: commits(&written),
+            commits,
             is_denied: written.is_err_and(|error| error.is_denied()),
             log_end: described.as_ref().and_then(|agent| {
                 known_end((agent.raft("last_log_term")?, agent.raft("last_log_index")?))

@@ -153,6 +153,14 @@ impl AgentSelf {
         self.stats.get("raft")?.get(key)?.parse().ok()
     }
 
+    /// Whether the server asks for votes. It has no leader then, whatever `/v1/status/leader` says:
+    /// if a leader fails while it transfers leadership, its successor can go on naming it until an
+    /// election succeeds (1.22.6).
+    pub fn is_candidate(&self) -> bool {
+        let state = self.stats.get("raft").and_then(|raft| raft.get("state"));
+        state.is_some_and(|state| state == "Candidate")
+    }
+
     /// The agent's own copy of the Raft configuration. It is among the counters, as a text that Go
     /// prints: `[{Suffrage:Voter ID:… Address:…} …]` (1.22.6). Unlike
     /// `/v1/operator/raft/configuration?stale`, it is there even before the agent has seen a

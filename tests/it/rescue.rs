@@ -108,8 +108,11 @@ impl Cluster {
         fs::create_dir_all(self.path(&name).join("raft")).unwrap();
         fs::write(self.path(&name).join("ip"), ips[number].to_string()).unwrap();
         fs::write(self.path(&name).join("node-id"), format!("id-{number}")).unwrap();
-        let led = self.path("led");
+        let (led, candidate) = (self.path("led"), self.path("candidate"));
         serve(SocketAddr::new(ips[number], 8500), move |request| {
+            if number == 0 && candidate.exists() && !led.exists() {
+                return Some(candidate_with_old_leader(request, ips));
+            }
             Some(agent(request, ips, number == 0, led.exists()))
         });
     }
@@ -189,6 +192,20 @@ fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, is_led: bool) -> (
     }
 }
 
+/// Answers as the first server, to which the second one was transferring leadership when it failed.
+fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value) {
+    match request.path.as_str() {
+        "/v1/status/leader" => (200, json!(format!("{}:8300", ips[1]))),
+        "/v1/agent/self" => {
+            let config = json!({"NodeName": "consul-0", "NodeID": "id-0", "Server": true});
+            let stats = json!({"raft": {"state": "Candidate"}});
+            (200, json!({"Config": config, "Stats": stats}))
+        }
+        _ if request.method == "DELETE" => (500, json!("rpc error: connection refused")),
+        _ => agent(request, ips, true, false),
+    }
+}
+
 #[track_caller]
 fn ended(output: Output, code: i32) -> String {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -218,6 +235,14 @@ fn what_runs_was_shown_and_the_data_is_saved_first() {
     }
     assert_eq!(cluster.saved().unwrap(), ["consul-0.tar.gz"]);
     assert_eq!(cluster.annotation(), Value::Null);
+}
+
+#[test]
+fn a_candidate_that_names_its_old_leader_is_rescued() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("candidate");
+    cluster.rescue(&["--yes"], 0);
+    assert!(cluster.path("led").exists());
 }
 
 #[test]

@@ -60,8 +60,13 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
     };
     let others = others.find(&listed).await?;
     let other_leader = other_leader(context, &this, &discovery).await;
+    let leader = if this.is_candidate {
+        None
+    } else {
+        agent.leader().await.ok().flatten()
+    };
     Ok(RecoveryFacts {
-        leader: agent.leader().await.ok().flatten(),
+        leader,
         other_leader,
         has_data: context.data.state()?.is_some_and(|state| state.in_cluster),
         others,

@@ -146,6 +146,25 @@ fn a_server_that_waits_may_lead_before_its_recovery_is_told() {
     );
 }
 
+/// The second server failed while it transferred leadership to the first one.
+#[test]
+fn only_a_candidate_recovers_although_it_names_a_leader() {
+    for (state, recovers) in [("Follower", false), ("Candidate", true)] {
+        let (_kubernetes, [first, second, _]) = three();
+        let mut answers = leaderless(&first, 9);
+        answers["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
+        answers["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
+        answers["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
+            first.ip, second.ip
+        ));
+        serve_agent(SocketAddr::new(first.ip, 8500), answers);
+        assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]), "{state}");
+        let has_peers_json = first.data.join("raft/peers.json").exists();
+        assert_eq!(has_peers_json, recovers, "{state}");
+    }
+}
+
 #[test]
 fn a_silent_server_that_is_ready_for_kubernetes_is_not_stopped() {
     let (kubernetes, [first, second, _]) = three();
