@@ -4,10 +4,11 @@ use crate::check::healthy;
 use crate::init::init;
 use crate::run::fake;
 use crate::support::http::serve;
-use crate::support::rpc::serve_peer;
+use crate::support::rpc::{serve_peer, serve_peer_while};
 use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 #[test]
@@ -55,6 +56,40 @@ fn a_client_leaves_in_its_hook() {
     client.spawn(client.convene(["leave"]));
     assert_eq!(client.end(), 0, "{}", client.output());
     assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
+}
+
+/// Both servers leave at the same time, and the other one is removed first. It must learn that from
+/// this one. After that, a wait only keeps Kubernetes from creating the next Pod.
+#[test]
+fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
+    const ROUNDS: usize = 3;
+    let mut server = Server::new("consul-server-0");
+    let other = new_ip();
+    let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
+    let has_asked = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(AtomicUsize::new(0));
+    let (is_last, counted) = (Arc::clone(&has_asked), Arc::clone(&rounds));
+    serve_peer_while(
+        other,
+        json!({"/v1/status/leader": own, "/v1/status/peers": [own]}),
+        move || !is_last.load(SeqCst) || counted.fetch_add(1, SeqCst) < ROUNDS,
+    );
+    let answers = healthy(&server);
+    let address = SocketAddr::new(server.ip, 8500);
+    serve(address, move |request| match request.path.as_str() {
+        "/v1/agent/leave" => {
+            has_asked.store(true, SeqCst);
+            Some((200, Value::Null))
+        }
+        "/v1/status/peers" if !has_asked.load(SeqCst) => Some((200, json!([own, others]))),
+        "/v1/operator/raft/configuration" => Some((403, json!("Permission denied"))),
+        path => Some((200, answers[path].clone())),
+    });
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
+    assert_eq!(server.end(), 0, "{}", server.output());
+    server.until_logged("Stopping");
+    assert!(rounds.load(SeqCst) > ROUNDS);
 }
 
 /// Stops the leader of three servers. `data` has the last change in the data of each server. The first

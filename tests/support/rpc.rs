@@ -16,9 +16,20 @@ const CALLS: [(&str, &str); 4] = [
 
 /// Serves the server port at `ip`. Calls that have no answer in `answers` fail.
 pub fn serve_peer(ip: IpAddr, answers: Value) {
+    serve_peer_while(ip, answers, || true);
+}
+
+/// Does the same as [`serve_peer`], but closes each connection for which `runs` returns false.
+pub fn serve_peer_while(
+    ip: IpAddr,
+    answers: Value,
+    runs: impl Fn() -> bool + Send + Sync + 'static,
+) {
     accept(SocketAddr::new(ip, 8300), move |stream| {
-        // Ignore errors, since the client can close the connection early.
-        let _ = answer(stream, &answers);
+        if runs() {
+            // Ignore errors, since the client can close the connection early.
+            let _ = answer(stream, &answers);
+        }
     });
 }
 

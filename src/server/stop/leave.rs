@@ -15,6 +15,7 @@ use crate::server::cluster::restart_lock;
 use crate::server::peers::ordinals;
 use crate::server::ready::check_name;
 use crate::settings::args::Leave;
+use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
@@ -47,8 +48,11 @@ pub(super) enum Left {
 enum Membership {
     /// Its own agent or the other servers still list it.
     Listed,
-    /// Its own agent lists no other server. Nobody can remove the last server of a cluster.
+    /// Its own agent lists no other server. Nobody can remove the last server of a cluster. But
+    /// others still run, and must learn from this one that they have left.
     Last,
+    /// It is the last server, and the others have stopped.
+    Alone,
     /// Neither its own agent nor another server lists it.
     Removed,
     /// Its agent has exited, perhaps before its own log said that it has left.
@@ -238,7 +242,7 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Waits until this server is removed, its agent has exited, or the time is up.
+    /// Waits until this server is removed or alone, its agent has exited, or the time is up.
     async fn wait_until_removed(
         &self,
         others: &OtherVoters,
@@ -253,6 +257,7 @@ impl Shutdown<'_> {
         while Instant::now() < until {
             match timeout_at(until, self.check_removal(others, begun, &mut id)).await {
                 Ok(Membership::Removed) => return Left::Yes,
+                Ok(Membership::Alone) => return Left::No,
                 Ok(Membership::Listed) => left = Left::Unknown,
                 Ok(Membership::Last) => left = Left::No,
                 Ok(Membership::Unknown) => {}
@@ -272,10 +277,12 @@ impl Shutdown<'_> {
         begun: Instant,
         id: &mut Option<String>,
     ) -> Membership {
-        let is_removed = self.has_another_removed_this(others).await;
+        let answers = raft_peers_of(&self.agent, &others.know_leader).await;
+        let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
         // Gossip can lose the message that this server leaves. If it was one of two voters, the
         // other one would have no quorum as soon as the agent ends.
         if !is_removed
+            && !answers.is_empty()
             && begun.elapsed() >= REMOVED_AFTER
             && let Some(id) = id.take()
         {
@@ -284,24 +291,16 @@ impl Shutdown<'_> {
         match self.agent.raft_peers().await {
             Ok(peers) if is_removed && self.is_missing_in(&peers) => Membership::Removed,
             Ok(peers) if matches!(peers[..], [peer] if self.own.contains(&peer)) => {
-                Membership::Last
+                if answers.is_empty() {
+                    Membership::Alone
+                } else {
+                    Membership::Last
+                }
             }
             Ok(_) => Membership::Listed,
             Err(error) if error.is_refused() => Membership::AgentExited,
             Err(_) => Membership::Unknown,
         }
-    }
-
-    async fn has_another_removed_this(&self, others: &OtherVoters) -> bool {
-        for other in &others.know_leader {
-            if let Ok(mut server) = Connection::connect(&self.agent, *other).await
-                && let Ok(peers) = server.raft_peers().await
-                && self.is_missing_in(&peers)
-            {
-                return true;
-            }
-        }
-        false
     }
 
     /// Whether these are the Raft peers of a cluster without this server.
@@ -340,6 +339,15 @@ impl Shutdown<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the Raft peers of each of these servers that answers.
+async fn raft_peers_of(agent: &Access, servers: &BTreeSet<SocketAddr>) -> Vec<Vec<SocketAddr>> {
+    let answers = servers.iter().map(async |address| {
+        let mut server = Connection::connect(agent, *address).await?;
+        server.raft_peers().await
+    });
+    join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// Makes the leader remove a server's Raft peer. Every server passes this on to the leader.
