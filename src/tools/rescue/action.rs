@@ -164,7 +164,15 @@ impl Action {
 
 impl Noted {
     pub fn word(self) -> String {
-        format!("{self:?}")
+        let word = match self {
+            Self::Adopt => "Adopt",
+            Self::Start => "Start",
+            Self::Keyring => "Keyring",
+            Self::Undo => "Undo",
+            Self::Lead => "Lead",
+            Self::Expect => "Expect",
+        };
+        word.to_owned()
     }
 }
 
