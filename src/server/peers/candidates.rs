@@ -158,6 +158,14 @@ pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
     (start.unwrap_or(0), replicas.unwrap_or(1))
 }
 
+/// The names of the Pods that the StatefulSet `name` should have.
+pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
+    let (start, replicas) = ordinals(stateful_set);
+    (start..start.saturating_add(replicas))
+        .map(|ordinal| format!("{name}-{ordinal}"))
+        .collect()
+}
+
 /// Finds a Pod of the StatefulSet. Uses the Kubernetes API if possible, since a new Pod appears
 /// there earlier than in DNS.
 async fn sibling(

@@ -17,7 +17,7 @@ use crate::report::reason::Reason;
 use crate::server::cluster::quorum::is_majority;
 use crate::server::cluster::ready::leads;
 use crate::server::context::Context;
-use crate::server::peers::ordinals;
+use crate::server::peers::{ordinals, pod_names};
 use crate::settings::Role;
 use ::kube::ResourceExt;
 use futures_util::future::{join_all, try_join_all};
@@ -195,9 +195,8 @@ impl ServerPods {
         let stateful_set = kube.get(name).await?.ok_or_else(|| Error::Missing {
             name: name.to_owned(),
         })?;
-        let (start, replicas) = ordinals(&stateful_set);
-        let pods = (start..start + replicas)
-            .map(async |ordinal| kube.get::<Pod>(&format!("{name}-{ordinal}")).await);
+        let names = pod_names(name, &stateful_set);
+        let pods = names.iter().map(|pod| kube.get::<Pod>(pod));
         self.pods = try_join_all(pods).await?.into_iter().flatten().collect();
         self.stateful_set = stateful_set;
         Ok(())

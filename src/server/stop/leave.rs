@@ -12,7 +12,7 @@ use crate::server::cluster::ready::has_committed_peers;
 use crate::server::cluster::record::record;
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
-use crate::server::peers::ordinals;
+use crate::server::peers::pod_names;
 use crate::server::ready::check_name;
 use crate::settings::args::Leave;
 use futures_util::future::join_all;
@@ -138,17 +138,17 @@ impl Shutdown<'_> {
         let Ok(Some(found)) = kube.get::<StatefulSet>(stateful_set).await else {
             return false;
         };
-        let (start, replicas) = ordinals(&found);
-        let names = (start..start + replicas).map(|number| format!("{stateful_set}-{number}"));
-        for name in names.filter(|name| *name != self.context.config.pod_name) {
-            let Ok(found) = kube.get::<Pod>(&name).await else {
+        let names = pod_names(stateful_set, &found);
+        let own_name = &self.context.config.pod_name;
+        for name in names.iter().filter(|name| *name != own_name) {
+            let Ok(found) = kube.get::<Pod>(name).await else {
                 return false;
             };
             if found.is_some_and(|pod| !pod::is_terminating(&pod)) {
                 return false;
             }
         }
-        replicas > 1
+        names.len() > 1
     }
 
     /// Gives up the leave, and remembers why for the last Event.
