@@ -61,8 +61,8 @@ fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> 
         for number in (0..3).rev() {
             release(servers, image, update, number);
             servers.wait_for("the updated server", || {
-                let pods = servers.get(&format!(
-                    "pods -l statefulset.kubernetes.io/pod-name=consul-server-{number}"
+                let pods = servers.pods(&format!(
+                    "statefulset.kubernetes.io/pod-name=consul-server-{number}"
                 ));
                 pods.iter()
                     .any(|pod| pod["metadata"]["annotations"]["update"] == update && is_ready(pod))

@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
-const CLIENTS: &str = "pods -l app.kubernetes.io/component=client";
+const CLIENTS: &str = "app.kubernetes.io/component=client";
 
 /// Applies `deploy/client` without the port of the node, since the Pod Security level of the test's
 /// namespace forbids such ports.
@@ -33,7 +33,7 @@ fn clients_join_and_find_servers_that_all_moved() {
     servers.apply("server", json!([]));
     let before = servers.formed(3);
     let know_one_of = |voters: &[crate::support::Voter]| {
-        let clients = servers.get(CLIENTS);
+        let clients = servers.pods(CLIENTS);
         let knows = |client: &Value| {
             voters
                 .iter()
@@ -68,7 +68,7 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
     servers.components = &["secure"];
     let are_alive = || {
         let members = servers.ask_any(Method::GET, "/v1/agent/members", "");
-        let clients = servers.get(CLIENTS);
+        let clients = servers.pods(CLIENTS);
         let is_alive = |client: &Value| {
             members.as_array().into_iter().flatten().any(|member| {
                 member["Name"] == client["spec"]["nodeName"]
@@ -90,7 +90,7 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
 fn an_application_starts_once_its_agent_has_joined() {
     let servers = Servers::new(&[]);
     servers.apply("examples/sidecar", json!([]));
-    let applications = || servers.get("pods -l app.kubernetes.io/name=app");
+    let applications = || servers.pods("app.kubernetes.io/name=app");
     let is_running =
         |pod: &Value| !pod["status"]["containerStatuses"][0]["state"]["running"].is_null();
     let waits =

@@ -1,7 +1,7 @@
 //! Tests that servers form a cluster with each component of `deploy/components`, and keep the
 //! cluster during a rollout.
 
-use crate::support::{Servers, Voter, Writes};
+use crate::support::{SERVERS, Servers, Voter, Writes};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -100,7 +100,7 @@ fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
     let ids =
         |voters: &[Voter]| -> Vec<String> { voters.iter().map(|voter| voter.id.clone()).collect() };
     assert_eq!(ids(&after), ids(&before));
-    let pods = servers.get("pods -l app.kubernetes.io/component=server");
+    let pods = servers.pods(SERVERS);
     for (voter, pod) in after.iter().zip(pods) {
         assert_eq!(pod["status"]["podIP"], json!(voter.ip));
     }

@@ -1,6 +1,6 @@
 //! Tests that the commands of `docs/runbook.md` do what the page says, and keep the cluster.
 
-use crate::support::Servers;
+use crate::support::{SERVERS, Servers};
 use reqwest::Method;
 use serde_json::json;
 
@@ -33,7 +33,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         if situation == "A bad rollout" {
             servers.kubectl("set image statefulset consul-server consul=missing");
             servers.wait_for("the bad Pod", || {
-                let pods = servers.get("pods -l app.kubernetes.io/component=server");
+                let pods = servers.pods(SERVERS);
                 pods.iter()
                     .any(|pod| pod["spec"]["containers"][0]["image"] == "missing")
             });

@@ -1,7 +1,7 @@
 //! Tests the steps of `docs/runbook.md`: for lost volumes, and for servers that return with old
 //! data.
 
-use crate::support::{Servers, Voter};
+use crate::support::{SERVERS, Servers, Voter};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -46,12 +46,7 @@ fn scale(servers: &Servers, replicas: usize) {
     servers.kubectl(&format!(
         "scale statefulset consul-server --replicas={replicas}"
     ));
-    servers.wait_for("the Pods", || {
-        servers
-            .get("pods -l app.kubernetes.io/component=server")
-            .len()
-            == replicas
-    });
+    servers.wait_for("the Pods", || servers.pods(SERVERS).len() == replicas);
 }
 
 fn put(servers: &Servers, key: &str) {

@@ -1,10 +1,8 @@
 //! Tests that the cluster keeps working, for every reason that Kubernetes has to stop a server.
 
-use crate::support::{Servers, Voter, Writes};
+use crate::support::{SERVERS, Servers, Voter, Writes};
 use serde_json::{Value, json};
 use std::process::Command;
-
-const SERVERS: &str = "-l app.kubernetes.io/component=server";
 
 /// Disturbs the servers while a client writes. Asserts that the same servers vote afterwards.
 fn disturb(
@@ -58,7 +56,7 @@ fn kill_agents(servers: &Servers) {
     let killed: Vec<_> = (0..3).map(kill).collect();
     killed.into_iter().for_each(|mut killed| _ = killed.wait());
     servers.wait_for("restarted containers", || {
-        let pods = servers.get(&format!("pods {SERVERS}"));
+        let pods = servers.pods(SERVERS);
         pods.iter()
             .all(|pod| pod["status"]["containerStatuses"][0]["restartCount"] == 1)
     });
@@ -69,7 +67,7 @@ fn kill_agents(servers: &Servers) {
 #[test]
 fn whatever_stops_the_servers_they_stay_one_cluster() {
     let (servers, before) = Servers::formed_with(&[]);
-    let delete = format!("delete pod {SERVERS}");
+    let delete = format!("delete pod -l {SERVERS}");
     disturb(&servers, &before, "a rollout", |servers| {
         servers.kubectl("rollout restart statefulset/consul-server");
     })
@@ -98,7 +96,7 @@ fn replicas_alone_scale_a_cluster() {
             let voters = servers.formed(count);
             let same = count.min(3);
             assert_eq!(voters[..same], three[..same]);
-            let pods = servers.get(&format!("pods {SERVERS}"));
+            let pods = servers.pods(SERVERS);
             let on_node = |node: &Value| {
                 pods.iter()
                     .filter(|pod| pod["spec"]["nodeName"] == *node)

@@ -29,6 +29,8 @@ pub use kustomize::{relative_deploy, run};
 
 /// The management token in tests with ACLs.
 pub const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
+/// The label of the servers' objects.
+pub const SERVERS: &str = "app.kubernetes.io/component=server";
 /// A condition that takes longer than this fails the test, even on a busy machine.
 const HANGS: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(500);
@@ -142,8 +144,14 @@ impl Servers {
             .unwrap_or_else(|error| panic!("kubectl {arguments:?}: {error}"))
     }
 
-    /// Returns objects as JSON. `what` is for example `pods -l app=mine`. Asks again if the
-    /// Kubernetes API is too busy to answer.
+    /// Returns the Pods with these labels as JSON.
+    #[track_caller]
+    pub fn pods(&self, labels: &str) -> Vec<Value> {
+        self.list::<Pod>(labels)
+    }
+
+    /// Returns objects as JSON. `what` is for example `service consul`. Asks again if the Kubernetes
+    /// API is too busy to answer.
     #[track_caller]
     pub fn get(&self, what: &str) -> Vec<Value> {
         let arguments = format!("get {what} -o json");
@@ -294,10 +302,10 @@ impl Servers {
         voters
     }
 
-    /// Returns the servers' objects of one kind, by a direct call of the Kubernetes API. Starting
-    /// `kubectl` each time would take most of the tests' CPU time.
+    /// Returns the objects of one kind with these labels, by a direct call of the Kubernetes API.
+    /// Starting `kubectl` each time would take most of the tests' CPU time.
     #[track_caller]
-    fn list<K>(&self) -> Vec<Value>
+    fn list<K>(&self, labels: &str) -> Vec<Value>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
             + Clone
@@ -306,10 +314,7 @@ impl Servers {
             + Serialize,
     {
         let found = self.until("the Kubernetes API", || {
-            let list = self
-                .kube
-                .list::<K>("app.kubernetes.io/component=server", "");
-            self.runtime.block_on(list).ok()
+            self.runtime.block_on(self.kube.list::<K>(labels, "")).ok()
         });
         found
             .iter()
@@ -318,7 +323,7 @@ impl Servers {
     }
 
     fn are_ready(&self, count: usize) -> bool {
-        let (sets, pods) = (self.list::<StatefulSet>(), self.list::<Pod>());
+        let (sets, pods) = (self.list::<StatefulSet>(SERVERS), self.pods(SERVERS));
         let Some(set) = sets.first() else {
             return false;
         };
@@ -336,7 +341,7 @@ impl Servers {
     pub fn addresses(&self) -> Vec<IpAddr> {
         let address =
             |object: &Value, field: &str, key: &str| object[field][key].as_str()?.parse().ok();
-        let services = self.list::<Service>();
+        let services = self.list::<Service>(SERVERS);
         let services: Vec<IpAddr> = services
             .iter()
             .filter_map(|one| address(one, "spec", "clusterIP"))
@@ -344,7 +349,7 @@ impl Servers {
         if !services.is_empty() {
             return services;
         }
-        self.list::<Pod>()
+        self.pods(SERVERS)
             .iter()
             .filter_map(|pod| address(pod, "status", "podIP"))
             .collect()
@@ -521,7 +526,7 @@ impl Servers {
     /// Returns the logs and Events of all Pods.
     pub fn logs_and_events(&self) -> String {
         let mut text = self.kubectl("get events -o yaml");
-        for pod in self.get("pods") {
+        for pod in self.pods("") {
             let name = pod["metadata"]["name"].as_str().unwrap();
             // A container that has not started must not hide the logs of those before it.
             let logs = [

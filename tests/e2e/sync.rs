@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-const WEB: &str = "pods -l app.kubernetes.io/name=web";
+const WEB: &str = "app.kubernetes.io/name=web";
 const REPLICAS: usize = 5;
 
 /// Applies clients with `convene sync`, but without the port of the node, since the Pod Security
@@ -52,7 +52,7 @@ fn instances(servers: &Servers) -> BTreeSet<String> {
 
 /// The addresses of the application's Pods, without those that stop.
 fn pods(servers: &Servers) -> BTreeSet<String> {
-    let pods = servers.get(WEB).into_iter();
+    let pods = servers.pods(WEB).into_iter();
     pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
         .map(|pod| pod["status"]["podIP"].as_str().unwrap().to_owned())
         .collect()
@@ -76,18 +76,18 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     run_clients(&servers, false);
     servers.wait_for("the end of the clients", || {
         servers
-            .get("pods -l app.kubernetes.io/component=client")
+            .pods("app.kubernetes.io/component=client")
             .is_empty()
     });
     servers.kubectl("rollout restart deployment web");
-    let new_pod = || servers.get(WEB).into_iter().find(|pod| !is_ready(pod));
+    let new_pod = || servers.pods(WEB).into_iter().find(|pod| !is_ready(pod));
     let is_running = |pod: Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     servers.wait_for("a Pod that waits for Consul", || {
         new_pod().is_some_and(is_running)
     });
     // The old Pods stay Ready, although Consul lists none of them.
     assert_eq!(
-        servers.get(WEB).iter().filter(|pod| is_ready(pod)).count(),
+        servers.pods(WEB).iter().filter(|pod| is_ready(pod)).count(),
         REPLICAS
     );
     run_clients(&servers, true);
