@@ -3,8 +3,8 @@
 
 use super::others::{Other, Others};
 use super::this_server::{ThisServer, this_server};
-use crate::consul::RaftPeer;
 use crate::consul::rpc::Connection;
+use crate::consul::{Access, RaftPeer};
 use crate::report::failure::Failure;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
@@ -60,13 +60,8 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
     };
     let others = others.find(&listed).await?;
     let other_leader = other_leader(context, &this, &discovery).await;
-    let leader = if this.is_candidate {
-        None
-    } else {
-        agent.leader().await.ok().flatten()
-    };
     Ok(RecoveryFacts {
-        leader,
+        leader: own_leader(agent).await,
         other_leader,
         has_data: context.data.state()?.is_some_and(|state| state.in_cluster),
         others,
@@ -94,6 +89,15 @@ pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
         config.sources.insert(0, Source::StatefulSet);
     }
     discover(&config, context.kube.as_ref(), &context.own_addresses()).await
+}
+
+/// Returns the leader that this server's agent names, unless the agent is a candidate. Asks for its
+/// state last, since it may have won an election a moment ago.
+async fn own_leader(agent: &Access) -> Option<SocketAddr> {
+    let leader = agent.leader().await.ok().flatten()?;
+    let described = agent.describe().await;
+    let is_candidate = described.is_ok_and(|described| described.is_candidate());
+    (!is_candidate).then_some(leader)
 }
 
 async fn other_leader(context: &Context, this: &ThisServer, discovery: &Discovery) -> OtherLeader {

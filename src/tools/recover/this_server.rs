@@ -20,8 +20,6 @@ pub struct ThisServer {
     pub node_id: String,
     /// Whether this server's agent runs.
     pub runs: bool,
-    /// Whether this server's agent says that it asks for votes.
-    pub is_candidate: bool,
     /// The end of this server's Raft log. `None` if this server's agent does not tell.
     pub log_end: Option<LogEnd>,
     /// The Raft configuration that this server knows, including this server itself. Empty if this
@@ -89,7 +87,6 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     Ok(node_id.map(|node_id| ThisServer {
         node_id,
         runs,
-        is_candidate: described.as_ref().is_some_and(AgentSelf::is_candidate),
         log_end,
         raft_peers,
         cluster_id: files.ok().and_then(|files| files.cluster_id),

@@ -3,6 +3,7 @@
 use super::{recover, refused};
 use crate::check::serve_agent;
 use crate::run::agent;
+use crate::support::http::serve;
 use crate::support::kubernetes::{Kubernetes, NAMESPACE};
 use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
@@ -11,6 +12,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
@@ -163,6 +165,24 @@ fn only_a_candidate_recovers_although_it_names_a_leader() {
         let has_peers_json = first.data.join("raft/peers.json").exists();
         assert_eq!(has_peers_json, recovers, "{state}");
     }
+}
+
+#[test]
+fn a_candidate_that_wins_while_convene_looks_recovers_nothing() {
+    let (_kubernetes, [first, ..]) = three();
+    let mut answers = leaderless(&first, 9);
+    answers["/v1/status/leader"] = answers["/v1/status/peers"][0].clone();
+    let has_won = AtomicBool::new(false);
+    serve(SocketAddr::new(first.ip, 8500), move |request| {
+        let mut answer = answers[&request.path].clone();
+        if request.path == "/v1/agent/self" {
+            let leads = has_won.swap(true, SeqCst);
+            answer["Stats"]["raft"]["state"] = json!(if leads { "Leader" } else { "Candidate" });
+        }
+        Some((200, answer))
+    });
+    assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
+    assert!(!first.data.join("raft/peers.json").exists());
 }
 
 #[test]
