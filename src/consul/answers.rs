@@ -139,8 +139,7 @@ impl AgentSelf {
 
     /// Whether this server is the leader.
     pub fn leads(&self) -> bool {
-        let raft = self.stats.get("raft").and_then(|raft| raft.get("state"));
-        raft.is_some_and(|state| state == "Leader")
+        self.raft_text("state") == Some("Leader")
     }
 
     /// The address at which the agent listens for other servers.
@@ -150,15 +149,18 @@ impl AgentSelf {
     }
 
     pub fn raft(&self, key: &str) -> Option<u64> {
-        self.stats.get("raft")?.get(key)?.parse().ok()
+        self.raft_text(key)?.parse().ok()
+    }
+
+    fn raft_text(&self, key: &str) -> Option<&str> {
+        self.stats.get("raft")?.get(key).map(String::as_str)
     }
 
     /// Whether the server asks for votes. It has no leader then, whatever `/v1/status/leader` says:
     /// if a leader fails while it transfers leadership, its successor can go on naming it until an
     /// election succeeds (1.22.6).
     pub fn is_candidate(&self) -> bool {
-        let state = self.stats.get("raft").and_then(|raft| raft.get("state"));
-        state.is_some_and(|state| state == "Candidate")
+        self.raft_text("state") == Some("Candidate")
     }
 
     /// The agent's own copy of the Raft configuration. It is among the counters, as a text that Go
@@ -166,11 +168,7 @@ impl AgentSelf {
     /// `/v1/operator/raft/configuration?stale`, it is there even before the agent has seen a
     /// leader.
     pub fn raft_peers(&self) -> Vec<RaftPeer> {
-        let text = self
-            .stats
-            .get("raft")
-            .and_then(|raft| raft.get("latest_configuration"))
-            .map_or("", String::as_str);
+        let text = self.raft_text("latest_configuration").unwrap_or_default();
         text.split('{').filter_map(parse_raft_peer).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Tests convene in the servers of HashiCorp's Helm chart. First, only the servers' image changes.
 //! Then `deploy/hashicorp-chart` is added. At the end, both changes are undone.
 
-use crate::support::{Servers, TOKEN, Voter, is_ready, run};
+use crate::support::{SERVERS, Servers, TOKEN, Voter, is_ready, run};
 use reqwest::Method;
 use serde_json::json;
 use std::net::TcpStream;
@@ -79,9 +79,8 @@ fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> 
 /// vote all the time.
 fn update_steadily(servers: &Servers) {
     // The test finds the servers' own Services by this label, and queries the servers there.
-    let label = "app.kubernetes.io/component=server";
     servers.kubectl(&format!(
-        "label services consul-server-0 consul-server-1 consul-server-2 {label}"
+        "label services consul-server-0 consul-server-1 consul-server-2 {SERVERS}"
     ));
     let before = servers.all_vote(3);
     let service_of = |voter: &Voter| {
