@@ -54,8 +54,8 @@ pub async fn check(what: Probe, config: &Config) -> Result<String, Failure> {
 
 /// Checks whether the agent is ready. The leader must list a server as a voter at its current
 /// address, and the server must have applied the leader's log. If the token has no right to read
-/// this list, it is enough that the server is a Raft peer. A client is ready if it knows a leader
-/// and a live server.
+/// this list, it is enough that the server is a Raft peer. Without `agent:read`, the log is not
+/// checked. A client is ready if it knows a leader and a live server.
 pub async fn ready(
     agent: &Access,
     state: Option<&State>,
@@ -64,6 +64,15 @@ pub async fn ready(
     let leader = leader(agent).await?;
     let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
     let described = match described {
+        // Tokens are part of the log. After a restart, a server knows only those of its last
+        // snapshot, while heartbeats already tell it who leads.
+        Err(error) if error.is_unknown_token() && is_token_known(&configuration) => {
+            return Err(Failure::new(
+                Reason::NotCaughtUp,
+                "this server has not applied the leader's log yet: only the leader knows convene's \
+                 ACL token",
+            ));
+        }
         Err(error) if error.is_denied() => None,
         described => Some(described.map_err(|error| unavailable(&error))?),
     };
@@ -89,6 +98,14 @@ pub async fn ready(
         log::check(agent, described, leader, data).await?;
     }
     Ok(format!("ready: {line}, leader {leader}"))
+}
+
+/// Whether an answer shows that Consul knows the token, although the token may lack a right.
+fn is_token_known<T>(answer: &Result<T, Error>) -> bool {
+    match answer {
+        Ok(_) => true,
+        Err(error) => error.is_denied() && !error.is_unknown_token(),
+    }
 }
 
 /// Checks whether this server votes, as far as the token may see that. Returns what the server is.

@@ -91,6 +91,39 @@ fn a_server_is_ready_as_a_healthy_voter() {
     }
 }
 
+#[test]
+fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
+    const UNKNOWN: &str = "ACL not found";
+    const DENIED: &str = "Permission denied";
+    // How the server's own agent refuses the token, and how the leader does.
+    for (own, leaders, code, begin) in [
+        (UNKNOWN, None, 1, "NotCaughtUp"),
+        (UNKNOWN, Some(DENIED), 1, "NotCaughtUp"),
+        // The token does not exist yet, or lacks rights. No wait would change that.
+        (UNKNOWN, Some(UNKNOWN), 0, "ready"),
+        (DENIED, Some(DENIED), 0, "ready"),
+    ] {
+        let mut server = fake("");
+        let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        let answers = healthy(&server);
+        serve(SocketAddr::new(server.ip, 8500), move |request| {
+            let refusal = match request.path.as_str() {
+                "/v1/agent/self" => Some(own),
+                "/v1/operator/raft/configuration" => leaders,
+                _ => None,
+            };
+            Some(match refusal {
+                Some(refusal) => (403, json!(refusal)),
+                None => (200, answers[&request.path].clone()),
+            })
+        });
+        let answer = server.convene(["check", "ready"]).output().unwrap();
+        assert_eq!(answer.status.code(), Some(code), "{answer:?}");
+        assert!(answer.stdout.starts_with(begin.as_bytes()), "{answer:?}");
+    }
+}
+
 /// A server beside a leader whose log ends at entry 9.
 struct Follower {
     server: Server,
