@@ -47,20 +47,21 @@ pub async fn check(what: Probe, config: &Config) -> Result<String, Failure> {
         Probe::Ready => {
             let data = DataDir::open(&config.data_dir).ok();
             let state = data.as_ref().and_then(|data| data.state().ok().flatten());
-            ready(agent, state.as_ref(), data.as_ref()).await
+            ready(config, state.as_ref(), data.as_ref()).await
         }
     }
 }
 
 /// Checks whether the agent is ready. The leader must list a server as a voter at its current
 /// address, and the server must have applied the leader's log. If the token has no right to read
-/// this list, it is enough that the server is a Raft peer. Without `agent:read`, the log is not
-/// checked. A client is ready if it knows a leader and a live server.
+/// this list, it is enough that the server is a Raft peer. Without `agent:read`, it is enough that
+/// the server has received the log. A client is ready if it knows a leader and a live server.
 pub async fn ready(
-    agent: &Access,
+    config: &Config,
     state: Option<&State>,
     data: Option<&DataDir>,
 ) -> Result<String, Failure> {
+    let agent = &config.access;
     let leader = leader(agent).await?;
     let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
     let described = match described {
@@ -94,8 +95,12 @@ pub async fn ready(
         }
     }
     let line = membership(agent, state, described.as_ref(), configuration).await?;
-    if let (Some(described), Some(data)) = (&described, data) {
-        log::check(agent, described, leader, data).await?;
+    if let Some(data) = data {
+        if let Some(described) = &described {
+            log::check_applied(agent, described, leader, data).await?;
+        } else if let Some(advertise) = state.and_then(|state| state.advertise) {
+            log::check_received(config, advertise, leader, data).await?;
+        }
     }
     Ok(format!("ready: {line}, leader {leader}"))
 }

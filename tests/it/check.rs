@@ -8,10 +8,14 @@ use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::{needs_consul, needs_unshare};
 use serde_json::{Value, json};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+/// How Consul refuses a token that it does not know, and one that lacks a right.
+const UNKNOWN: &str = "ACL not found";
+const DENIED: &str = "Permission denied";
 
 /// Returns what a healthy server's agent answers: the JSON for each path of the HTTP API.
 pub fn healthy(server: &Server) -> Value {
@@ -93,9 +97,6 @@ fn a_server_is_ready_as_a_healthy_voter() {
 
 #[test]
 fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
-    const UNKNOWN: &str = "ACL not found";
-    const DENIED: &str = "Permission denied";
-    // How the server's own agent refuses the token, and how the leader does.
     for (own, leaders, code, begin) in [
         (UNKNOWN, None, 1, "NotCaughtUp"),
         (UNKNOWN, Some(DENIED), 1, "NotCaughtUp"),
@@ -103,25 +104,71 @@ fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
         (UNKNOWN, Some(UNKNOWN), 0, "ready"),
         (DENIED, Some(DENIED), 0, "ready"),
     ] {
-        let mut server = fake("");
-        let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
-        assert_eq!(init(&mut server, &ALONE, &command), 0);
-        let answers = healthy(&server);
-        serve(SocketAddr::new(server.ip, 8500), move |request| {
-            let refusal = match request.path.as_str() {
-                "/v1/agent/self" => Some(own),
-                "/v1/operator/raft/configuration" => leaders,
-                _ => None,
-            };
-            Some(match refusal {
-                Some(refusal) => (403, json!(refusal)),
-                None => (200, answers[&request.path].clone()),
-            })
-        });
-        let answer = server.convene(["check", "ready"]).output().unwrap();
-        assert_eq!(answer.status.code(), Some(code), "{answer:?}");
-        assert!(answer.stdout.starts_with(begin.as_bytes()), "{answer:?}");
+        let server = started();
+        serve_with_acls(&server, healthy(&server), own, leaders);
+        probe_says(&server, code, begin);
     }
+}
+
+#[test]
+fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
+    // Where the server's own log ends, and where the leader's does. `None` if nothing answers.
+    for (own, leaders, code, begin) in [
+        (Some(8), Some(9), 1, "NotCaughtUp"),
+        (Some(9), Some(9), 0, "ready"),
+        // What is unknown must not keep a server unready for ever.
+        (Some(0), Some(9), 0, "ready"),
+        (None, Some(9), 0, "ready"),
+        (Some(8), None, 0, "ready"),
+    ] {
+        let (server, leader) = (started(), new_ip());
+        for (ip, log_end) in [(server.ip, own), (leader, leaders)] {
+            if let Some(log_end) = log_end {
+                serve_log(ip, log_end);
+            }
+        }
+        let mut answers = healthy(&server);
+        answers["/v1/status/leader"] = json!(format!("{leader}:8300"));
+        serve_with_acls(&server, answers, DENIED, Some(DENIED));
+        probe_says(&server, code, begin);
+    }
+}
+
+/// Returns a server for which `convene init` has run.
+fn started() -> Server {
+    let mut server = fake("");
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    server
+}
+
+/// Simulates an agent with ACLs. `own` is how it refuses the token, and `leaders` how its leader
+/// does.
+fn serve_with_acls(
+    server: &Server,
+    answers: Value,
+    own: &'static str,
+    leaders: Option<&'static str>,
+) {
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        let refusal = match request.path.as_str() {
+            "/v1/agent/self" => Some(own),
+            "/v1/operator/raft/configuration" => leaders,
+            _ => None,
+        };
+        Some(match refusal {
+            Some(refusal) => (403, json!(refusal)),
+            None => (200, answers[&request.path].clone()),
+        })
+    });
+}
+
+/// Checks the result of `convene check ready`, beside the server's own process.
+#[track_caller]
+fn probe_says(server: &Server, code: i32, begin: &str) {
+    let answer = server.convene(["check", "ready"]).output().unwrap();
+    assert_eq!(answer.status.code(), Some(code), "{answer:?}");
+    assert!(answer.stdout.starts_with(begin.as_bytes()), "{answer:?}");
 }
 
 /// A server beside a leader whose log ends at entry 9.
@@ -172,9 +219,14 @@ impl Follower {
 /// Returns the address of a new leader whose log ends at this entry.
 fn leader(log_end: u64) -> String {
     let ip = new_ip();
+    serve_log(ip, log_end);
+    format!("{ip}:8300")
+}
+
+/// Serves the port of a server whose log ends at this entry.
+fn serve_log(ip: IpAddr, log_end: u64) {
     let raft = json!({"last_log_term": "1", "last_log_index": log_end.to_string()});
     serve_peer(ip, json!({"/v1/agent/self": {"Stats": {"raft": raft}}}));
-    format!("{ip}:8300")
 }
 
 #[test]

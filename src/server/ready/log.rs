@@ -10,17 +10,21 @@ use crate::consul::sockets::names_at;
 use crate::consul::{Access, AgentSelf, Error};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
+use crate::settings::Config;
 use crate::volume::{DataDir, LOG_APPLIED};
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Consul hands at most this many entries at once from its log to its data (`MaxAppendEntries` in
 /// hashicorp/raft).
 const BATCH: u64 = 64;
 /// The time between two looks at the agent. In this time, the agent applies one batch.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long a server may take to tell where its log ends. Kubernetes ends a probe after 1 s by
+/// default.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What convene remembers of one start of the agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +34,32 @@ struct CatchUp {
     leader: Option<SocketAddr>,
     /// The end of the leader's log when the agent first saw this leader.
     log_end: u64,
+    /// Whether the server has caught up, as far as convene can tell.
     is_applied: bool,
+}
+
+impl CatchUp {
+    /// Returns what is remembered of the start whose sockets are `agent`.
+    fn read(data: &DataDir, agent: &[String]) -> Option<Self> {
+        let text = data.read(LOG_APPLIED).ok()??;
+        let known: Self = serde_json::from_str(&text).ok()?;
+        (known.agent == agent).then_some(known)
+    }
+
+    /// Remembers this, and fails if the server has not caught up: it has reached the entry `index`.
+    /// Succeeds if this cannot be remembered, for example since the volume is full.
+    fn conclude(&self, data: &DataDir, index: u64) -> Result<(), Failure> {
+        let saved = serde_json::to_string(self).map(|text| data.note(LOG_APPLIED, &text));
+        if self.is_applied || !matches!(saved, Ok(Ok(()))) {
+            return Ok(());
+        }
+        let message = format!(
+            "this server still catches up with the leader's log, so its own answers lack data: it \
+             has reached entry {index} of {}",
+            self.log_end
+        );
+        Err(Failure::new(Reason::NotCaughtUp, message))
+    }
 }
 
 /// How far an agent has applied its log.
@@ -61,8 +90,8 @@ impl Applied {
 }
 
 /// Fails until this server has applied what the leader's log had when the agent first saw this
-/// leader. Succeeds if that cannot be remembered, for example since the volume is full.
-pub async fn check(
+/// leader.
+pub async fn check_applied(
     agent: &Access,
     described: &AgentSelf,
     leader: SocketAddr,
@@ -73,9 +102,7 @@ pub async fn check(
         return Ok(());
     };
     let this = described.server_socket().map(names_at).unwrap_or_default();
-    let known = data.read(LOG_APPLIED).ok().flatten();
-    let known = known.and_then(|text| serde_json::from_str::<CatchUp>(&text).ok());
-    let known = known.filter(|known| known.agent == this);
+    let known = CatchUp::read(data, &this);
     if known.as_ref().is_some_and(|known| known.is_applied) {
         return Ok(());
     }
@@ -94,16 +121,49 @@ pub async fn check(
         let later = later.as_ref().and_then(Applied::of);
         progress.is_applied = later.is_some_and(|later| applied.has(later, progress.log_end));
     }
-    let saved = serde_json::to_string(&progress).map(|text| data.note(LOG_APPLIED, &text));
-    if progress.is_applied || !matches!(saved, Ok(Ok(()))) {
+    progress.conclude(data, applied.index)
+}
+
+/// Does the same as [`check_applied`] without a token, as far as that is possible: the server port
+/// tells where a server's log ends, but not how far it is applied. If a port does not tell, the
+/// server counts as caught up, since it might never tell.
+pub async fn check_received(
+    config: &Config,
+    advertise: IpAddr,
+    leader: SocketAddr,
+    data: &DataDir,
+) -> Result<(), Failure> {
+    let ports = config.own_server_ports(Some(advertise));
+    let this: Vec<String> = ports.into_iter().flat_map(names_at).collect();
+    let known = CatchUp::read(data, &this);
+    if known.as_ref().is_some_and(|known| known.is_applied) {
         return Ok(());
     }
-    let message = format!(
-        "this server still applies its log, so its own answers lack data: it has reached entry {} \
-         of {}",
-        applied.index, progress.log_end
+    let own = SocketAddr::new(advertise, config.server_port);
+    let (own_end, leaders_end) = tokio::join!(
+        last_index(&config.access, own),
+        last_index(&config.access, leader)
     );
-    Err(Failure::new(Reason::NotCaughtUp, message))
+    let first_end = known
+        .filter(|known| known.leader == Some(leader))
+        .map(|known| known.log_end);
+    // If one of the two is unknown, there is nothing to wait for.
+    let (index, log_end) = own_end.zip(first_end.or(leaders_end)).unwrap_or_default();
+    let progress = CatchUp {
+        agent: this,
+        leader: Some(leader),
+        log_end,
+        is_applied: index >= log_end,
+    };
+    progress.conclude(data, index)
+}
+
+/// Asks a server for the index of the last entry in its log. A server with a snapshot and an empty
+/// log answers 0, which says nothing.
+async fn last_index(agent: &Access, server: SocketAddr) -> Option<u64> {
+    let end = async { Connection::connect(agent, server).await?.log_end().await };
+    let (_, index) = timeout(ANSWER_TIMEOUT, end).await.ok()?.ok()?;
+    (index > 0).then_some(index)
 }
 
 /// The index of the last entry in the leader's log. If the leader does not tell, this is the last

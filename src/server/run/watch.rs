@@ -249,7 +249,7 @@ async fn confirm(context: &Context, state: &State) -> Result<(), Reason> {
     if context.config.role == Role::Client {
         return Ok(());
     }
-    let line = ready(&context.config.access, Some(state), Some(&context.data))
+    let line = ready(&context.config, Some(state), Some(&context.data))
         .await
         .map_err(|failure| failure.reason)?;
     match confirm_ready(context).await {
