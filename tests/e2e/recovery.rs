@@ -85,17 +85,7 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
     assert!(!events.is_empty());
 
     for server in &after[1..] {
-        let wipe = [
-            "exec",
-            &server.name,
-            "-c",
-            "consul",
-            "--",
-            "sh",
-            "-c",
-            "busybox rm -rf /consul/data/*",
-        ];
-        servers.try_kubectl(&wipe).unwrap();
+        servers.wipe(&server.name);
     }
     delete();
     // Only this loss lasts, so that a test can wait for it. Ask Raft for the server's state: a

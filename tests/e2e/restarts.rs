@@ -1,6 +1,6 @@
 //! Tests that the cluster keeps working, for every reason that Kubernetes has to stop a server.
 
-use crate::support::{SERVERS, Servers, Voter, Writes};
+use crate::support::{SERVERS, Servers, Voter, Writes, is_ready};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -35,11 +35,14 @@ fn drain(servers: &Servers) {
         );
         servers.try_kubectl(&["create", "--raw", &path, "-f", file.to_str().unwrap()])
     };
+    let first = || servers.get("pod consul-server-0").remove(0);
+    let before = first();
     // Kubernetes counts the server that became ready last only after a moment.
     servers.wait_for("the first eviction", || evict("consul-server-0").is_ok());
-    let refused = evict("consul-server-1").unwrap_err();
-    assert!(refused.contains("disruption budget"), "{refused}");
     servers.wait_for("the second eviction", || evict("consul-server-1").is_ok());
+    let after = first();
+    assert_ne!(after["metadata"]["uid"], before["metadata"]["uid"]);
+    assert!(is_ready(&after), "{after}");
 }
 
 /// Kills all agents at once, and waits until Kubernetes has restarted their containers.

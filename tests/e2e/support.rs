@@ -9,7 +9,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use kube::Resource;
-use reqwest::{Client, Method};
+use reqwest::{Client, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ pub struct Servers {
     /// The components of `deploy/components` for everything that is applied from now on.
     pub components: &'static [&'static str],
     client: Client,
-    /// The management token, until a request fails.
+    /// The management token of the component `secure`, until a server refuses it.
     token: Mutex<Option<String>>,
     kube: Kube,
     runtime: Runtime,
@@ -266,6 +266,15 @@ impl Servers {
         run(bash.envs(variables.iter().copied())).map(drop)
     }
 
+    /// Deletes the data of a server that runs. Tries again if the server has just created a file.
+    #[track_caller]
+    pub fn wipe(&self, server: &str) {
+        let script = "busybox rm -rf /consul/data/*";
+        self.repeat("an empty volume", || {
+            self.try_kubectl(&["exec", server, "-c", "consul", "--", "sh", "-c", script])
+        });
+    }
+
     /// Waits until Kubernetes has updated all Pods of a workload, such as `deployment/consul`.
     #[track_caller]
     pub fn rolled_out(&self, workload: &str) {
@@ -357,29 +366,35 @@ impl Servers {
 
     /// Sends a request to an agent. Returns `None` if the agent does not answer with success.
     pub fn ask(&self, method: Method, ip: IpAddr, path: &str, body: &str) -> Option<Value> {
-        let is_secure = self.components.contains(&"secure");
-        let base = if is_secure || self.components.contains(&"tls") {
+        let base = if self.components.contains(&"secure") || self.components.contains(&"tls") {
             format!("https://{ip}:8501")
         } else {
             format!("http://{ip}:8500")
         };
-        // Read the Secret only once, since a slow Kubernetes API would look like a slow Consul.
-        let mut token = self.token.lock().unwrap().take();
-        if token.is_none() && is_secure {
-            token = self.secret("consul-management-acl", "token");
-        }
-        let token = token.unwrap_or_else(|| TOKEN.to_owned());
         let request = self
             .client
             .request(method, base + path)
-            .header("X-Consul-Token", &token)
+            .header("X-Consul-Token", self.token())
             .body(body.to_owned());
-        let answer = self.runtime.block_on(async {
-            let answer = request.send().await.ok()?.error_for_status().ok()?;
-            serde_json::from_slice(&answer.bytes().await.ok()?).ok()
-        })?;
-        *self.token.lock().unwrap() = Some(token);
-        Some(answer)
+        self.runtime.block_on(async {
+            let answer = request.send().await.ok()?;
+            if answer.status() == StatusCode::FORBIDDEN {
+                *self.token.lock().unwrap() = None;
+            }
+            let body = answer.error_for_status().ok()?.bytes().await.ok()?;
+            serde_json::from_slice(&body).ok()
+        })
+    }
+
+    /// Returns the management token. Reads its Secret as rarely as possible, since a slow
+    /// Kubernetes API would look like a slow Consul.
+    fn token(&self) -> String {
+        let mut token = self.token.lock().unwrap().clone();
+        if token.is_none() && self.components.contains(&"secure") {
+            token = self.secret("consul-management-acl", "token");
+            self.token.lock().unwrap().clone_from(&token);
+        }
+        token.unwrap_or_else(|| TOKEN.to_owned())
     }
 
     /// Returns the status code of a GET request, or `None` if there is no answer. `IP` in the URL

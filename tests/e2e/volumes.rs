@@ -55,17 +55,7 @@ fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
 fn disks_that_are_wiped_under_their_claims_bootstrap_nothing_by_themselves() {
     let (servers, before) = Servers::formed_with(&[]);
     for server in &before {
-        let wipe = [
-            "exec",
-            &server.name,
-            "-c",
-            "consul",
-            "--",
-            "sh",
-            "-c",
-            "busybox rm -rf /consul/data/*",
-        ];
-        servers.try_kubectl(&wipe).unwrap();
+        servers.wipe(&server.name);
     }
     servers.kubectl("delete pod --all --force --grace-period=0");
     servers.wait_for("servers that wait", || {
