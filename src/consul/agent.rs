@@ -1,7 +1,7 @@
 //! Everything that one server's agent says about its cluster, asked from outside of its Pod.
 
 use super::remote::Remote;
-use super::rpc::{Connection, LogEnd};
+use super::rpc::{Connection, LogEnd, known_end};
 use super::{AgentSelf, CaRoots, Error, Member, RaftConfiguration, RaftServer};
 use reqwest::Method;
 use serde::Deserialize;
@@ -228,11 +228,6 @@ async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
         Err(Error::Status { status: 404, .. }) => Some(0),
         Err(_) => None,
     }
-}
-
-/// A server that was just recovered has a snapshot and an empty log, and reports the index 0.
-fn known_end(end: LogEnd) -> Option<LogEnd> {
-    (end.1 > 0).then_some(end)
 }
 
 /// Consul before 1.15.5 ignores the filter.

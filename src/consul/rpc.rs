@@ -116,6 +116,11 @@ struct HealthCheck {
     status: String,
 }
 
+/// A server that was just recovered has a snapshot and an empty log, and reports the index 0.
+pub fn known_end(end: LogEnd) -> Option<LogEnd> {
+    (end.1 > 0).then_some(end)
+}
+
 /// Connects to a server, and tries a second time if there is no answer. Then the error is
 /// [`ErrorKind::TimedOut`].
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {

@@ -5,7 +5,7 @@
 //! saw this leader, and it succeeds only once for each start of the agent. `convene check ready` is
 //! a new process each time, so this is remembered on the volume.
 
-use crate::consul::rpc::Connection;
+use crate::consul::rpc::{Connection, LogEnd, known_end};
 use crate::consul::sockets::names_at;
 use crate::consul::{Access, AgentSelf, Error};
 use crate::report::failure::Failure;
@@ -140,15 +140,15 @@ pub async fn check_received(
         return Ok(());
     }
     let own = SocketAddr::new(advertise, config.server_port);
-    let (own_end, leaders_end) = tokio::join!(
-        last_index(&config.access, own),
-        last_index(&config.access, leader)
-    );
-    let first_end = known
-        .filter(|known| known.leader == Some(leader))
-        .map(|known| known.log_end);
+    let leaders_end = async {
+        match known.filter(|known| known.leader == Some(leader)) {
+            Some(known) => Some(known.log_end),
+            None => last_index(&config.access, leader).await,
+        }
+    };
+    let (own_end, leaders_end) = tokio::join!(last_index(&config.access, own), leaders_end);
     // If one of the two is unknown, there is nothing to wait for.
-    let (index, log_end) = own_end.zip(first_end.or(leaders_end)).unwrap_or_default();
+    let (index, log_end) = own_end.zip(leaders_end).unwrap_or_default();
     let progress = CatchUp {
         agent: this,
         leader: Some(leader),
@@ -158,12 +158,11 @@ pub async fn check_received(
     progress.conclude(data, index)
 }
 
-/// Asks a server for the index of the last entry in its log. A server with a snapshot and an empty
-/// log answers 0, which says nothing.
+/// The index of the last entry in a server's log. `None` if the server does not tell in time.
 async fn last_index(agent: &Access, server: SocketAddr) -> Option<u64> {
-    let end = async { Connection::connect(agent, server).await?.log_end().await };
-    let (_, index) = timeout(ANSWER_TIMEOUT, end).await.ok()?.ok()?;
-    (index > 0).then_some(index)
+    let answer = timeout(ANSWER_TIMEOUT, ask_log_end(agent, server)).await;
+    let (_, index) = known_end(answer.ok()?.ok()?)?;
+    Some(index)
 }
 
 /// The index of the last entry in the leader's log. If the leader does not tell, this is the last
@@ -173,9 +172,12 @@ async fn log_end(agent: &Access, described: &AgentSelf, leader: SocketAddr) -> u
     if described.leads() {
         return described.raft("last_log_index").unwrap_or(committed);
     }
-    let end = async { Connection::connect(agent, leader).await?.log_end().await };
-    let end: Result<_, Error> = end.await;
+    let end = ask_log_end(agent, leader).await;
     end.map_or(committed, |(_, index)| index)
+}
+
+async fn ask_log_end(agent: &Access, server: SocketAddr) -> Result<LogEnd, Error> {
+    Connection::connect(agent, server).await?.log_end().await
 }
 
 #[cfg(test)]
