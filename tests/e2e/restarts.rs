@@ -39,7 +39,11 @@ fn drain(servers: &Servers) {
     let before = first();
     // Kubernetes counts the server that became ready last only after a moment.
     servers.wait_for("the first eviction", || evict("consul-server-0").is_ok());
-    servers.wait_for("the second eviction", || evict("consul-server-1").is_ok());
+    // On a slow machine, the first server may be back already.
+    if let Err(refused) = evict("consul-server-1") {
+        assert!(refused.contains("disruption budget"), "{refused}");
+        servers.wait_for("the second eviction", || evict("consul-server-1").is_ok());
+    }
     let after = first();
     assert_ne!(after["metadata"]["uid"], before["metadata"]["uid"]);
     assert!(is_ready(&after), "{after}");
