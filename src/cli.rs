@@ -73,7 +73,7 @@ pub enum Command {
     /// Prepare the agent's stop (preStop hook)
     ///
     /// Does everything that `run` does on SIGTERM before it stops the agent. A server that only
-    /// restarts stays in the cluster.
+    /// restarts stays in the cluster. To make a server leave by hand, add `--leave=always`.
     Leave(LeaveArgs),
     /// Check whether the agent is ready, live or joined (probe)
     ///

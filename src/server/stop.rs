@@ -18,8 +18,9 @@ use crate::server::context::Context;
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use crate::volume::State;
-use cause::{Cause, Plan, plan};
+use cause::{Cause, Plan, how_to_leave, plan, why_stay};
 use k8s_openapi::api::core::v1::Pod;
+use leadership::Successor;
 use leave::Left;
 use nix::sys::signal::Signal;
 use preconditions::other_voters;
@@ -72,7 +73,7 @@ impl Trigger {
 /// The result of the steps before the agent stops, and how to stop the agent.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The signal that stops the agent. On SIGINT, the agent leaves the cluster first.
+    /// The signal that stops the agent.
     pub signal: Signal,
     /// How long the agent may take to stop after the signal.
     pub kill_after: Duration,
@@ -90,8 +91,6 @@ struct Shutdown<'a> {
     successors: BTreeSet<SocketAddr>,
     begun: Instant,
     grace_period: Duration,
-    /// The signal that stops the agent. `None` if kubelet stops it.
-    signal: Option<Signal>,
     left: Left,
     /// What each step did. The last Event reports these texts.
     steps: Vec<String>,
@@ -146,8 +145,6 @@ pub async fn shut_down(
         state,
         begun,
         grace_period: stop.grace_period.unwrap_or(args.grace_period),
-        // SIGINT would make the agent leave. Only `leave_by_signal` chooses it.
-        signal: signal.map(|_| Signal::SIGTERM),
         left: Left::No,
         steps: Vec::new(),
         durations: BTreeMap::new(),
@@ -156,7 +153,8 @@ pub async fn shut_down(
         Plan::Stop => {
             // The container may restart because its node shuts down, and a person may stop one
             // server by deleting the StatefulSet first. So use a short time to transfer leadership.
-            let _ = timeout(QUICK_TIMEOUT, shutdown.transfer_leadership()).await;
+            let transfer = shutdown.transfer_leadership(Successor::Restarted);
+            let _ = timeout(QUICK_TIMEOUT, transfer).await;
             (Reason::Stopping, Ok(()))
         }
         Plan::Restart => {
@@ -172,14 +170,19 @@ pub async fn shut_down(
         shutdown.steps.push(failure.message.clone());
     }
     shutdown.report(reason).await;
-    // An agent that gets SIGINT leaves by itself, which takes longer than a stop.
-    let leaves = shutdown.signal == Some(Signal::SIGINT);
-    let rest = shutdown
-        .last_moment(STOP_RESERVE)
-        .saturating_duration_since(Instant::now());
+    // A person who types `convene leave` expects a leave.
+    if trigger == Trigger::PreStop && plan != Plan::Leave {
+        let fix = how_to_leave(stop.leave_override);
+        info!(
+            fix,
+            "this server stays in the cluster, since {}",
+            why_stay(stop.cause, leave)
+        );
+    }
     Outcome {
-        signal: shutdown.signal.unwrap_or(Signal::SIGTERM),
-        kill_after: if leaves { rest } else { KILL_AFTER },
+        // SIGINT could make the agent leave.
+        signal: Signal::SIGTERM,
+        kill_after: KILL_AFTER,
         result,
     }
 }

@@ -1,14 +1,18 @@
 //! The agent's command line: its flags, and the configuration that results from them and from the
 //! files that they name.
 
+mod running;
+
+pub use running::{RunningAgent, running_agent};
+
 use super::agent_config::{AgentConfig, Format, absolute, parse_bool};
 use super::{DEFAULT_DATA_DIR, variable};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
+use crate::volume::RENDERED_CONFIG;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -23,6 +27,12 @@ pub struct AgentCommand {
     pub words: Vec<OsString>,
     /// The configuration from the command's flags and files, as far as convene can read them.
     pub config: AgentConfig,
+    /// The part of `config` that flags set. No file can override these settings.
+    pub flags: AgentConfig,
+    /// The files and directories from which `config` was read.
+    pub files: Vec<PathBuf>,
+    /// Whether this is the command of a running agent, and no file has changed since its start.
+    pub is_in_force: bool,
     /// Whether the command starts an agent that keeps data. convene starts any other command
     /// unchanged.
     pub keeps_data: bool,
@@ -35,6 +45,13 @@ pub struct AgentCommand {
     pub unclear: Vec<String>,
 }
 
+/// Whether the file that convene wrote for the agent counts. It has none of the user's settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rendered {
+    Skip,
+    Read,
+}
+
 struct Flag {
     name: String,
     value: String,
@@ -45,11 +62,15 @@ impl AgentCommand {
     /// such as `"-encrypt KEY"`. convene refuses this itself, since Consul's error message would
     /// show the value, which may be a secret.
     pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
-        Self::read_in(words, env::current_dir().ok())
+        Self::read_in(words, env::current_dir().ok(), Rendered::Skip)
     }
 
     /// Reads the command of a process whose working directory is `directory`.
-    fn read_in(mut words: Vec<OsString>, directory: Option<PathBuf>) -> Result<Self, Failure> {
+    fn read_in(
+        mut words: Vec<OsString>,
+        directory: Option<PathBuf>,
+        rendered: Rendered,
+    ) -> Result<Self, Failure> {
         if words.first().is_some_and(|word| word == "agent") {
             words.insert(
                 0,
@@ -96,7 +117,7 @@ impl AgentCommand {
         // The entrypoint writes this variable into a configuration file before the agent starts.
         let local_config = variable("CONSUL_LOCAL_CONFIG")
             .filter(|_| programs.iter().any(|program| is_entrypoint(program)));
-        this.read_config(&flags, &local_config.unwrap_or_default());
+        this.read_config(&flags, &local_config.unwrap_or_default(), rendered);
         Ok(this)
     }
 
@@ -104,31 +125,9 @@ impl AgentCommand {
         [&self.words[..], &[last.to_owned()]].concat()
     }
 
-    /// Reads the command of a running agent, and returns its data directory too. Leaves out the
-    /// last argument if convene added it at the start: it has none of the user's settings.
-    fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
-        let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
-        let read = |words: &[OsString]| {
-            let agent = Self::read_in(words.to_vec(), directory.clone()).ok()?;
-            let directory = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
-            let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
-            Some((directory, agent))
-        };
-        // Read the files only once, since this happens in each exec probe.
-        if let Some((last, others)) = words.split_last()
-            && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
-            && let Some((directory, agent)) = read(others)
-            && let Ok(added) = fs::read(directory.join(crate::volume::RENDERED_CONFIG))
-            && as_json(&added) == Some(last)
-        {
-            return Some((directory, agent));
-        }
-        read(&words)
-    }
-
     /// Reads the files, then the flags, then the values of `-hcl`, as Consul does. Later settings
     /// override earlier ones.
-    fn read_config(&mut self, flags: &[Flag], local_config: &str) {
+    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered: Rendered) {
         let format = flags
             .iter()
             .rfind(|flag| flag.name == "config-format")
@@ -148,6 +147,12 @@ impl AgentCommand {
             .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
         {
             let path = absolute(Path::new(&flag.value), self.directory.as_deref());
+            let is_rendered = path
+                .as_ref()
+                .is_some_and(|path| path.ends_with(RENDERED_CONFIG));
+            if is_rendered && rendered == Rendered::Skip {
+                continue;
+            }
             let read = path
                 .ok_or_else(|| io::Error::other("the agent's working directory is unknown"))
                 .and_then(|path| self.read_files(&path, format, local));
@@ -188,10 +193,13 @@ impl AgentCommand {
                 "join" | "retry-join" => json!([value]),
                 _ => json!(value),
             };
+            self.flags.put(&key(name), value.clone());
             self.config.put(&key(name), value);
         }
         for flag in flags.iter().filter(|flag| flag.name == "hcl") {
             self.merge("-hcl", flag.value.as_bytes(), Format::Hcl);
+            // An error is the same as in the line above.
+            let _ = self.flags.merge(flag.value.as_bytes(), Format::Hcl);
         }
     }
 
@@ -204,11 +212,6 @@ impl AgentCommand {
         format: Option<Format>,
         local: Option<(&Path, &str)>,
     ) -> io::Result<()> {
-        // Skip the file that convene itself wrote at the last start: it has none of the user's
-        // settings.
-        if path.ends_with(crate::volume::RENDERED_CONFIG) {
-            return Ok(());
-        }
         let mut files: Vec<PathBuf> = if path.is_dir() {
             fs::read_dir(path)?
                 .map(|entry| Ok(entry?.path()))
@@ -223,6 +226,8 @@ impl AgentCommand {
         );
         files.sort();
         files.dedup();
+        self.files.push(path.to_owned());
+        self.files.extend_from_slice(&files);
         for mut file in files {
             if let Some((_, content)) = local.filter(|(local, _)| *local == file) {
                 self.merge("CONSUL_LOCAL_CONFIG", content.as_bytes(), Format::Json);
@@ -258,10 +263,7 @@ impl AgentCommand {
 }
 
 /// Adds the flags of an agent's command to what its files say.
-pub(super) fn with_flags<'a>(
-    config: AgentConfig,
-    words: impl Iterator<Item = &'a str>,
-) -> AgentConfig {
+pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>) -> AgentConfig {
     let mut command = AgentCommand {
         config,
         ..AgentCommand::default()
@@ -270,59 +272,6 @@ pub(super) fn with_flags<'a>(
         command.put_flags(&flags);
     }
     command.config
-}
-
-/// An agent that runs in this container or on this machine.
-pub struct RunningAgent {
-    /// Its directory in `/proc`, whose name is the process ID.
-    pub process: PathBuf,
-    pub data_dir: PathBuf,
-    pub command: AgentCommand,
-}
-
-/// Returns the agents that run here and keep their data.
-pub fn running_agents() -> impl Iterator<Item = RunningAgent> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.filter_map(|entry| {
-        let process = entry.path();
-        let line = fs::read(process.join("cmdline")).unwrap_or_default();
-        let words = line
-            .split(|byte| *byte == 0)
-            .filter(|word| !word.is_empty());
-        let words: Vec<_> = words
-            .map(|word| OsStr::from_bytes(word).to_owned())
-            .collect();
-        // Look for the agent itself, and not for a program that starts it, such as convene.
-        if words.get(1).is_none_or(|word| word != "agent") {
-            return None;
-        }
-        let directory = fs::read_link(process.join("cwd")).ok();
-        let (data_dir, command) = AgentCommand::of_running(words, directory)?;
-        command.keeps_data.then_some(RunningAgent {
-            process,
-            data_dir,
-            command,
-        })
-    })
-}
-
-/// Returns the agent that runs in this container, and its data directory. On a machine with several
-/// agents, `data_dir` tells which one is meant. Returns `None` if there is none, or if it is not
-/// clear which one is meant.
-pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)> {
-    let wanted = data_dir.and_then(|wanted| fs::canonicalize(wanted).ok());
-    let mut found: Option<(PathBuf, AgentCommand)> = None;
-    for agent in running_agents() {
-        let directory = agent.data_dir;
-        if wanted.as_ref().is_some_and(|wanted| *wanted != directory) {
-            continue;
-        }
-        if found.as_ref().is_some_and(|(other, _)| *other != directory) {
-            return None;
-        }
-        found = Some((directory, agent.command));
-    }
-    found
 }
 
 /// Returns the key that means the same as a flag in a configuration file.
@@ -487,7 +436,12 @@ mod tests {
         .unwrap();
         let words = ["consul", "agent", "-data-dir=./data", "-config-dir=conf"];
         let read = |directory: Option<PathBuf>| {
-            AgentCommand::read_in(words.map(OsString::from).to_vec(), directory).unwrap()
+            AgentCommand::read_in(
+                words.map(OsString::from).to_vec(),
+                directory,
+                Rendered::Skip,
+            )
+            .unwrap()
         };
         let agent = read(Some(directory.path().to_owned()));
         assert_eq!(agent.unclear, [""; 0]);
@@ -553,26 +507,6 @@ mod tests {
                 "{words:?}: {:?}",
                 command.unclear
             );
-        }
-    }
-
-    #[test]
-    fn what_convene_added_is_no_setting_of_the_user() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path();
-        let data_dir = format!("-data-dir={}", path.display());
-        let added = r#"{"advertise_addr":"10.0.0.1","retry_join":[]}"#;
-        fs::create_dir(path.join("convene")).unwrap();
-        for (written, expected) in [(added, None), ("{}", Some("10.0.0.1"))] {
-            fs::write(path.join(crate::volume::RENDERED_CONFIG), written).unwrap();
-            let last = format!("-hcl={added}");
-            let words = ["consul", "agent", &data_dir, &last].map(OsString::from);
-            let config = AgentCommand::of_running(words.to_vec(), None)
-                .unwrap()
-                .1
-                .config;
-            assert_eq!(config.text("advertise_addr"), expected);
-            assert_eq!(config.text("data_dir"), path.to_str());
         }
     }
 

@@ -90,6 +90,25 @@ pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
     }
 }
 
+/// Says why [`plan`] is no leave, to a person who has typed `convene leave`.
+pub fn why_stay(cause: Cause, leave: Leave) -> &'static str {
+    match (leave, cause) {
+        (Leave::Never, _) => "--leave or the annotation convene.dev/leave says never",
+        (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
+        (_, Cause::TornDown) => "all servers stop, and keep their votes for their return",
+        (_, Cause::Unknown) => "the Kubernetes API does not say whether it returns",
+        _ => "it keeps its address, and is expected to return",
+    }
+}
+
+/// Says what makes a server leave in any case. The Pod's annotation overrides the flag.
+pub fn how_to_leave(leave_override: Option<Leave>) -> &'static str {
+    match leave_override {
+        Some(_) => "remove the annotation convene.dev/leave, and run convene leave --leave=always",
+        None => "convene leave --leave=always",
+    }
+}
+
 /// Asks Kubernetes why this server stops. Asks again until `limit` if Kubernetes does not answer.
 pub async fn find_cause(context: &Context, limit: Instant) -> StopRequest {
     loop {

@@ -21,37 +21,57 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 const COMMIT_PAUSE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Which server takes over leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Successor {
+    /// The one that will not restart soon. A rollout restarts the server with the highest number
+    /// first. So the servers with higher numbers than the leader have already restarted, the highest
+    /// one longest ago. The others will still restart, the lowest one last. In this order, a rollout
+    /// moves leadership once, or twice if the first server leads.
+    Restarted,
+    /// The one with the lowest number, which a scale-down keeps.
+    Lowest,
+    /// The same, but only if its number is lower than the leader's. So servers that stop together
+    /// never give leadership back to each other.
+    Lower,
+}
+
 /// Returns the servers that can take over leadership, the best one first. While a server receives
 /// the end of the log or applies it, nobody can write. So servers that are `behind` come last.
-///
-/// A rollout restarts the server with the highest number first. So the servers with higher numbers
-/// than the leader have already restarted, the highest one longest ago. The others will still
-/// restart, the lowest one last. In this order, a rollout moves leadership once, or twice if the
-/// first server leads.
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
     healthy: &BTreeSet<SocketAddr>,
     behind: &BTreeSet<SocketAddr>,
+    successor: Successor,
 ) -> Vec<&'a RaftServer> {
-    let number = |server: &RaftServer| Ordinal::of_pod(&server.node).map(|ordinal| ordinal.number);
-    let own = servers.iter().find(|server| server.leader).and_then(number);
-    let is_in = |servers: &BTreeSet<SocketAddr>, server: &RaftServer| {
-        server.socket().is_some_and(|at| servers.contains(&at))
-    };
+    let own = servers.iter().find(|server| server.leader).map(rank);
     let mut next_leaders: Vec<&RaftServer> = servers
         .iter()
         .filter(|server| server.voter && !server.leader && is_in(healthy, server))
         .collect();
-    next_leaders.sort_by_key(|server| {
-        let number = number(server);
-        let order = if number > own {
-            (0, u32::MAX - number.unwrap_or_default())
-        } else {
-            (1, number.unwrap_or_default())
-        };
-        (is_in(behind, server), order, &server.node)
-    });
+    next_leaders.sort_by_key(|server| rank(server));
+    let lower = next_leaders.partition_point(|server| Some(rank(server)) < own);
+    match successor {
+        Successor::Restarted => {
+            let higher = next_leaders.split_off(lower);
+            next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
+        }
+        Successor::Lowest => {}
+        Successor::Lower => next_leaders.truncate(lower),
+    }
+    next_leaders.sort_by_key(|server| is_in(behind, server));
     next_leaders
+}
+
+/// Orders servers by the numbers of their Pods. Several StatefulSets have the same numbers, and
+/// other servers have none, so the name counts too.
+fn rank(server: &RaftServer) -> (Option<u32>, &str) {
+    let number = Ordinal::of_pod(&server.node).map(|ordinal| ordinal.number);
+    (number, &server.node)
+}
+
+fn is_in(servers: &BTreeSet<SocketAddr>, server: &RaftServer) -> bool {
+    server.socket().is_some_and(|at| servers.contains(&at))
 }
 
 /// How far a server's log reaches, and how far the server has applied it. The second is `None` if
@@ -112,7 +132,11 @@ async fn is_behind(agent: &Access, server: SocketAddr, leader: &Reach) -> bool {
 /// another server leads, since Consul would forward the request to that leader. Fails with the last
 /// error of Consul, for example because the token lacks `operator:write`, or because no server
 /// could take over.
-pub async fn transfer(agent: &Access, own: &BTreeSet<SocketAddr>) -> Result<Option<String>, Error> {
+pub async fn transfer(
+    agent: &Access,
+    own: &BTreeSet<SocketAddr>,
+    successor: Successor,
+) -> Result<Option<String>, Error> {
     let leader = agent.leader().await?;
     let Some(leader) = leader.filter(|leader| own.contains(leader)) else {
         return Ok(None);
@@ -124,7 +148,7 @@ pub async fn transfer(agent: &Access, own: &BTreeSet<SocketAddr>) -> Result<Opti
     let mut last_error = None;
     // A server whose log is behind can lose the election, and this server then leads again. So try
     // the next one. Give up after a while, since all other servers may be stopping too.
-    let next_leaders = next_leaders(&servers, &healthy, &behind);
+    let next_leaders = next_leaders(&servers, &healthy, &behind, successor);
     for next_leader in next_leaders.iter().chain(&next_leaders) {
         if begun.elapsed() >= TRANSFER_TIMEOUT || last_error.as_ref().is_some_and(Error::is_denied)
         {
@@ -176,11 +200,34 @@ mod tests {
             (10, &[], ["0", "2", "3"]),
         ] {
             let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
-            let ids: Vec<&str> = next_leaders(&servers, &at(&[0, 1, 2, 3, 10]), &at(behind))
+            let ids: Vec<&str> = next_leaders(
+                &servers,
+                &at(&[0, 1, 2, 3, 10]),
+                &at(behind),
+                Successor::Restarted,
+            )
+            .iter()
+            .map(|server| server.id.as_str())
+            .collect();
+            assert_eq!(ids, expected, "{leader} {behind:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_a_scale_down_keeps_takes_over_from_one_that_leaves() {
+        for (leader, successor, expected) in [
+            (10, Successor::Lower, &["0", "2", "3"][..]),
+            (3, Successor::Lower, &["0", "2"]),
+            (0, Successor::Lower, &[]),
+            (0, Successor::Lowest, &["2", "3", "10"]),
+        ] {
+            let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
+            let healthy = at(&[0, 1, 2, 3, 10]);
+            let ids: Vec<&str> = next_leaders(&servers, &healthy, &at(&[]), successor)
                 .iter()
                 .map(|server| server.id.as_str())
                 .collect();
-            assert_eq!(ids, expected, "{leader} {behind:?}");
+            assert_eq!(ids, expected, "{leader} {successor:?}");
         }
     }
 
@@ -191,7 +238,12 @@ mod tests {
             for stops in [14, 13, 12, 11, 10] {
                 if stops == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
-                    let next_leaders = next_leaders(&servers, &at(&[10, 11, 12, 13, 14]), &at(&[]));
+                    let next_leaders = next_leaders(
+                        &servers,
+                        &at(&[10, 11, 12, 13, 14]),
+                        &at(&[]),
+                        Successor::Restarted,
+                    );
                     leader = next_leaders[0].id.parse().unwrap();
                     moves += 1;
                 }

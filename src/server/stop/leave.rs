@@ -1,65 +1,44 @@
 //! Leaves the cluster before the server stops.
+//!
+//! The restart lock lets servers leave one after the other. Without it, a server cannot know
+//! whether others leave at the same time. That is safe as long as the leader stays, since only the
+//! leader can remove a server. But a leader that leaves gives leadership to any server, also to one
+//! that is leaving. So the leader first transfers leadership to a lower number, which a scale-down
+//! keeps. If there is none, or if it has no right to do that, it leaves last.
 
+mod removal;
+
+pub(super) use removal::Left;
+
+use super::leadership::Successor;
 use super::preconditions::{OtherVoters, other_voters};
 use super::steps::Lock;
 use super::{LEAVE_RESERVE, NO_LEADER_TIMEOUT, POLL_INTERVAL, STOP_RESERVE, Shutdown};
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, Error};
+use crate::consul::Access;
 use crate::kube::pod;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
-use crate::server::cluster::ready::has_committed_peers;
+use crate::server::cluster::ready::{has_committed_peers, leads};
 use crate::server::cluster::record::record;
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
 use crate::server::peers::pod_names;
 use crate::server::ready::check_name;
 use crate::settings::args::Leave;
-use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
-use nix::sys::signal::Signal;
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use removal::REMOVED_AFTER;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 /// How long kube-proxy may take until no Service sends requests to a Pod that was deleted.
 const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// How long a server watches the voters elsewhere before it leaves for them.
 const WATCH: Duration = Duration::from_secs(1);
-/// How long the others may take to remove a server that leaves. They do so as soon as gossip tells
-/// them, which takes half a second, or 5.4 s if the agent also leaves the WAN.
-const REMOVED_AFTER: Duration = Duration::from_secs(6);
-
-/// Whether a server has left the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Left {
-    /// It has left, and its own log says so.
-    Yes,
-    /// It still votes, and may have the latest data.
-    No,
-    /// It has asked to leave, and nobody knows whether the others have removed it.
-    Unknown,
-}
-
-/// What the Raft configurations say about a server that has asked to leave.
-enum Membership {
-    /// Its own agent or the other servers still list it.
-    Listed,
-    /// Its own agent lists no other server. Nobody can remove the last server of a cluster. But
-    /// others still run, and must learn from this one that they have left.
-    Last,
-    /// It is the last server, and the others have stopped.
-    Alone,
-    /// Neither its own agent nor another server lists it.
-    Removed,
-    /// Its agent has exited, perhaps before its own log said that it has left.
-    AgentExited,
-    /// Its agent has not answered this time.
-    Unknown,
-}
+/// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
+/// at once.
+const STOP_SKEW: Duration = Duration::from_secs(2);
 
 impl Shutdown<'_> {
     /// Leaves the cluster as soon as the other servers have a leader and a majority. `leave` is the
@@ -84,6 +63,7 @@ impl Shutdown<'_> {
         if peers.len() < 2 {
             return Ok(self.stay("no other server is in the cluster, so there is nothing to leave"));
         }
+        self.transfer_leadership(Successor::Lower).await;
         let returns = !self.cause.is_final();
         if !returns {
             remove_scaled_away(self.context, &self.agent).await;
@@ -102,7 +82,7 @@ impl Shutdown<'_> {
             let until = self.last_moment(STOP_RESERVE);
             self.wait_for_others(until, OtherVoters::allow_restart)
                 .await;
-            self.transfer_leadership().await;
+            self.transfer_leadership(Successor::Restarted).await;
             return Err(Failure::new(
                 Reason::NotLeft,
                 "this server did not leave the cluster, since another one is still restarting",
@@ -113,6 +93,23 @@ impl Shutdown<'_> {
                 self.stay("the other servers of the cluster stop too, so this one keeps its vote")
             );
         }
+        let mut others = self.wait_for_quorum(until).await?;
+        if !matches!(lock, Lock::Taken) && self.must_leave_last().await {
+            let until = self.last_moment(REMOVED_AFTER + STOP_RESERVE);
+            self.let_others_leave(&others, until).await;
+            if self.is_last().await {
+                return Ok(self.stay_as_last());
+            }
+            others = self.wait_for_quorum(until).await?;
+        }
+        self.transfer_leadership(Successor::Lowest).await;
+        self.record_leave().await;
+        self.leave_now(&others).await
+    }
+
+    /// Waits until the other voters keep a quorum after this server has left, and until servers
+    /// that have just joined vote too.
+    async fn wait_for_quorum(&mut self, until: Instant) -> Result<OtherVoters, Failure> {
         let others = self
             .wait_for_others(until, |others| {
                 others.keep_quorum_after_leave() && !others.joining
@@ -125,8 +122,24 @@ impl Shutdown<'_> {
                  quorum",
             ));
         }
-        self.record_leave().await;
-        self.leave_now(&others).await
+        Ok(others)
+    }
+
+    /// Whether this server leads, and no server with a lower number takes over. Leadership may have
+    /// come to this server since it began to stop.
+    async fn must_leave_last(&mut self) -> bool {
+        self.transfer_leadership(Successor::Lower).await;
+        leads(self.context, &self.agent).await
+    }
+
+    /// Stays the leader until each server that stops at the same time has been removed.
+    async fn let_others_leave(&mut self, others: &OtherVoters, until: Instant) {
+        let begun = Instant::now();
+        let until = until.min(begun + STOP_SKEW + REMOVED_AFTER);
+        while Instant::now() < until && !self.is_alone(others).await {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.step("others", "let other servers leave first", begun);
     }
 
     /// Whether the Pods of all other servers of this StatefulSet are being deleted too. If all
@@ -155,6 +168,11 @@ impl Shutdown<'_> {
     fn stay(&mut self, why: &str) -> Reason {
         self.steps.push(why.to_owned());
         Reason::Stopping
+    }
+
+    /// Gives up the leave, since nobody can remove the last server of a cluster.
+    fn stay_as_last(&mut self) -> Reason {
+        self.stay("all other servers have left the cluster, so this one keeps its data")
     }
 
     /// Whether the voters elsewhere go on without this StatefulSet. If all StatefulSets of the
@@ -208,125 +226,6 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Returns as soon as another server no longer lists this server, and this server's own log
-    /// says so too: then its data stays usable. The agent's own answer would take several seconds
-    /// longer.
-    async fn leave_now(&mut self, others: &OtherVoters) -> Result<Reason, Failure> {
-        let begun = Instant::now();
-        let until = self.last_moment(STOP_RESERVE).max(begun);
-        self.left = tokio::select! {
-            denied = self.ask_to_leave(until - begun) => return self.leave_by_signal(&denied),
-            left = self.wait_until_removed(others, begun, until) => left,
-        };
-        match self.left {
-            Left::Yes => {
-                self.step("leave", "left the cluster", begun);
-                Ok(Reason::Left)
-            }
-            Left::No => Ok(
-                self.stay("all other servers have left the cluster, so this one keeps its data")
-            ),
-            Left::Unknown => Err(Failure::new(
-                Reason::NotLeft,
-                "this server did not leave the cluster in time: the other servers still list it",
-            )),
-        }
-    }
-
-    /// Asks the agent to leave. Returns only if the agent denies that. Other errors say nothing: an
-    /// agent that has left the cluster may exit before it answers.
-    async fn ask_to_leave(&self, limit: Duration) -> Error {
-        match self.agent.leave(limit).await {
-            Err(error) if error.is_denied() => error,
-            _ => std::future::pending().await,
-        }
-    }
-
-    /// Waits until this server is removed or alone, its agent has exited, or the time is up.
-    async fn wait_until_removed(
-        &self,
-        others: &OtherVoters,
-        begun: Instant,
-        until: Instant,
-    ) -> Left {
-        let Ok(described) = timeout_at(until, self.agent.describe()).await else {
-            return Left::Unknown;
-        };
-        let mut id = described.ok().map(|described| described.config.node_id);
-        let mut left = Left::Unknown;
-        while Instant::now() < until {
-            match timeout_at(until, self.check_removal(others, begun, &mut id)).await {
-                Ok(Membership::Removed) => return Left::Yes,
-                Ok(Membership::Alone) => return Left::No,
-                Ok(Membership::Listed) => left = Left::Unknown,
-                Ok(Membership::Last) => left = Left::No,
-                Ok(Membership::Unknown) => {}
-                Ok(Membership::AgentExited) | Err(_) => break,
-            }
-            sleep_until(until.min(Instant::now() + POLL_INTERVAL / 2)).await;
-        }
-        left
-    }
-
-    /// Asks the other servers and then this server's agent whether they list this server. If the
-    /// others take too long, makes the leader remove the Raft peer `id`, and takes `id` so that
-    /// this happens once.
-    async fn check_removal(
-        &self,
-        others: &OtherVoters,
-        begun: Instant,
-        id: &mut Option<String>,
-    ) -> Membership {
-        let answers = raft_peers_of(&self.agent, &others.know_leader).await;
-        let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
-        // Gossip can lose the message that this server leaves. If it was one of two voters, the
-        // other one would have no quorum as soon as the agent ends.
-        if !is_removed
-            && !answers.is_empty()
-            && begun.elapsed() >= REMOVED_AFTER
-            && let Some(id) = id.take()
-        {
-            remove_from(&self.agent, &others.know_leader, &id).await;
-        }
-        match self.agent.raft_peers().await {
-            Ok(peers) if is_removed && self.is_missing_in(&peers) => Membership::Removed,
-            Ok(peers) if matches!(peers[..], [peer] if self.own.contains(&peer)) => {
-                if answers.is_empty() {
-                    Membership::Alone
-                } else {
-                    Membership::Last
-                }
-            }
-            Ok(_) => Membership::Listed,
-            Err(error) if error.is_refused() => Membership::AgentExited,
-            Err(_) => Membership::Unknown,
-        }
-    }
-
-    /// Whether these are the Raft peers of a cluster without this server.
-    fn is_missing_in(&self, peers: &[SocketAddr]) -> bool {
-        !peers.is_empty() && !peers.iter().any(|peer| self.own.contains(peer))
-    }
-
-    /// Chooses SIGINT as the signal that stops the agent after these steps. The agent then leaves,
-    /// which needs no token. This works only for a server without its own Service: for other
-    /// servers, convene sets `skip_leave_on_interrupt`.
-    fn leave_by_signal(&mut self, denied: &Error) -> Result<Reason, Failure> {
-        match &mut self.signal {
-            Some(signal) if !self.state.outlives_pod => {
-                *signal = Signal::SIGINT;
-                self.left = Left::Unknown;
-                self.steps.push(
-                    "leaving by SIGINT instead of Consul's API, since convene has no token with \
-                     agent:write"
-                        .to_owned(),
-                );
-                Ok(Reason::Left)
-            }
-            _ => Err(Failure::from_error(Reason::NotLeft, denied)),
-        }
-    }
-
     /// Records that this server has left, if it knows that, and releases the restart lock if it
     /// does not return.
     async fn record_stop(&self) -> Result<(), Failure> {
@@ -338,30 +237,5 @@ impl Shutdown<'_> {
             lock.release().await?;
         }
         Ok(())
-    }
-}
-
-/// Returns the Raft peers of each of these servers that answers.
-async fn raft_peers_of(agent: &Access, servers: &BTreeSet<SocketAddr>) -> Vec<Vec<SocketAddr>> {
-    let answers = servers.iter().map(async |address| {
-        let mut server = Connection::connect(agent, *address).await?;
-        server.raft_peers().await
-    });
-    join_all(answers).await.into_iter().flatten().collect()
-}
-
-/// Makes the leader remove a server's Raft peer. Every server passes this on to the leader.
-async fn remove_from(agent: &Access, others: &BTreeSet<SocketAddr>, id: &str) {
-    for other in others {
-        let removed = async {
-            let mut server = Connection::connect(agent, *other).await?;
-            server.remove_raft_peer(id).await
-        };
-        match removed.await {
-            Ok(()) => return,
-            Err(error) => {
-                info!(%error, "could not remove this server's Raft peer, although it leaves");
-            }
-        }
     }
 }

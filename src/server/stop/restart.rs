@@ -7,6 +7,7 @@
 //! 5. Stop the agent. [`crate::server::run`] does this, or kubelet after `convene leave`.
 
 use super::cause::Cause;
+use super::leadership::Successor;
 use super::preconditions::OtherVoters;
 use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, STOP_RESERVE, Shutdown};
 use crate::consul::Access;
@@ -37,12 +38,12 @@ impl Shutdown<'_> {
         }
         if self.cause == Cause::AddressChanged {
             // The other servers cannot send requests to a leader at its old address.
-            self.transfer_leadership().await;
+            self.transfer_leadership(Successor::Restarted).await;
         }
         if self.cause != Cause::AddressChanged || !self.have_others_moved().await {
             self.wait_for_turn().await;
         }
-        self.transfer_leadership().await;
+        self.transfer_leadership(Successor::Restarted).await;
         if self.cause != Cause::Unknown {
             self.remove_from_service().await;
         }

@@ -1,6 +1,7 @@
 //! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
 //! and transfer leadership.
 
+use super::leadership::Successor;
 use super::preconditions::{OtherVoters, other_voters};
 use super::{KUBERNETES_TIMEOUT, NO_LEADER_TIMEOUT, POLL_INTERVAL, Shutdown, leadership};
 use crate::kube;
@@ -130,9 +131,9 @@ impl Shutdown<'_> {
     }
 
     /// Transfers leadership if this server leads.
-    pub(super) async fn transfer_leadership(&mut self) {
+    pub(super) async fn transfer_leadership(&mut self, successor: Successor) {
         let begun = Instant::now();
-        match leadership::transfer(&self.agent, &self.own).await {
+        match leadership::transfer(&self.agent, &self.own, successor).await {
             Ok(None) => {}
             Ok(Some(name)) => self.step(
                 "leadership",

@@ -1,11 +1,8 @@
 //! Restarts this server's agent, so that it reads `peers.json`.
 
-use crate::settings::agent_command::running_agents;
+use crate::settings::agent_command::RunningAgent;
 use crate::settings::{Config, is_in_pod, is_on_volume};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use std::fs;
-use std::path::Path;
 
 /// Whether the data survives a restart of the container. Any volume does, also an emptyDir. The
 /// container's own files do not.
@@ -26,7 +23,7 @@ pub fn survives_restart(config: &Config) -> Result<String, String> {
 /// Ends this server's agent, whatever the container's first process is. Returns a line that says
 /// what happens or what to do. The Pod must stay, since an emptyDir is deleted with it.
 pub fn end_agent(config: &Config) -> String {
-    let agent = agent(&config.data_dir);
+    let agent = RunningAgent::find(&config.data_dir).map(|agent| agent.pid);
     // After SIGTERM, the agent could leave the cluster. It never does after SIGQUIT, which also
     // ends a container's first process.
     if let Some(agent) = agent
@@ -41,12 +38,4 @@ pub fn end_agent(config: &Config) -> String {
             .to_owned(),
         None => "restart this server's agent now: restart its service".to_owned(),
     }
-}
-
-/// Returns the process of the agent that uses a data directory.
-fn agent(data_dir: &Path) -> Option<Pid> {
-    let wanted = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let agent = running_agents().find(|agent| agent.data_dir == wanted)?;
-    let id = agent.process.file_name()?.to_str()?.parse().ok()?;
-    Some(Pid::from_raw(id))
 }

@@ -1,0 +1,224 @@
+//! Makes the agent leave, and waits until the cluster has removed this server.
+
+use crate::consul::rpc::Connection;
+use crate::consul::{Access, Error};
+use crate::report::failure::{Failure, chain};
+use crate::report::reason::Reason;
+use crate::server::stop::leadership::{Successor, transfer};
+use crate::server::stop::preconditions::OtherVoters;
+use crate::server::stop::{POLL_INTERVAL, STOP_RESERVE, Shutdown};
+use crate::settings::agent_command::RunningAgent;
+use futures_util::future::join_all;
+use nix::sys::signal::{Signal, kill};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::info;
+
+/// How long the others may take to remove a server that leaves. They do so as soon as gossip tells
+/// them, which takes half a second, or 5.4 s if the agent also leaves the WAN.
+pub(super) const REMOVED_AFTER: Duration = Duration::from_secs(6);
+
+/// Whether a server has left the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::server::stop) enum Left {
+    /// It has left, and its own log says so.
+    Yes,
+    /// It still votes, and may have the latest data.
+    No,
+    /// It has asked to leave, and nobody knows whether the others have removed it.
+    Unknown,
+}
+
+/// What the Raft configurations say about a server that has asked to leave.
+enum Membership {
+    /// Its own agent or the other servers still list it.
+    Listed,
+    /// Its own agent lists no other server. Nobody can remove the last server of a cluster. But
+    /// others still run, and must learn from this one that they have left.
+    Last,
+    /// It is the last server, and the others have stopped.
+    Alone,
+    /// Neither its own agent nor another server lists it.
+    Removed,
+    /// Its agent has exited, perhaps before its own log said that it has left.
+    AgentExited,
+    /// Its agent has not answered this time.
+    Unknown,
+}
+
+impl Shutdown<'_> {
+    /// Returns as soon as another server no longer lists this server, and this server's own log
+    /// says so too: then its data stays usable. The agent's own answer would take several seconds
+    /// longer.
+    pub(super) async fn leave_now(&mut self, others: &OtherVoters) -> Result<Reason, Failure> {
+        let begun = Instant::now();
+        let until = self.last_moment(STOP_RESERVE).max(begun);
+        self.left = tokio::select! {
+            failure = self.ask_to_leave(until - begun) => return Err(failure),
+            left = self.wait_until_removed(others, begun, until) => left,
+        };
+        match self.left {
+            Left::Yes => {
+                self.step("leave", "left the cluster", begun);
+                Ok(Reason::Left)
+            }
+            Left::No => Ok(self.stay_as_last()),
+            Left::Unknown => Err(Failure::new(
+                Reason::NotLeft,
+                "this server did not leave the cluster in time: the other servers still list it",
+            )),
+        }
+    }
+
+    /// Asks the agent to leave: by Consul's API, or by a signal if the API denies that. Returns only
+    /// if neither is possible. Other errors say nothing: an agent that has left the cluster may exit
+    /// before it answers.
+    async fn ask_to_leave(&self, limit: Duration) -> Failure {
+        if let Err(denied) = self.agent.leave(limit).await
+            && denied.is_denied()
+            && let Err(failure) = self.leave_by_signal(&denied)
+        {
+            return failure;
+        }
+        std::future::pending().await
+    }
+
+    /// Sends SIGINT to the agent, if the agent leaves on that signal. This needs no token. convene
+    /// configures a server at its Pod's address in this way.
+    fn leave_by_signal(&self, denied: &Error) -> Result<(), Failure> {
+        let why_not = match RunningAgent::find(&self.context.data.path) {
+            None => "the agent's process is not in this container".to_owned(),
+            Some(agent) if !agent.leaves_on_interrupt() => {
+                "the agent has skip_leave_on_interrupt".to_owned()
+            }
+            Some(agent) => match kill(agent.pid, Signal::SIGINT) {
+                Ok(()) => {
+                    info!(signal = %Signal::SIGINT, "leaving by a signal: {}", chain(denied));
+                    return Ok(());
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        let message = format!(
+            "could not leave by Consul's API ({}), nor by SIGINT ({why_not}). Set \
+             CONSUL_HTTP_TOKEN_FILE to a file with a token that has agent:write",
+            chain(denied)
+        );
+        Err(Failure::new(Reason::NotLeft, message))
+    }
+
+    /// Waits until this server is removed or alone, its agent has exited, or the time is up.
+    async fn wait_until_removed(
+        &self,
+        others: &OtherVoters,
+        begun: Instant,
+        until: Instant,
+    ) -> Left {
+        let Ok(described) = timeout_at(until, self.agent.describe()).await else {
+            return Left::Unknown;
+        };
+        let mut id = described.ok().map(|described| described.config.node_id);
+        let mut left = Left::Unknown;
+        while Instant::now() < until {
+            match timeout_at(until, self.check_removal(others, begun, &mut id)).await {
+                Ok(Membership::Removed) => return Left::Yes,
+                Ok(Membership::Alone) => return Left::No,
+                Ok(Membership::Listed) => left = Left::Unknown,
+                Ok(Membership::Last) => left = Left::No,
+                Ok(Membership::Unknown) => {}
+                Ok(Membership::AgentExited) | Err(_) => break,
+            }
+            // A leader that began to stop later may have chosen this server. But a leader cannot
+            // remove itself.
+            let _ = timeout_at(until, transfer(&self.agent, &self.own, Successor::Lowest)).await;
+            sleep_until(until.min(Instant::now() + POLL_INTERVAL / 2)).await;
+        }
+        left
+    }
+
+    /// Asks the other servers and then this server's agent whether they list this server. If the
+    /// others take too long, makes the leader remove the Raft peer `id`, and takes `id` so that
+    /// this happens once.
+    async fn check_removal(
+        &self,
+        others: &OtherVoters,
+        begun: Instant,
+        id: &mut Option<String>,
+    ) -> Membership {
+        let answers = raft_peers_of(&self.agent, &others.know_leader).await;
+        let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
+        // Gossip can lose the message that this server leaves. If it was one of two voters, the
+        // other one would have no quorum as soon as the agent ends.
+        if !is_removed
+            && !answers.is_empty()
+            && begun.elapsed() >= REMOVED_AFTER
+            && let Some(id) = id.take()
+        {
+            remove_from(&self.agent, &others.know_leader, &id).await;
+        }
+        match self.agent.raft_peers().await {
+            Ok(peers) if is_removed && self.is_missing_in(&peers) => Membership::Removed,
+            Ok(peers) if self.is_last_in(&peers) => {
+                if answers.is_empty() {
+                    Membership::Alone
+                } else {
+                    Membership::Last
+                }
+            }
+            Ok(_) => Membership::Listed,
+            Err(error) if error.is_refused() => Membership::AgentExited,
+            Err(_) => Membership::Unknown,
+        }
+    }
+
+    /// Whether these are the Raft peers of a cluster without this server.
+    fn is_missing_in(&self, peers: &[SocketAddr]) -> bool {
+        !peers.is_empty() && !peers.iter().any(|peer| self.own.contains(peer))
+    }
+
+    /// Whether these are the Raft peers of a cluster without any other server.
+    fn is_last_in(&self, peers: &[SocketAddr]) -> bool {
+        matches!(peers, [peer] if self.own.contains(peer))
+    }
+
+    /// Whether this server's agent lists no other server.
+    pub(super) async fn is_last(&self) -> bool {
+        let peers = self.agent.raft_peers().await;
+        peers.is_ok_and(|peers| self.is_last_in(&peers))
+    }
+
+    /// Whether this server is the last one, and the others have stopped: see [`Membership::Last`].
+    pub(super) async fn is_alone(&self, others: &OtherVoters) -> bool {
+        self.is_last().await
+            && raft_peers_of(&self.agent, &others.know_leader)
+                .await
+                .is_empty()
+    }
+}
+
+/// Returns the Raft peers of each of these servers that answers.
+async fn raft_peers_of(agent: &Access, servers: &BTreeSet<SocketAddr>) -> Vec<Vec<SocketAddr>> {
+    let answers = servers.iter().map(async |address| {
+        let mut server = Connection::connect(agent, *address).await?;
+        server.raft_peers().await
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+/// Makes the leader remove a server's Raft peer. Every server passes this on to the leader.
+async fn remove_from(agent: &Access, others: &BTreeSet<SocketAddr>, id: &str) {
+    for other in others {
+        let removed = async {
+            let mut server = Connection::connect(agent, *other).await?;
+            server.remove_raft_peer(id).await
+        };
+        match removed.await {
+            Ok(()) => return,
+            Err(error) => {
+                info!(%error, "could not remove this server's Raft peer, although it leaves");
+            }
+        }
+    }
+}
