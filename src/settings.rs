@@ -86,6 +86,9 @@ pub struct Config {
     pub advertise: Advertise,
     /// What the user configured, as far as convene knows it: see `has_unread_files`.
     pub agent: AgentConfig,
+    /// The agent's flags that override what convene renders. Only `convene init` has any: `run`
+    /// adds a flag that overrides all others.
+    pub overrides: AgentConfig,
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
     pub has_unread_files: bool,
@@ -140,7 +143,7 @@ impl Config {
     /// The settings of an agent that another process started, for its probes and its preStop hook.
     /// They are those with which convene last started the agent. If the state file does not have
     /// them, they come from the command of the `running` agent, whose files may have changed since
-    /// it started.
+    /// it started. So do they after `convene init`, unless those files have changed.
     pub fn of_started(
         running: Option<AgentCommand>,
         state: Option<&State>,
@@ -155,11 +158,15 @@ impl Config {
         state: Option<&State>,
         data_dir: &Path,
     ) -> Self {
+        let knows_better = running
+            .as_ref()
+            .is_some_and(|running| running.is_in_force && running.unclear.is_empty());
+        let facts = state.filter(|state| !(state.by_init && knows_better));
         let (whole, in_part) = match running {
             Some(running) if running.unclear.is_empty() => (Some(running.config), None),
             running => (None, running.map(|running| running.config)),
         };
-        let saved = || state.and_then(|state| state.agent.clone().map(AgentConfig::from));
+        let saved = || facts.and_then(|state| state.agent.clone().map(AgentConfig::from));
         let whole = saved().or(whole);
         let has_unread_files = whole.is_none();
         let agent = whole.or(in_part).unwrap_or_else(|| {
@@ -175,7 +182,9 @@ impl Config {
         let Some(state) = state else { return config };
         config.node_name = state.node_name.clone().unwrap_or(config.node_name);
         config.namespace = state.namespace.clone().or(config.namespace);
-        config.server_port = state.server_port.unwrap_or(config.server_port);
+        if let Some(port) = facts.and_then(|state| state.server_port) {
+            config.server_port = port;
+        }
         if let Some(saved) = &state.discovery {
             config.expect = saved.expect;
             if args.discover.is_empty() {
@@ -187,7 +196,7 @@ impl Config {
                 config.dns = Dns::new(&saved.nameservers);
             }
         }
-        let Some(mut access) = state.access.clone() else {
+        let Some(mut access) = facts.and_then(|state| state.access.clone()) else {
             return config;
         };
         // The state file may have the address of an earlier Pod. Another agent may use that address
@@ -306,6 +315,7 @@ impl Config {
             in_init_container: false,
             adopt_volume: None,
             has_unread_files: false,
+            overrides: AgentConfig::default(),
             agent,
             warnings,
         }
@@ -315,6 +325,25 @@ impl Config {
     /// more.
     pub fn saved_agent(&self) -> Option<Map<String, Value>> {
         (!self.has_unread_files).then(|| self.agent.without_secrets())
+    }
+
+    /// Whether this is an init container, and only the agent's container has some of its files.
+    pub fn lacks_agents_files(&self) -> bool {
+        self.in_init_container && self.has_unread_files
+    }
+
+    /// Whether a flag makes the agent form a cluster alone if it has no data.
+    pub fn forces_bootstrap(&self) -> bool {
+        self.overrides.bootstraps_alone()
+    }
+
+    /// Whether Consul refuses the requests of convene, as far as the configuration shows.
+    pub fn lacks_token(&self) -> bool {
+        self.access.token.is_none()
+            && self.agent.boolean("acl.enabled") == Some(true)
+            && self.agent.text("acl.default_policy") == Some("deny")
+            // Consul uses this token for requests without one.
+            && self.agent.text("acl.tokens.default").is_none()
     }
 
     /// Where this agent looks for servers, for the state file.

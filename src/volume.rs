@@ -28,7 +28,10 @@ pub const NODE_ID: &str = "node-id";
 /// configuration](../how-it-works.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 /// What convene remembers between two starts.
-const STATE: &str = "convene/state.json";
+pub const STATE: &str = "convene/state.json";
+/// A state file that was damaged, and that convene has replaced: see [a damaged state
+/// file](../runbook.md#a-damaged-state-file).
+pub const DAMAGED_STATE: &str = "convene/state.json.damaged";
 /// The Raft configuration with which Consul recovers a cluster at its next start. `convene recover`
 /// writes this file.
 pub const PEERS_JSON: &str = "raft/peers.json";
@@ -62,6 +65,14 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::from_error(Reason::DataDirUnusable, &error)
     }
+}
+
+/// What a volume has in the place of the state file.
+#[derive(Debug)]
+pub enum StateFile {
+    Missing,
+    Damaged(serde_json::Error),
+    Read(Box<State>),
 }
 
 /// What convene remembers between two starts.
@@ -116,10 +127,14 @@ pub struct State {
     /// The Raft configuration when the server last saw a leader.
     #[serde(with = "or_unknown")]
     pub raft_peers: Option<Vec<RaftPeer>>,
+    /// Whether `convene init` wrote the next fields. It does not see the agent's container, so the
+    /// running agent's own command and files count before them.
+    pub by_init: bool,
     /// Consul's server port.
     #[serde(with = "or_unknown")]
     pub server_port: Option<u16>,
-    /// How to reach the agent's API and the other servers.
+    /// How to reach the agent's API and the other servers. `null` if convene could not read all
+    /// files.
     pub access: Option<Access>,
     /// Your settings of the agent that `convene check`, `leave` and `recover` need. `null` if
     /// convene could not read all files, or if an earlier version of convene wrote this file.
@@ -203,18 +218,21 @@ impl DataDir {
         Ok(this)
     }
 
-    /// Reads the state file. A damaged one does not say whose volume this is, so the volume counts
-    /// as another server's.
+    /// Reads the state file. Returns `None` if it is missing or damaged. A start tells the two
+    /// apart, by [`DataDir::state_file`].
     pub fn state(&self) -> Result<Option<State>, Error> {
-        let Some(text) = self.read(STATE)? else {
-            return Ok(None);
+        Ok(match self.state_file()? {
+            StateFile::Read(state) => Some(*state),
+            StateFile::Missing | StateFile::Damaged(_) => None,
+        })
+    }
+
+    pub fn state_file(&self) -> Result<StateFile, Error> {
+        let content = if_exists(fs::read(self.path.join(STATE)));
+        let Some(content) = content.map_err(self.error("read", STATE))? else {
+            return Ok(StateFile::Missing);
         };
-        let state = serde_json::from_str(&text).unwrap_or_else(|error| State {
-            stateful_set: Some(format!("unknown ({STATE} is damaged: {error})")),
-            in_cluster: true,
-            ..State::default()
-        });
-        Ok(Some(state))
+        Ok(serde_json::from_slice(&content).map_or_else(StateFile::Damaged, StateFile::Read))
     }
 
     pub fn state_is_recent(&self, time: Duration) -> bool {

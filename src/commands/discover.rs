@@ -29,18 +29,19 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .collect();
     let mut found = peers::discover(&config, kube.as_ref(), &own).await;
     peers::merge_by_pod(&config, kube.as_ref(), &mut found).await;
+    let hints = found.hints(&config);
     match args.output {
         Output::Table => {
             print_table(&found.peers);
-            for failure in &found.failures {
-                print_line!("{failure}");
+            for line in found.failures.iter().chain(&hints) {
+                print_line!("{line}");
             }
         }
         Output::Json => {
             let peers: Vec<_> = found.peers.iter().map(as_json).collect();
             print_line!(
                 "{:#}",
-                json!({ "peers": peers, "failures": found.failures })
+                json!({ "peers": peers, "failures": found.failures, "hints": hints })
             );
         }
     }

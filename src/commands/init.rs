@@ -8,6 +8,7 @@ use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
+use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
 use crate::settings::Config;
 use crate::settings::agent_command::AgentCommand;
@@ -38,10 +39,15 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     }
     let mut config = Config::read(&args.start, &command);
     config.in_init_container = true;
+    config.overrides = command.flags;
     config.warnings.extend(command.unclear);
     warn_of(&config);
-    let context = Context::new(config).await?;
-    match until_stopped(&mut signals, prepare(&context)).await {
+    let mut context = Context::new(config).await?;
+    let prepared = async {
+        add_bootstrap_flag_of_pod(&mut context).await;
+        prepare(&context).await
+    };
+    match until_stopped(&mut signals, prepared).await {
         Ok(prepared) => prepared.map(|_| ExitCode::SUCCESS),
         Err(code) => Ok(code),
     }

@@ -116,6 +116,10 @@ reasons! {
     /// Wait for a leader. The server then archives its data and joins as an empty one. If no leader
     /// can be elected, see [old data](../runbook.md#old-data).
     VolumeOutdated => TryAgain,
+    /// The volume is empty, and the agent's command has `-bootstrap` or `-bootstrap-expect=1`. So
+    /// the agent would form a second cluster. `convene init` cannot override a flag. To do: Remove
+    /// the flag from the commands of both containers, and delete the Pods that wait.
+    BootstrapForced => TryAgain,
     /// The load balancer of the server's own Service has no address yet. To do: Wait. If there is
     /// still no address after some minutes, see the Events of the Service. A cluster without a load
     /// balancer controller never assigns an address.
@@ -212,6 +216,12 @@ reasons! {
     /// starts the command unchanged, and an Event, the metric `convene_unprotected` and `convene
     /// doctor` say so.
     ConfigurationUnclear => Usage,
+    /// A flag of the agent overrides a setting of convene, since `convene init` can only write a
+    /// file. To do: Remove the flag from the commands of both containers.
+    SettingOverridden => Usage,
+    /// Consul has ACLs, and convene has no token. The message says what convene cannot do. To do:
+    /// Give convene [a token](../how-it-works.md#tokens).
+    TokenMissing => Usage,
     /// A flag, a variable or the agent's command is wrong.
     /// To do: Correct the value: the message says what is allowed.
     InvalidConfiguration => Usage,
@@ -275,7 +285,11 @@ reasons! {
     /// The volume is full or read-only. To do: Free space, or give the agent's user the right to
     /// write there. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
-    /// The volume belongs to another server, or convene's state file on the volume is damaged.
+    /// convene's state file on the volume is damaged. Consul's data is not. If convene can tell that
+    /// the volume belongs to this server, it writes a new file, and starts. To do: Otherwise see [a
+    /// damaged state file](../runbook.md#a-damaged-state-file).
+    StateFileDamaged => NeedsPerson,
+    /// The volume belongs to another server.
     /// To do: Mount the volume that belongs to this server. If you restored volumes, see [restored
     /// volumes](../runbook.md#restored-volumes).
     VolumeOfAnotherServer => NeedsPerson,

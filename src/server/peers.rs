@@ -116,11 +116,45 @@ pub async fn merge_by_pod(config: &Config, kube: Option<&Kube>, found: &mut Disc
     }
 }
 
+fn why_empty(source: &Source) -> String {
+    const SERVICE: &str = "Check the name. A headless Service needs publishNotReadyAddresses: true";
+    match source {
+        Source::StatefulSet => "the StatefulSet has no other server".to_owned(),
+        Source::Pods(_) => format!(
+            "the selector {source} matches no other Pod. Compare it with kubectl get pods \
+             --show-labels"
+        ),
+        Source::Srv(name) => {
+            format!("DNS has no SRV record of another server for {name}. {SERVICE}")
+        }
+        Source::Hosts(hosts) => {
+            let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
+            format!(
+                "no other server has an address at {}. {SERVICE}",
+                hosts.join(", ")
+            )
+        }
+    }
+}
+
 impl Discovery {
     pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &View)> {
         self.peers
             .iter()
             .filter_map(|peer| Some((peer, peer.view()?)))
+    }
+
+    /// Says what to check if no source has failed, and yet none has led to another server.
+    pub fn hints(&self, config: &Config) -> Vec<String> {
+        if !self.peers.is_empty() || !self.failures.is_empty() {
+            return Vec::new();
+        }
+        if config.sources.is_empty() {
+            return vec![
+                "there is nowhere to look for servers: set --discover or retry_join".into(),
+            ];
+        }
+        config.sources.iter().map(why_empty).collect()
     }
 
     /// Returns the node ID with which the others list a server.

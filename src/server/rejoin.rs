@@ -24,6 +24,9 @@ pub async fn join_running_servers(context: &Context) {
     for failure in &discovery.failures {
         warn!(reason = %Reason::DiscoveryFailed, failure, "could not find all servers");
     }
+    for hint in discovery.hints(config) {
+        warn!(reason = %Reason::NoServerFound, "{hint}");
+    }
     // The agent makes one join at a time, and an address without a server can hold it up for 10 s.
     let running = discovery.peers.iter().filter(|peer| peer.runs());
     let addresses: Vec<String> = running

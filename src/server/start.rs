@@ -7,8 +7,10 @@
 mod advertise;
 pub mod decide;
 mod found;
+pub mod overrides;
 pub mod progress;
 mod render;
+mod state_file;
 
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
@@ -20,7 +22,7 @@ use crate::server::cluster::recovery;
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, find_for_client};
-use crate::settings::Role;
+use crate::settings::{Config, Role};
 use crate::volume::{RENDERED_CONFIG, START_NOW, State};
 use advertise::Address;
 use decide::{Decision, Rule, Start, decide, obstacle, servers_with_data, start_now};
@@ -92,6 +94,7 @@ async fn prepare_server(
     progress: &mut Progress<'_>,
 ) -> Result<OsString, Failure> {
     context.add_to_service().await;
+    warn_of_missing_token(&context.config);
     let address = wait_for_address(context, progress).await?;
     let mut own = context.config.own_addresses();
     own.extend(address.ip.iter().chain(&address.service));
@@ -100,6 +103,7 @@ async fn prepare_server(
         let mut stored = read_stored(context).await?;
         record_own_loss(context, &mut stored).await;
         let mut found = find_out(context, stored, &own, begun).await;
+        state_file::replace_if_safe(context, &mut found).await?;
         cancel_void_recovery(context, &mut found)?;
         let mut decision = decide_start(context, &found, begun).await?;
         if let Ok(start) = decision {
@@ -116,6 +120,23 @@ async fn prepare_server(
     }
     set_obstacle(None);
     write_start_files(context, start, &address, &found.discovery)
+}
+
+/// Says what convene cannot do without an ACL token.
+fn warn_of_missing_token(config: &Config) {
+    if !config.lacks_token() {
+        return;
+    }
+    let fix = if config.in_init_container {
+        "Unless the agent's container has a token, set CONSUL_HTTP_TOKEN_FILE in both containers"
+    } else {
+        "Set CONSUL_HTTP_TOKEN_FILE"
+    };
+    warn!(
+        reason = %Reason::TokenMissing,
+        "Consul has ACLs, and convene has no token. So it cannot choose the next leader, see whether \
+         this server votes, join servers again, or remove the Raft peer of a lost disk. {fix}"
+    );
 }
 
 /// Finds the address that this server advertises. Waits while its load balancer has no address,
@@ -360,6 +381,12 @@ fn write_start_files(
             "the agent starts, but may not know all servers"
         );
     }
+    // A server that is meant to be alone finds nobody either, and so may the first one.
+    if config.role == Role::Server && config.expect != Some(1) {
+        for hint in discovery.hints(config) {
+            info!(reason = %Reason::NoServerFound, "{hint}");
+        }
+    }
     let join = discovery.join_list(config);
     info!(
         rule = ?start.rule,
@@ -369,6 +396,7 @@ fn write_start_files(
         "the agent can start now"
     );
     let rendered = render::render(config, start.bootstrap_expect, address, &join);
+    overrides::warn_of_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
         .or_else(|error| not_writable(context, &error.into()))?;
     Ok(format!("-hcl={rendered}").into())
@@ -378,6 +406,9 @@ fn write_start_files(
 fn settings(context: &Context, address: &Address, bootstrap_expect: Option<u32>) -> State {
     let config = &context.config;
     let ordinal = config.ordinal.as_ref();
+    // A file that convene cannot read may change any default.
+    let knows_all = !config.has_unread_files;
+    let knows_port = knows_all || config.agent.get("ports.server").is_some();
     State {
         node_name: Some(config.node_name.clone()),
         namespace: config.namespace.clone(),
@@ -388,8 +419,9 @@ fn settings(context: &Context, address: &Address, bootstrap_expect: Option<u32>)
         keeps_dead_servers: config.keeps_dead_servers(address.outlives_pod),
         bootstrap_expect,
         restarting: config.role == Role::Server,
-        server_port: Some(config.server_port),
-        access: Some(config.access.clone()),
+        by_init: config.in_init_container,
+        server_port: knows_port.then_some(config.server_port),
+        access: knows_all.then(|| config.access.clone()),
         agent: config.saved_agent(),
         discovery: Some(config.saved_discovery()),
         ..State::default()

@@ -146,6 +146,11 @@ impl AgentConfig {
             .collect()
     }
 
+    /// Whether a server without data forms a cluster alone, without asking any other server.
+    pub fn bootstraps_alone(&self) -> bool {
+        self.boolean("bootstrap") == Some(true) || self.number("bootstrap_expect") == Some(1)
+    }
+
     /// The name in the certificate of all servers: `server.DATACENTER.DOMAIN`.
     pub fn servers_name(&self) -> String {
         let datacenter = self.text("datacenter").unwrap_or("dc1").to_lowercase();

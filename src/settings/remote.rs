@@ -49,8 +49,7 @@ impl Settings {
             node_name: agent.text("node_name").map(str::to_owned),
             node_id: agent.node_id(),
             advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
-            bootstraps_alone: agent.boolean("bootstrap") == Some(true)
-                || agent.number("bootstrap_expect") == Some(1),
+            bootstraps_alone: agent.bootstraps_alone(),
             api_port,
             api_tls: (!has_http).then(|| tls(&agent, "https")),
             server_port: port(&agent, "ports.server").unwrap_or(SERVER_PORT),

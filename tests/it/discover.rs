@@ -2,7 +2,9 @@
 //! nameserver.
 
 use crate::check::healthy;
+use crate::init::init;
 use crate::run::{ALONE, agent, fake};
+use crate::support::dns::serve_names;
 use crate::support::http::accept;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
@@ -247,4 +249,34 @@ fn a_nameserver_that_knows_no_service_is_a_failure_and_no_empty_answer() {
         "{line}"
     );
     assert_eq!(server.stop(), 143);
+}
+
+#[test]
+fn an_empty_answer_names_the_source() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let nameserver = format!("--nameserver={}", serve_names(&[("consull.test", &[])]));
+    for (source, name) in [
+        ("--discover=dns:consull.test", "consull.test"),
+        ("--discover=srv:consull.test", "consull.test"),
+        ("--discover=k8s:app=consull", "app=consull"),
+    ] {
+        let mut server = Server::new("consul-server-0");
+        server.in_kubernetes(&kubernetes);
+        let (code, found) = discover(&mut server, &[source, &nameserver]);
+        assert_eq!((code, &found["failures"]), (1, &json!([])), "{found}");
+        let hint = found["hints"][0].as_str().unwrap();
+        assert!(hint.contains(name), "{hint}");
+        let table = server
+            .convene(["discover", source, &nameserver])
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8(table.stdout).unwrap().trim(), hint);
+
+        let command = agent(&server);
+        assert_eq!(
+            init(&mut server, &["--expect=3", source, &nameserver], &command),
+            0
+        );
+        assert_eq!(server.count_naming("NoServerFound", name), 1);
+    }
 }

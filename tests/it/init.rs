@@ -1,13 +1,21 @@
 //! Tests `convene init`, which prepares the start of an agent that convene does not run itself.
 
+use crate::check::healthy;
+use crate::run::cluster::{certificates, until_ready};
 use crate::run::{ALONE, agent, fake};
-use crate::support::server::Server;
+use crate::support::kubernetes::Kubernetes;
+use crate::support::rpc::serve_peer;
+use crate::support::server::{Server, new_ip};
+use crate::support::skip::needs_consul;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Command;
 
-/// Runs `convene init OPTIONS -- AGENT` until the command ends, and returns the exit code.
-pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
+/// Starts `convene init OPTIONS -- AGENT`.
+fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {
     server.spawn(
         server.convene(
             ["init"]
@@ -18,7 +26,22 @@ pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
                 .chain(agent.iter().map(String::as_str)),
         ),
     );
+}
+
+/// Runs `convene init OPTIONS -- AGENT` until the command ends, and returns the exit code.
+pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
+    begin_init(server, options, agent);
     server.end()
+}
+
+/// Starts an agent with the file that `convene init` wrote, as its own container does.
+pub fn start_agent(server: &mut Server, agent: &[String]) {
+    let rendered = server.data.join("convene/agent.json");
+    let mut command = Command::new(&agent[0]);
+    command
+        .args(&agent[1..])
+        .arg(format!("-config-file={}", rendered.display()));
+    server.spawn(command);
 }
 
 /// Returns the files that convene wrote, with their content.
@@ -103,4 +126,180 @@ fn a_servers_missing_volume_is_78_in_a_pod() {
     .map(str::to_owned);
     assert_eq!(init(&mut server, &ALONE, &missing), 78);
     server.until_logged("DataDirUnusable");
+}
+
+/// Returns the second server of a StatefulSet whose first one leads, and its `--discover`.
+fn beside_a_leader() -> (Server, String) {
+    let first = Server::new("consul-server-0");
+    serve_peer(first.ip, healthy(&first));
+    let mut second = Server::new("consul-server-1");
+    second.in_namespace("demo");
+    (second, format!("--discover=static:{}", first.ip))
+}
+
+#[test]
+fn an_empty_server_waits_while_a_flag_would_form_a_second_cluster() {
+    for flag in [
+        "-bootstrap",
+        "-bootstrap-expect=1",
+        "-hcl=bootstrap_expect = 1",
+    ] {
+        let (mut server, discover) = beside_a_leader();
+        let command = [agent(&server), vec![flag.to_owned()]].concat();
+        begin_init(&mut server, &[&discover], &command);
+        server.until_logged("BootstrapForced");
+        assert!(server.rendered().is_null(), "{flag}");
+    }
+}
+
+#[test]
+fn a_flag_counts_if_only_the_agents_container_has_it() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let (mut server, discover) = beside_a_leader();
+    let command = [
+        "consul",
+        "agent",
+        "-bootstrap",
+        "-config-file=/data/convene/agent.json",
+    ];
+    let container = json!({"name": "consul", "command": command});
+    kubernetes.apply(
+        "pods/consul-server-1",
+        json!({"spec": {"containers": [container]}}),
+    );
+    server.in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    begin_init(&mut server, &[&discover], &command);
+    server.until_logged("BootstrapForced");
+}
+
+#[test]
+fn other_ways_to_set_the_number_of_servers_go_on_working() {
+    let (mut server, discover) = beside_a_leader();
+    let command = [agent(&server), vec!["-bootstrap-expect=3".to_owned()]].concat();
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(
+        server.logged("SettingOverridden").unwrap()["setting"],
+        "bootstrap_expect"
+    );
+
+    // convene's file overrides another file.
+    let (mut server, discover) = beside_a_leader();
+    let file = server.file("one.hcl");
+    fs::write(&file, "bootstrap_expect = 1").unwrap();
+    let command = [
+        agent(&server),
+        vec![format!("-config-file={}", file.display())],
+    ]
+    .concat();
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+
+    let mut alone = fake("");
+    alone.in_namespace("demo");
+    let command = [agent(&alone), vec!["-bootstrap-expect=1".to_owned()]].concat();
+    assert_eq!(init(&mut alone, &ALONE[1..], &command), 0);
+    assert_eq!(alone.logged("SettingOverridden"), None);
+}
+
+#[test]
+fn a_server_whose_flag_advertises_the_pod_has_no_lasting_address() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut server = fake("");
+    kubernetes.apply(
+        "services/consul-server-0",
+        json!({"spec": {"clusterIPs": [new_ip()]}}),
+    );
+    server.in_kubernetes(&kubernetes);
+    let command = [agent(&server), vec![format!("-advertise={}", server.ip)]].concat();
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(
+        server.logged("SettingOverridden").unwrap()["setting"],
+        "advertise_addr"
+    );
+    assert_eq!(server.json("convene/state.json")["outlives_pod"], false);
+}
+
+#[test]
+fn files_that_only_the_agents_container_has_count_for_the_probe() {
+    let Some(consul) = needs_consul("files_that_only_the_agents_container_has_count_for_the_probe")
+    else {
+        return;
+    };
+    /// What the init container knows of the agent's directory of files.
+    #[derive(Debug, PartialEq)]
+    enum Directory {
+        Missing,
+        Empty,
+        NotInCommand,
+    }
+    for case in [
+        Directory::Missing,
+        Directory::Empty,
+        Directory::NotInCommand,
+    ] {
+        let mut server = Server::new("consul-server-0");
+        let directory = server.file("config");
+        let flag = format!("-config-dir={}", directory.display());
+        let command = server.consul(&consul, &["-server", &flag]);
+        if case == Directory::Empty {
+            fs::create_dir(&directory).unwrap();
+        }
+        let words = command.len() - usize::from(case == Directory::NotInCommand);
+        assert_eq!(init(&mut server, &ALONE, &command[..words]), 0);
+        let state = server.json("convene/state.json");
+        assert_eq!(
+            state["access"].is_null(),
+            case == Directory::Missing,
+            "{case:?}"
+        );
+
+        fs::create_dir_all(&directory).unwrap();
+        certificates(&consul, &directory);
+        let tls = format!(
+            r#"ports {{ http = -1, https = 8501 }} tls {{ defaults {{ verify_incoming = true, ca_file = "{0}/consul-agent-ca.pem",
+               cert_file = "{0}/dc1-server-consul-0.pem", key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,
+            directory.display()
+        );
+        fs::write(directory.join("tls.hcl"), tls).unwrap();
+        start_agent(&mut server, &command);
+        until_ready(&server);
+    }
+}
+
+#[test]
+fn a_datacenter_in_an_unread_file_is_not_guessed() {
+    let first = Server::new("consul-server-0");
+    let mut answers = healthy(&first);
+    answers["/v1/catalog/datacenters"] = json!(["eu1"]);
+    serve_peer(first.ip, answers);
+    let mut server = Server::new("consul-server-1");
+    let command = [agent(&server), vec!["-config-dir=/missing".to_owned()]].concat();
+    let discover = format!("--discover=static:{}", first.ip);
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(
+        server.rendered()["retry_join"],
+        json!([format!("{}:8301", first.ip)])
+    );
+}
+
+/// A selector needs the Kubernetes API, so no time ends this wait.
+#[test]
+fn without_a_network_the_wait_names_what_to_change() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.fail("GET", "", 500);
+    let mut server = fake("");
+    server.in_namespace("demo").in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    begin_init(
+        &mut server,
+        &["--expect=3", "--discover=k8s:app=consul"],
+        &command,
+    );
+    let wait = server.until_logged("ClusterMarkerUnreadable");
+    let message = wait["message"].as_str().unwrap();
+    for change in ["--discover=dns:", "convene run", "kubectl debug"] {
+        assert!(message.contains(change), "{change}: {message}");
+    }
+    assert!(!message.contains("60 s"), "{message}");
 }

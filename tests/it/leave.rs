@@ -1,9 +1,12 @@
 //! Tests `convene leave`, which shuts a server down in a preStop hook.
 
+mod together;
+
 use crate::check::healthy;
 use crate::init::init;
 use crate::run::fake;
 use crate::support::http::serve;
+use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::{serve_peer, serve_peer_while};
 use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
@@ -145,4 +148,17 @@ fn leadership_goes_to_another_server_if_the_first_one_loses_the_election() {
 fn leadership_goes_to_a_server_that_has_applied_its_log() {
     assert_eq!(successors([9, 9, 5], 0), ["id=1"]);
     assert_eq!(successors([9, 5, 9], 0), ["id=2"]);
+}
+
+#[test]
+fn a_person_learns_how_to_make_a_server_leave() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut server = Server::new("consul-server-0");
+    kubernetes.stateful_set("consul-server", &[server.ip]);
+    server.in_kubernetes(&kubernetes);
+    server.spawn(server.convene(["leave"]));
+    assert_eq!(server.end(), 0, "{}", server.output());
+    let log = server.log();
+    let fix = log.iter().find_map(|line| line["fix"].as_str());
+    assert_eq!(fix, Some("convene leave --leave=always"));
 }

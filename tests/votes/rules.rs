@@ -218,6 +218,8 @@ fn decide_for(
         expect: Expect::Servers(discovery.replicas.unwrap_or_default()),
         user_expect: None,
         adopt_volume: None,
+        forces_bootstrap: false,
+        damage: None,
         volume,
         copy_beside: is_lone_copy.then_some("another server"),
         marker,

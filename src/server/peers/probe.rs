@@ -57,7 +57,7 @@ pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> Status {
         Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
             Status::Unknown(format!("was not asked: {error}"))
         }
-        Err(error) => without_answer(address, serf_port, &error).await,
+        Err(error) => without_answer(config, address, serf_port, &error).await,
     }
 }
 
@@ -68,7 +68,11 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
         return Ok(Status::Uninitialized);
     }
     let leader = server.leader().await?;
-    if let Ok(Some(theirs)) = server.datacenter().await
+    // A file that convene cannot read may set this server's datacenter.
+    let knows_datacenter =
+        !config.lacks_agents_files() || config.agent.text("datacenter").is_some();
+    if knows_datacenter
+        && let Ok(Some(theirs)) = server.datacenter().await
         && theirs != config.access.datacenter()
     {
         return Ok(Status::Foreign(format!(
@@ -95,7 +99,12 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
 /// server port does not, the address belongs to a Service without the server port. Do not wait for
 /// such a Service: the servers behind it also have addresses of their own. Even if convene does not
 /// find those, Consul asks the servers before it bootstraps.
-async fn without_answer(server: SocketAddr, serf_port: u16, error: &Error) -> Status {
+async fn without_answer(
+    config: &Config,
+    server: SocketAddr,
+    serf_port: u16,
+    error: &Error,
+) -> Status {
     let serf = SocketAddr::new(server.ip(), serf_port);
     let stream = match tokio::join!(connect(server), connect(serf)) {
         (Ok(stream), _) => stream,
@@ -110,6 +119,10 @@ async fn without_answer(server: SocketAddr, serf_port: u16, error: &Error) -> St
     match timeout(GREETED, greeting(stream)).await.as_deref() {
         Ok(EMPTY_GREETING) => Status::Empty,
         Ok(GREETING) => Status::NotRunning("is being prepared".to_owned()),
+        _ if config.lacks_agents_files() => Status::Unknown(format!(
+            "runs, but does not answer: {error}. If the servers use TLS, mount the agent's \
+             configuration and certificates into convene's container too"
+        )),
         // A service mesh's sidecar accepts connections even if no server is listening.
         Ok("") => Status::Unknown(format!(
             "accepts connections, but closes them at once: a service mesh intercepts them. \

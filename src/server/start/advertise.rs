@@ -79,6 +79,15 @@ pub async fn find(
     let Some(ip) = service.first().copied() else {
         return Ok(of_pod(config, service));
     };
+    if config.overrides.get("advertise_addr").is_some() {
+        warn!(
+            reason = %Reason::SettingOverridden, setting = "advertise_addr",
+            "a flag of the agent overrides advertise_addr = {ip}, the address of this server's own \
+             Service. So the server leaves the cluster at each restart: remove that flag from the \
+             commands of both containers"
+        );
+        return Ok(of_pod(config, service));
+    }
     // If this server advertised the same address before, do not wait until the address works. The
     // other servers already know it, and connect again as soon as the Service routes to the new
     // Pod.

@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | `Client` | is that of a client | join the servers (in [`super`]) |
 //! | `OtherVolume` | belongs to another server | refuse, unless a person adopted the volume |
+//! | | has a damaged state file, so it may belong to another server | the same |
 //! | | is empty or may be old, since the marker cannot be read | wait |
 //! | `OldData` | has data, but the cluster went on without it | wait for a leader, then join as an empty server |
 //! | `Data` | has any other data | start |
@@ -15,6 +16,8 @@
 //! | `Vote` | is empty, there is no leader, only one server has data, and the data of all others is lost permanently | vote for that server |
 //! | | is empty, and the marker says that there is a cluster | wait for data |
 //! | `Bootstrap` | is empty, and there is no cluster | wait for silent servers for a minute at most, then bootstrap |
+//!
+//! In any case, an empty server waits if a flag would make its agent form a second cluster.
 //!
 //! A person can end most waits with a file on the volume: see [`start_now`].
 //!
@@ -32,7 +35,7 @@ use crate::server::peers::{Discovery, Peer, Status, View};
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
 use crate::settings::{Config, Ordinal};
-use crate::volume::State;
+use crate::volume::{STATE, State};
 use join::join;
 pub use join::servers_with_data;
 use std::collections::BTreeSet;
@@ -66,7 +69,11 @@ pub struct Facts<'a> {
     /// The user's own `bootstrap_expect`.
     pub user_expect: Option<u32>,
     pub adopt_volume: Option<AdoptVolume>,
+    /// Whether the agent forms a cluster alone if it has no data, whatever convene decides.
+    pub forces_bootstrap: bool,
     pub volume: &'a Volume,
+    /// What is wrong with the volume's state file, if it is damaged.
+    pub damage: Option<&'a str>,
     /// The server beside which this volume may be an older copy: see
     /// [`crate::server::cluster::claims::lone_copy_beside`].
     pub copy_beside: Option<&'a str>,
@@ -161,6 +168,29 @@ impl Rule {
 
 /// Returns what a starting server does next.
 pub fn decide(facts: &Facts<'_>) -> Decision {
+    let start = by_rules(facts)?;
+    if would_lead_second_cluster(facts, start) {
+        return obstacle(
+            Reason::BootstrapForced,
+            "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
+             lead a cluster of its own, beside the other servers. Remove that flag from the \
+             commands of both containers, and give the number of servers to convene, as in \
+             --expect=3. Then delete this Pod",
+        );
+    }
+    Ok(start)
+}
+
+/// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
+fn would_lead_second_cluster(facts: &Facts<'_>, start: Start) -> bool {
+    let is_empty = !facts.volume.has_data || start.archive;
+    facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
+}
+
+fn by_rules(facts: &Facts<'_>) -> Decision {
+    if let Some(damage) = facts.damage {
+        return unknown_volume(facts, damage);
+    }
     // Outside of Kubernetes, a server may get a new name, as a container without a fixed host name
     // does.
     let is_in_kubernetes = facts.identity.namespace.is_some();
@@ -196,7 +226,7 @@ pub fn decide(facts: &Facts<'_>) -> Decision {
 fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
         return Ok(Start {
-            bootstrap_expect: facts.user_expect,
+            bootstrap_expect: facts.user_expect.filter(|_| !is_later_pod_of_one(facts)),
             ..Rule::Bootstrap.start()
         });
     }
@@ -210,6 +240,17 @@ fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
              servers then need no Kubernetes API. Or let the Pods reach the API, which a \
              NetworkPolicy may prevent"
         }
+        (false, Some(_)) if !finds_all(facts) => &format!(
+            "This wait does not end by itself, since convene does not find all servers without the \
+             Kubernetes API{}. Let the Pods reach the API. Or find the servers by a headless \
+             Service, with --discover=dns:NAME",
+            facts
+                .discovery
+                .failures
+                .iter()
+                .map(|failure| format!(" ({failure})"))
+                .collect::<String>()
+        ),
         (false, Some(_)) => {
             "A new cluster forms without the Kubernetes API after 60 s, if all servers answer and \
              are empty"
@@ -244,21 +285,28 @@ pub fn start_now(facts: &Facts<'_>, obstacle: &StartObstacle) -> Option<Start> {
     } else {
         obstacle.reason.yields_to_a_person()
     };
-    may_start.then(|| Rule::StartNow.start())
+    let start = Rule::StartNow.start();
+    let is_safe = facts.damage.is_none() && !would_lead_second_cluster(facts, start);
+    (may_start && is_safe).then_some(start)
 }
 
 /// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no
 /// cluster. But that number may be older than the other servers, and volumes may be mounted late.
 /// So wait for the marker as long as for a silent server.
 fn all_are_empty(facts: &Facts<'_>) -> bool {
-    let peers = &facts.discovery.peers;
-    let count = u32::try_from(1 + peers.len()).ok();
     facts.waited >= PATIENCE
-        && facts.user_expect.is_some()
-        && facts.user_expect <= count
-        && peers
+        && finds_all(facts)
+        && facts
+            .discovery
+            .peers
             .iter()
             .all(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty))
+}
+
+/// Whether convene knows the addresses of as many servers as the user's `bootstrap_expect`.
+fn finds_all(facts: &Facts<'_>) -> bool {
+    let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
+    facts.user_expect.is_some() && facts.user_expect <= count
 }
 
 /// Whether a state file belongs to another server: one of another namespace or StatefulSet, or
@@ -281,18 +329,7 @@ fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
         return Ok(Rule::OtherVolume.start());
     }
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
-        if facts.discovery.in_cluster().next().is_none() {
-            return obstacle(
-                Reason::NoLeader,
-                "waiting until there is a cluster that this server can join \
-                 (--adopt-volume=fresh). After a restore, first run `convene recover --adopt \
-                 --yes` on the volume whose data you want to keep",
-            );
-        }
-        return join(facts).map(|start| Start {
-            archive: true,
-            ..start
-        });
+        return adopt_fresh(facts);
     }
     let of = |node: &str, namespace: Option<&str>| {
         namespace.map_or_else(
@@ -314,6 +351,43 @@ fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
         ),
         is_final: true,
         remove_predecessor_at: None,
+    })
+}
+
+/// The state file is damaged, and nothing else shows that this volume is this server's own.
+fn unknown_volume(facts: &Facts<'_>, damage: &str) -> Decision {
+    if facts.adopt_volume == Some(AdoptVolume::Fresh) {
+        return adopt_fresh(facts);
+    }
+    Err(StartObstacle {
+        reason: Reason::StateFileDamaged,
+        message: format!(
+            "{STATE} is damaged ({damage}), so convene cannot tell whether this volume has the \
+             latest data of {}. Consul's data is not affected. If the volume was neither restored \
+             nor left out of a recovery, delete that file, and the server starts with its data. \
+             If the other servers have a leader, you can also set --adopt-volume=fresh: the server \
+             then archives its data, and gets theirs",
+            facts.pod_name
+        ),
+        // The marker may still show that the volume is this server's own.
+        is_final: !matches!(facts.marker, MarkerStatus::Unreadable(_)),
+        remove_predecessor_at: None,
+    })
+}
+
+/// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
+fn adopt_fresh(facts: &Facts<'_>) -> Decision {
+    if facts.discovery.in_cluster().next().is_none() {
+        return obstacle(
+            Reason::NoLeader,
+            "waiting until there is a cluster that this server can join \
+                 (--adopt-volume=fresh). After a restore, first run `convene recover --adopt \
+                 --yes` on the volume whose data you want to keep",
+        );
+    }
+    join(facts).map(|start| Start {
+        archive: true,
+        ..start
     })
 }
 
@@ -401,6 +475,18 @@ fn bootstrap(facts: &Facts<'_>) -> Decision {
     } else {
         SHORT_PATIENCE
     };
+    if is_later_pod_of_one(facts) {
+        if !peers.is_empty() {
+            return Ok(Rule::Bootstrap.start());
+        }
+        if facts.waited < patience {
+            return obstacle(
+                Reason::PeerUnknown,
+                "waiting for the first server of this StatefulSet, since bootstrap_expect is 1, and \
+                 only one server may form the cluster",
+            );
+        }
+    }
     let must_know = match facts.expect {
         Expect::Servers(_) => facts.waited < patience,
         // A server that only joins others needs to know nothing about them.
@@ -426,6 +512,15 @@ fn bootstrap(facts: &Facts<'_>) -> Decision {
             ..Rule::Bootstrap.start()
         }),
     }
+}
+
+/// Whether one server is enough for a new cluster, but this Pod's number shows that there are more.
+/// Then only the first Pod bootstraps. If the replicas are known, [`bootstrap_expect`] does better.
+fn is_later_pod_of_one(facts: &Facts<'_>) -> bool {
+    facts.expect == Expect::Servers(1)
+        && facts.discovery.replicas.is_none()
+        && facts.identity.stateful_set.is_some()
+        && Ordinal::of_pod(facts.pod_name).is_some_and(|pod| pod.number > 0)
 }
 
 /// Returns an obstacle for which the server waits.

@@ -11,6 +11,7 @@ use crate::server::context::Context;
 use crate::server::peers::{Discovery, Peer, Status, discover_within, service_by_api};
 use crate::settings::Config;
 use crate::settings::source::Source;
+use crate::volume::StateFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -33,6 +34,8 @@ pub(super) struct Found {
     pub(super) marker: MarkerStatus,
     pub(super) discovery: Discovery,
     pub(super) volume: Volume,
+    /// What is wrong with the state file, if it is damaged.
+    pub(super) damage: Option<String>,
     copy_beside: Option<String>,
     /// The UIDs of deleted claims, by the names of the other servers whose latest data they had.
     lost: BTreeMap<String, String>,
@@ -42,6 +45,7 @@ pub(super) struct Found {
 pub(super) struct Stored {
     pub(super) volume: Volume,
     pub(super) marker: MarkerStatus,
+    damage: Option<String>,
     /// If this volume is on a new claim: another server that still has its old claim. Then this
     /// volume may be an older copy.
     copy_beside: Option<String>,
@@ -51,8 +55,13 @@ pub(super) struct Stored {
 pub(super) async fn read_stored(context: &Context) -> Result<Stored, Failure> {
     let volume = read_volume(&context.data)?;
     let (marker, copy_beside) = read_marker_and_claims(context, &volume).await;
+    let damage = match context.data.state_file()? {
+        StateFile::Damaged(error) => Some(error.to_string()),
+        StateFile::Missing | StateFile::Read(_) => None,
+    };
     Ok(Stored {
         volume,
+        damage,
         marker,
         copy_beside,
     })
@@ -84,6 +93,7 @@ pub(super) async fn find_out(
 ) -> Found {
     let Stored {
         mut volume,
+        damage,
         marker,
         copy_beside,
     } = stored;
@@ -103,6 +113,7 @@ pub(super) async fn find_out(
         marker,
         discovery,
         volume,
+        damage,
         copy_beside,
         lost,
     }
@@ -228,7 +239,9 @@ impl Found {
             expect: Expect::new(config, &self.discovery),
             user_expect: config.expect,
             adopt_volume: config.adopt_volume,
+            forces_bootstrap: config.forces_bootstrap(),
             volume: &self.volume,
+            damage: self.damage.as_deref(),
             copy_beside: self.copy_beside.as_deref(),
             marker,
             discovery: &self.discovery,

@@ -68,25 +68,43 @@ impl<'a> Progress<'a> {
         }
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
+        let path = path.display();
         let command = match &config.namespace {
-            Some(namespace) if !config.in_init_container => {
-                format!(
-                    "kubectl exec --namespace={namespace} {} -- touch",
-                    config.pod_name
-                )
-            }
-            _ => "touch".to_owned(),
+            None => format!("touch {path}"),
+            // convene's image has no other program.
+            Some(namespace) if config.in_init_container => format!(
+                "kubectl debug --namespace={namespace} {} --profile=restricted --image=busybox \
+                 --target=INIT_CONTAINER -- touch /proc/1/root{path}",
+                config.pod_name
+            ),
+            Some(namespace) => format!(
+                "kubectl exec --namespace={namespace} {} -- touch {path}",
+                config.pod_name
+            ),
         };
         format!(
-            ". To start the agent without what is missing: {command} {}",
-            path.display()
+            ". This starts the agent without what is missing, but forms no new cluster: {command}"
         )
+    }
+
+    /// Names a cause that only an init container has.
+    fn hint(&self, reason: Reason) -> &'static str {
+        let is_about_network = matches!(
+            reason,
+            Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
+        );
+        if is_about_network && self.context.config.in_init_container {
+            ". In a service mesh, an init container may have no network. Then exclude port 443 \
+             from the mesh, or use `convene run`"
+        } else {
+            ""
+        }
     }
 
     async fn report(&mut self, failure: Failure) {
         set_obstacle(Some(failure.clone()));
         let Failure { reason, message } = failure;
-        let message = message + &self.way_out(reason);
+        let message = message + self.hint(reason) + &self.way_out(reason);
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);

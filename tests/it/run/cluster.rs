@@ -55,7 +55,7 @@ pub fn until_voters(server: &Server, voters: usize) {
 }
 
 /// Waits until `convene check ready` succeeds.
-fn until_ready(server: &Server) {
+pub fn until_ready(server: &Server) {
     server.until("a probe that says yes", || {
         server
             .convene(["check", "ready"])

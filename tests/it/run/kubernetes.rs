@@ -5,6 +5,7 @@ use super::cluster::until_voters;
 use super::{ALONE, agent, fake};
 use crate::check::{healthy, serve_agent};
 use crate::support::kubernetes::Kubernetes;
+use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::needs_consul;
 use nix::sys::signal::Signal;
@@ -337,7 +338,74 @@ fn a_damaged_state_file_is_no_free_pass() {
             fs::write(server.data.join(file), text).unwrap();
         }
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 78, "{text}");
-        server.until_logged("VolumeOfAnotherServer");
+        server.until_logged("StateFileDamaged");
+        // The repair that the message names.
+        fs::remove_file(server.data.join("convene/state.json")).unwrap();
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7, "{text}");
+        assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
+    }
+}
+
+#[test]
+fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
+    for (damaged, pod, code) in [
+        (&b""[..], "consul-server-0", 7),
+        (b"\0\xff\xfe", "consul-server-0", 7),
+        (b"", "other-0", 78),
+    ] {
+        let mut server = fake("exit 7");
+        server.in_namespace("demo");
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        fs::create_dir(server.data.join("raft")).unwrap();
+        fs::write(server.data.join("raft/raft.db"), "data").unwrap();
+        fs::write(server.data.join("convene/state.json"), damaged).unwrap();
+        server.set("POD_NAME", pod);
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{pod}");
+        server.until_logged("StateFileDamaged");
+        assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
+        let kept = fs::read(server.data.join("convene/state.json.damaged")).ok();
+        let name = server.json("convene/state.json")["node_name"].clone();
+        if code == 7 {
+            assert_eq!((kept.as_deref(), name), (Some(damaged), json!(pod)));
+        } else {
+            assert_eq!((kept, name), (None, Value::Null));
+        }
+    }
+}
+
+/// `convene recover` on another server changes neither the node IDs nor the claims in the marker.
+#[test]
+fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_server() {
+    for (listed, code) in [("own", 7), ("other", 78)] {
+        let (kubernetes, mut server) = one();
+        assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+        fs::create_dir(server.data.join("raft")).unwrap();
+        for (file, text) in [
+            ("raft/raft.db", "data"),
+            ("node-id", "own"),
+            ("convene/state.json", ""),
+        ] {
+            fs::write(server.data.join(file), text).unwrap();
+        }
+        let peer = new_ip();
+        let leader = format!("{peer}:8300");
+        let this = json!({"ID": listed, "Node": server.name, "Address": leader, "Leader": false, "Voter": true});
+        serve_peer(
+            peer,
+            json!({
+                "/v1/status/leader": leader,
+                "/v1/status/peers": [leader],
+                "Operator.RaftGetConfiguration": {"Servers": [this]},
+            }),
+        );
+        assert!(!kubernetes.get(MARKER).is_null());
+        let discover = format!("--discover=static:{peer}");
+        assert_eq!(
+            server.run_to_end(&[&discover], &agent(&server)),
+            code,
+            "{listed}"
+        );
+        server.until_logged("StateFileDamaged");
     }
 }
 

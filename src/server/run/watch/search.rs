@@ -104,8 +104,9 @@ impl Search {
         }
         let addresses = discovery.join_addresses(&context.config);
         if addresses.is_empty() {
+            let failures = [discovery.hints(&context.config), discovery.failures].concat();
             warn!(
-                reason = %Reason::NoServerFound, failures = discovery.failures.join("; "),
+                reason = %Reason::NoServerFound, failures = failures.join("; "),
                 "found no server to join; searching again later"
             );
         }

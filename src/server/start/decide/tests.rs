@@ -68,6 +68,8 @@ struct World {
     copy_beside: Option<&'static str>,
     recovers: bool,
     adopt_volume: Option<AdoptVolume>,
+    forces_bootstrap: bool,
+    damage: Option<&'static str>,
     marker: MarkerStatus,
     expect: Expect,
     user_expect: Option<u32>,
@@ -86,6 +88,8 @@ impl Default for World {
             copy_beside: None,
             recovers: false,
             adopt_volume: None,
+            forces_bootstrap: false,
+            damage: None,
             marker: marker(false),
             expect: Expect::Servers(3),
             user_expect: None,
@@ -119,6 +123,8 @@ impl World {
             expect: self.expect,
             user_expect: self.user_expect,
             adopt_volume: self.adopt_volume,
+            forces_bootstrap: self.forces_bootstrap,
+            damage: self.damage,
             volume: &Volume {
                 has_data: self.has_data,
                 state: self.state.clone(),
@@ -794,4 +800,112 @@ fn rule_8_the_number_of_servers_makes_two_clusters_impossible() {
         ..World::default()
     }
     .starts(Rule::Bootstrap, None);
+}
+
+#[test]
+fn a_flag_of_the_agent_forms_no_second_cluster() {
+    let forced = || World {
+        forces_bootstrap: true,
+        user_expect: Some(1),
+        expect: Expect::Servers(1),
+        ..World::default()
+    };
+    let led = || vec![in_cluster(0, Some(0), &[0])];
+    let joins = World {
+        peers: led(),
+        ..forced()
+    };
+    let has_more_replicas = World {
+        expect: Expect::Servers(2),
+        ..forced()
+    };
+    let is_not_the_first = forced();
+    let archives = World {
+        has_data: true,
+        state: Some(State {
+            adopted: true,
+            ..state()
+        }),
+        adopt_volume: Some(AdoptVolume::Fresh),
+        peers: led(),
+        ..forced()
+    };
+    for world in [joins, has_more_replicas, is_not_the_first, archives] {
+        assert_eq!(world.decide().unwrap_err().reason, Reason::BootstrapForced);
+    }
+    // Not even a person may start it.
+    let waits = World {
+        marker: marker(true),
+        ..forced()
+    };
+    assert_eq!(
+        waits.with_facts(|facts| start_now(facts, &decide(facts).unwrap_err())),
+        None
+    );
+    // With data, Consul ignores the flag.
+    World {
+        has_data: true,
+        state: Some(state()),
+        peers: led(),
+        ..forced()
+    }
+    .starts(Rule::Data, None);
+    World {
+        namespace: None,
+        peers: Vec::new(),
+        ..forced()
+    }
+    .starts(Rule::Bootstrap, Some(1));
+}
+
+#[test]
+fn only_the_first_pod_forms_a_cluster_of_one() {
+    let third = |peers, waited| World {
+        expect: Expect::Servers(1),
+        user_expect: Some(1),
+        peers,
+        waited,
+        ..World::default()
+    };
+    third(vec![peer(0, Status::Empty)], 0).starts(Rule::Bootstrap, None);
+    World {
+        marker: MarkerStatus::Unreadable("silent".to_owned()),
+        ..third(Vec::new(), 60)
+    }
+    .starts(Rule::Bootstrap, None);
+    // DNS may not have the others yet. But a StatefulSet's numbers can also begin with 2.
+    assert_eq!(
+        third(Vec::new(), 0).decide().unwrap_err().reason,
+        Reason::PeerUnknown
+    );
+    third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
+}
+
+#[test]
+fn a_volume_with_a_damaged_state_file_starts_only_anew() {
+    let damaged = || World {
+        has_data: true,
+        damage: Some("empty"),
+        peers: vec![
+            in_cluster(0, Some(0), &[0, 1]),
+            in_cluster(1, Some(0), &[0, 1]),
+        ],
+        ..World::default()
+    };
+    let refusal = damaged().decide().unwrap_err();
+    assert_eq!(
+        (refusal.reason, refusal.is_final),
+        (Reason::StateFileDamaged, true)
+    );
+    let silent = World {
+        marker: MarkerStatus::Unreadable("silent".to_owned()),
+        waited: 3600,
+        ..damaged()
+    };
+    assert!(!silent.decide().unwrap_err().is_final);
+    World {
+        adopt_volume: Some(AdoptVolume::Fresh),
+        ..damaged()
+    }
+    .starts_anew(Rule::Join);
 }

@@ -1,0 +1,104 @@
+//! Flags of the agent that override what `convene init` renders. It can only write a file, and for
+//! Consul, each flag counts more than any file.
+
+use crate::report::reason::Reason;
+use crate::server::context::Context;
+use crate::settings::Role;
+use crate::settings::agent_command::with_flags;
+use crate::settings::agent_config::AgentConfig;
+use crate::volume::RENDERED_CONFIG;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use serde_json::Value;
+use tracing::warn;
+
+/// Notices `-bootstrap` and `-bootstrap-expect=1` if only the agent's own container has them. That
+/// needs the right to read this Pod, and matters only for a server without data.
+pub async fn add_bootstrap_flag_of_pod(context: &mut Context) {
+    let Context {
+        config, kube, data, ..
+    } = context;
+    let is_empty_server =
+        config.role == Role::Server && data.has_raft_data().is_ok_and(|has_data| !has_data);
+    let Some(kube) = kube.as_ref().filter(|_| is_empty_server) else {
+        return;
+    };
+    let Ok(Some(pod)) = kube.get::<Pod>(&config.pod_name).await else {
+        return;
+    };
+    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    if containers.any(forces_bootstrap) && !config.forces_bootstrap() {
+        config.overrides.put("bootstrap_expect", 1.into());
+        config.expect.get_or_insert(1);
+    }
+}
+
+/// Whether a container runs an agent with the rendered file, and with a flag by which the agent
+/// forms a cluster alone.
+fn forces_bootstrap(container: &Container) -> bool {
+    let words = container.command.iter().chain(&container.args).flatten();
+    let flags: Vec<&str> = words
+        .map(String::as_str)
+        .skip_while(|word| *word != "agent")
+        .skip(1)
+        .collect();
+    flags.iter().any(|flag| flag.ends_with(RENDERED_CONFIG))
+        && with_flags(AgentConfig::default(), flags.into_iter()).bootstraps_alone()
+}
+
+/// Warns of each rendered setting that a flag undoes.
+pub(super) fn warn_of_overrides(overrides: &AgentConfig, rendered: &Value) {
+    for setting in overridden(overrides, rendered) {
+        warn!(
+            reason = %Reason::SettingOverridden, setting,
+            "a flag of the agent overrides the {setting} that convene has chosen: remove that flag \
+             from the commands of both containers"
+        );
+    }
+}
+
+fn overridden<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<&'a str> {
+    let settings = rendered.as_object().into_iter().flatten();
+    settings
+        .filter(|(key, value)| match value {
+            Value::Bool(value) => overrides.boolean(key).is_some_and(|flag| flag != *value),
+            Value::Number(value) => overrides
+                .number(key)
+                .is_some_and(|flag| Some(flag) != value.as_i64()),
+            // convene renders a text only if the user has not set it, or an address, which
+            // `advertise` compares. Consul joins lists.
+            _ => false,
+        })
+        .map(|(key, _)| key.as_str())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_flag_with_another_value_overrides_a_setting() {
+        let rendered = json!({
+            "retry_join": ["10.0.0.2"],
+            "server": true,
+            "bootstrap": false,
+            "bootstrap_expect": 3,
+            "leave_on_terminate": false,
+            "skip_leave_on_interrupt": false,
+        });
+        for (flags, expected) in [
+            ("-server -bootstrap-expect=3 -retry-join=a", &[][..]),
+            ("-bootstrap-expect 5", &["bootstrap_expect"]),
+            ("-bootstrap -server=false", &["server", "bootstrap"]),
+            ("-hcl=leave_on_terminate=true", &["leave_on_terminate"]),
+            (
+                "-hcl=skip_leave_on_interrupt=true",
+                &["skip_leave_on_interrupt"],
+            ),
+        ] {
+            let overrides = with_flags(AgentConfig::default(), flags.split(' '));
+            assert_eq!(overridden(&overrides, &rendered), expected, "{flags}");
+        }
+    }
+}

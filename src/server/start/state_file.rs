@@ -1,0 +1,65 @@
+//! Replaces a damaged state file.
+//!
+//! That file says whose volume this is, and whether its data is old. So a server starts without it
+//! only if something else shows that the volume is its own.
+
+use super::found::Found;
+use crate::report::failure::Failure;
+use crate::report::reason::Reason;
+use crate::server::cluster::marker::MarkerStatus;
+use crate::server::context::Context;
+use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
+use serde_json::Value;
+use tracing::warn;
+
+/// Moves a damaged state file aside, if that is safe. The start then writes a new one.
+pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Result<(), Failure> {
+    let Some(damage) = &found.damage else {
+        return Ok(());
+    };
+    // Outside of Kubernetes, convene never compares a volume with its server.
+    let needs_proof = found.volume.has_data && context.config.namespace.is_some();
+    if needs_proof && !is_own_volume(context, found).await {
+        return Ok(());
+    }
+    let message = format!(
+        "{STATE} is damaged ({damage}). Consul's data stays as it is, and convene writes a new \
+         state file. The damaged file is now {DAMAGED_STATE}"
+    );
+    warn!(reason = %Reason::StateFileDamaged, "{message}");
+    context
+        .events
+        .publish(Reason::StateFileDamaged, &message)
+        .await;
+    if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
+        super::not_writable(context, &error.into())?;
+    }
+    found.damage = None;
+    Ok(())
+}
+
+/// Whether this volume has this server's latest data.
+async fn is_own_volume(context: &Context, found: &Found) -> bool {
+    let Context { config, .. } = context;
+    let listed = found.discovery.listed_id(&config.node_name);
+    let is_listed = listed.is_some() && listed == found.volume.node_id.as_ref();
+    match &found.marker {
+        // On another claim, the volume is a copy.
+        MarkerStatus::Present(marker) => {
+            let recorded = marker.claim_of(&config.pod_name).map(|claim| &claim.uid);
+            is_listed && recorded == context.claim().await.map(|claim| &claim.uid)
+        }
+        // Without a marker, no data counts as old.
+        MarkerStatus::Unused => {
+            is_listed || last_node_name(context).as_ref() == Some(&config.node_name)
+        }
+        MarkerStatus::Unreadable(_) => false,
+    }
+}
+
+/// Returns the name that convene last gave the agent of this volume.
+fn last_node_name(context: &Context) -> Option<String> {
+    let rendered = context.data.read(RENDERED_CONFIG).ok()??;
+    let rendered: Value = serde_json::from_str(&rendered).ok()?;
+    Some(rendered.get("node_name")?.as_str()?.to_owned())
+}
