@@ -66,9 +66,10 @@ bench-rescue: ## measure how soon plain servers write again after the loss of tw
 	$(ON_CLUSTER) CONVENE=$(TARGET)/debug/convene benches/rescue
 
 SECONDS ?= 600
+SETUP ?= fast-failover
 
-chaos: ## cause random failures on Kubernetes for SECONDS=600; fails if an acknowledged write is lost
-	$(ON_CLUSTER) CONVENE_CHAOS_SECONDS=$(SECONDS) cargo bench --profile dev --locked --features e2e --bench chaos
+chaos: ## disturb SETUP=fast-failover, or an example, for SECONDS=600; fails if a write is lost, or a planned step pauses writes
+	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) cargo bench --profile dev --locked --features e2e --bench chaos
 
 reference: ## generate docs/reference from the source code
 	UPDATE=1 cargo test --locked --quiet --lib --test it -- --test-threads=1 up_to_date

@@ -21,6 +21,7 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// The clients of one cluster.
 pub struct Clients<'a> {
     servers: &'a Servers,
+    count: usize,
     tried: Cell<usize>,
     acknowledged: RefCell<BTreeSet<String>>,
     begun: Cell<Instant>,
@@ -41,7 +42,13 @@ pub struct Noticed {
 impl<'a> Clients<'a> {
     /// Creates the clients. They do not write yet.
     pub fn new(servers: &'a Servers) -> Self {
+        Self::for_first(CLIENTS, servers)
+    }
+
+    /// Creates one client for each of the first `count` servers, as far as they exist.
+    pub fn for_first(count: usize, servers: &'a Servers) -> Self {
         Self {
+            count,
             servers,
             tried: Cell::default(),
             acknowledged: RefCell::default(),
@@ -57,9 +64,9 @@ impl<'a> Clients<'a> {
     ) -> Result<(T, Noticed)> {
         self.begun.set(Instant::now());
         let writes =
-            join_all((0..CLIENTS).map(|server| every(WRITE_EVERY, move || self.write(server))));
+            join_all((0..self.count).map(|server| every(WRITE_EVERY, move || self.write(server))));
         let voters = join_all(
-            (0..CLIENTS).map(|server| every(ASK_EVERY, move || self.count_voters(server))),
+            (0..self.count).map(|server| every(ASK_EVERY, move || self.count_voters(server))),
         );
         let result = tokio::select! {
             result = disturbance => result?,

@@ -52,6 +52,11 @@ pub struct Servers {
 impl Manifest {
     /// Returns the objects as YAML.
     pub async fn render(&self, namespace: &str) -> Result<String> {
+        self.render_with(namespace, &[]).await
+    }
+
+    /// Returns the objects as YAML, after kustomize has applied these patches.
+    pub async fn render_with(&self, namespace: &str, patches: &[Value]) -> Result<String> {
         let directory = tempfile::tempdir()?;
         // kustomize accepts only relative paths.
         let up = "../".repeat(directory.path().canonicalize()?.components().count() - 1);
@@ -65,6 +70,7 @@ impl Manifest {
             "namespace": namespace,
             "resources": [format!("{root}/{}", self.resource)],
             "components": components,
+            "patches": patches,
             "images": [
                 image("convene", "CONVENE_IMAGE", "localhost/convene:dev"),
                 image("hashicorp/consul", "CONSUL_IMAGE", "localhost/consul:dev"),
@@ -216,6 +222,15 @@ impl Servers {
     /// Changes the number of servers.
     pub async fn scale(&self, count: usize) -> Result<()> {
         self.patch(json!({ "replicas": count })).await
+    }
+
+    /// Changes the number of servers and their Pods in one step, as `kubectl apply` can.
+    pub async fn scale_and_restart(&self, count: usize) -> Result<()> {
+        let now = humantime::format_rfc3339(SystemTime::now()).to_string();
+        let annotations = json!({"kubectl.kubernetes.io/restartedAt": now});
+        let template = json!({"metadata": {"annotations": annotations}});
+        self.patch(json!({"replicas": count, "template": template}))
+            .await
     }
 
     /// Deletes the Pods with these ordinals. With `kill`, they get no grace period.

@@ -2,6 +2,7 @@
 
 use super::servers::{Manifest, SELECTOR, Servers};
 use super::{Result, choose};
+use serde_json::json;
 
 pub struct Side {
     pub name: &'static str,
@@ -39,6 +40,13 @@ pub fn chosen(names: &[&'static str]) -> Result<Vec<&'static Side>> {
     Ok(sides.collect())
 }
 
+/// Returns the setup with this name.
+pub fn named(name: &str) -> Result<&'static Side> {
+    let side = SIDES.iter().find(|side| side.name == name);
+    let names = SIDES.map(|side| side.name).join(", ");
+    side.ok_or_else(|| format!("the setup {name:?} is none of {names}").into())
+}
+
 impl Side {
     const fn of(name: &'static str, resource: &'static str, stateful_set: &'static str) -> Self {
         let manifest = Manifest {
@@ -56,6 +64,24 @@ impl Side {
         let mut side = Self::of(name, "deploy/server", "consul-server");
         side.manifest.components = components;
         side
+    }
+
+    /// Creates an empty namespace for this setup, whose servers may be more than the nodes.
+    pub async fn servers_sharing_nodes(&self, namespace: &str) -> Result<Servers> {
+        let term = json!({
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": {"matchLabels": {"app.kubernetes.io/component": "server"}},
+        });
+        let change = json!([{
+            "op": "replace",
+            "path": "/spec/template/spec/affinity/podAntiAffinity",
+            "value": {"preferredDuringSchedulingIgnoredDuringExecution": [
+                {"weight": 100, "podAffinityTerm": term},
+            ]},
+        }]);
+        let patch = json!({"target": {"kind": "StatefulSet"}, "patch": change.to_string()});
+        let manifest = self.manifest.render_with(namespace, &[patch]).await?;
+        Servers::of(namespace, self.stateful_set, SELECTOR, manifest).await
     }
 
     /// Creates an empty namespace for this setup. `number` tells several of them apart.

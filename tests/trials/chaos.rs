@@ -1,11 +1,15 @@
-//! `make chaos SECONDS=600`: disturbs servers on Kubernetes at random, while clients write.
+//! `make chaos SECONDS=600 SETUP=fast-failover`: disturbs servers on Kubernetes at random, while
+//! clients write. `SETUP` can also be an example: `entrypoint-dns` or `init-container-selector`.
 //!
 //! After each disturbance, all servers must be Ready and vote again within a time limit. The
-//! cluster must be the same as before, with every acknowledged write. Otherwise this program saves the
-//! servers' logs, keeps the namespace, and ends with exit code 1.
+//! cluster must be the same as before, with every acknowledged write. A planned step, such as a
+//! rollout or a scale-down, must hardly pause the writes. Otherwise this program saves the servers'
+//! logs, keeps the namespace, and ends with exit code 1.
 //!
 //! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
-//! some kinds, such as `delete,kill,wipe`.
+//! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
+//! such as `restart,scale-1`. With different values of `CONVENE_CHAOS_NUMBER`, several runs can
+//! share a cluster, if they break no node.
 
 #![allow(clippy::indexing_slicing, reason = "as in tests")]
 
@@ -19,8 +23,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use support::clients::Clients;
-use support::servers::{Manifest, Servers};
-use support::{Result, choose, cluster, cut, exit_code, let_die, setting};
+use support::servers::Servers;
+use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, setting, sides};
 use tokio::time::sleep;
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
@@ -28,17 +32,26 @@ use tokio::time::sleep;
 const LIMIT: Duration = Duration::from_secs(240);
 /// How long a node, a connection or the API server stays away.
 const AWAY: Duration = Duration::from_secs(15);
+/// How long a drained node takes no Pods.
+const DRAINED: Duration = Duration::from_secs(3);
+/// The longest pause of writes that a planned step may cause.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// The number of servers at the beginning.
 const SERVERS: usize = 3;
-/// The number of servers after a scale-up. Some nodes then run two servers.
+/// The highest number of servers. Some nodes then run two servers.
 const MORE_SERVERS: usize = 5;
-const ALL: [usize; SERVERS] = [0, 1, 2];
 
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 14] = [
     "delete",
     "kill",
     "restart",
     "wipe",
     "scale",
+    "scale-1",
+    "scale-3",
+    "scale-5",
+    "apply",
+    "drain",
     "cut",
     "kill-node",
     "dead-node",
@@ -56,8 +69,14 @@ enum Disturbance {
     Restart,
     /// A Pod is deleted with its volume.
     Wipe(usize),
-    /// Adds two servers, and removes them again.
-    Scale,
+    /// Scales to five servers, and back as soon as they vote.
+    UpAndDown,
+    /// Scales to this number of servers.
+    Scale(usize),
+    /// One change both scales to this number of servers, and starts a rollout.
+    Apply(usize),
+    /// The node of a server is drained.
+    Drain(usize),
     /// The Pods of two nodes cannot reach each other.
     Cut(usize, usize),
     /// All processes of a node are killed, and come back.
@@ -74,22 +93,22 @@ async fn main() -> ExitCode {
 }
 
 async fn chaos() -> Result<()> {
-    let duration = Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600)?);
     let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..))?;
-    let kinds = choose("CONVENE_CHAOS_ONLY", &KINDS)?;
     println!("CONVENE_CHAOS_SEED={seed}");
-    let manifest = Manifest {
-        resource: "deploy/server",
-        components: &["one-node", "fast-failover"],
-    };
-    let servers = Servers::new("bench-chaos", &manifest).await?;
-    let result = disturb(&servers, duration, &kinds, fastrand::Rng::with_seed(seed)).await;
+    let mut random = fastrand::Rng::with_seed(seed);
+    let kinds = kinds(random.fork())?;
+    let setup = setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned())?;
+    let number = setting("CONVENE_CHAOS_NUMBER", 1)?;
+    let namespace = format!("chaos-{setup}-{number}");
+    let servers = sides::named(&setup)?
+        .servers_sharing_nodes(&namespace)
+        .await?;
+    let result = disturb(&servers, kinds, random).await;
     if result.is_err() {
-        let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("chaos.log");
+        let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{namespace}.log"));
         servers.save_logs(&file).await?;
         eprintln!(
-            "namespace {} stays; its logs are in {}",
-            servers.namespace,
+            "namespace {namespace} stays; its logs are in {}",
             file.display()
         );
         return result;
@@ -97,10 +116,20 @@ async fn chaos() -> Result<()> {
     servers.remove().await
 }
 
+/// Returns the kinds of the disturbances: the given steps, or random ones until the time is up.
+fn kinds(mut random: fastrand::Rng) -> Result<Box<dyn Iterator<Item = &'static str>>> {
+    if !setting("CONVENE_CHAOS_STEPS", String::new())?.is_empty() {
+        return Ok(Box::new(choose("CONVENE_CHAOS_STEPS", &KINDS)?.into_iter()));
+    }
+    let end = Instant::now() + Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600)?);
+    let kinds = choose("CONVENE_CHAOS_ONLY", &KINDS)?;
+    let chosen = std::iter::from_fn(move || random.choice(&kinds).copied());
+    Ok(Box::new(chosen.take_while(move |_| Instant::now() < end)))
+}
+
 async fn disturb(
     servers: &Servers,
-    duration: Duration,
-    kinds: &[&str],
+    kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) -> Result<()> {
     servers.apply().await?;
@@ -108,19 +137,29 @@ async fn disturb(
         .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
         .await?;
     let cluster_id = cluster_id(servers, 0).await?;
-    let clients = Clients::new(servers);
+    let clients = Clients::for_first(MORE_SERVERS, servers);
     let begun = Instant::now();
-    let mut count = 0;
-    while begun.elapsed() < duration {
-        let disturbance = Disturbance::new(kinds[random.usize(..kinds.len())], &mut random);
-        println!("{:4} s  {disturbance:?}", begun.elapsed().as_secs());
-        let since = Instant::now();
-        let ((), noticed) = clients.write_during(disturbance.run(servers)).await?;
+    let (mut replicas, mut count) = (SERVERS, 0);
+    for kind in kinds {
+        let Some(disturbance) = Disturbance::new(kind, replicas, &mut random) else {
+            continue;
+        };
+        println!(
+            "{:4} s  {disturbance:?} with {replicas} servers",
+            begun.elapsed().as_secs()
+        );
+        let ((), noticed) = clients
+            .write_during(disturbance.run(servers, replicas))
+            .await?;
         println!(
             "        well after {:.1} s, {noticed}",
-            since.elapsed().as_secs_f32()
+            noticed.end.as_secs_f32()
         );
-        for server in ALL {
+        if disturbance.is_planned(replicas) && noticed.pause() > MAX_PAUSE {
+            return Err(format!("a planned step paused writes for more than {MAX_PAUSE:?}").into());
+        }
+        replicas = disturbance.replicas_after(replicas);
+        for server in 0..replicas {
             let id = self::cluster_id(servers, server).await?;
             if id != cluster_id {
                 return Err(format!(
@@ -149,27 +188,61 @@ async fn cluster_id(servers: &Servers, server: usize) -> Result<Value> {
 }
 
 impl Disturbance {
-    fn new(kind: &str, random: &mut fastrand::Rng) -> Self {
-        let mut some = ALL.to_vec();
+    /// Returns `None` if this kind makes no sense with this number of servers.
+    fn new(kind: &str, replicas: usize, random: &mut fastrand::Rng) -> Option<Self> {
+        let mut some: Vec<usize> = (0..replicas).collect();
         random.shuffle(&mut some);
-        // The test cluster numbers its nodes from 1, but servers are numbered from 0.
-        let (server, node, other_node) = (some[0], some[0] + 1, some[1] + 1);
-        some.truncate(random.usize(1..=SERVERS));
-        match kind {
+        some.truncate(random.usize(1..=replicas));
+        let server = some[0];
+        let mut nodes = NODES;
+        random.shuffle(&mut nodes);
+        let disturbance = match kind {
             "delete" => Self::Delete(some),
             "kill" => Self::Kill(some),
             "restart" => Self::Restart,
             "wipe" => Self::Wipe(server),
-            "scale" => Self::Scale,
-            "cut" => Self::Cut(node, other_node),
-            "kill-node" => Self::KillNode(node),
-            "dead-node" => Self::DeadNode(node),
+            "scale" => Self::UpAndDown,
+            "scale-1" => Self::Scale(1),
+            "scale-3" => Self::Scale(SERVERS),
+            "scale-5" => Self::Scale(MORE_SERVERS),
+            "apply" => Self::Apply(random.choice([1, SERVERS, MORE_SERVERS])?),
+            "drain" => Self::Drain(server),
+            "cut" => Self::Cut(nodes[0], nodes[1]),
+            "kill-node" => Self::KillNode(nodes[0]),
+            "dead-node" => Self::DeadNode(nodes[0]),
             _ => Self::StopApi,
+        };
+        let makes_sense = match disturbance {
+            // The only server has the only copy of the data.
+            Self::Wipe(_) => replicas > 1,
+            Self::UpAndDown => replicas < MORE_SERVERS,
+            Self::Scale(count) => count != replicas,
+            _ => true,
+        };
+        makes_sense.then_some(disturbance)
+    }
+
+    fn replicas_after(&self, replicas: usize) -> usize {
+        match self {
+            Self::Scale(count) | Self::Apply(count) => *count,
+            _ => replicas,
+        }
+    }
+
+    /// Whether each server that stops has its grace period, and another one keeps running.
+    fn is_planned(&self, replicas: usize) -> bool {
+        match self {
+            Self::UpAndDown | Self::Scale(_) => true,
+            Self::Delete(some) => some.len() < replicas,
+            Self::Restart | Self::Drain(_) => replicas > 1,
+            Self::Apply(count) => replicas > 1 && *count > 1,
+            _ => false,
         }
     }
 
     /// Disturbs the servers, and waits until all are Ready and vote again.
-    async fn run(&self, servers: &Servers) -> Result<()> {
+    async fn run(&self, servers: &Servers, replicas: usize) -> Result<()> {
+        let all: Vec<usize> = (0..replicas).collect();
         let mut gone = BTreeSet::new();
         match self {
             Self::Delete(some) | Self::Kill(some) => {
@@ -177,25 +250,31 @@ impl Disturbance {
                 servers.delete(some, matches!(self, Self::Kill(_))).await?;
             }
             Self::Restart => {
-                gone = servers.uids(&ALL);
+                gone = servers.uids(&all);
                 servers.restart().await?;
             }
             Self::Wipe(one) => {
                 gone = servers.uids(&[*one]);
                 servers.wipe(*one).await?;
             }
-            Self::Scale => {
+            Self::UpAndDown => {
                 servers.scale(MORE_SERVERS).await?;
                 servers.wait_until_well(MORE_SERVERS, &gone, LIMIT).await?;
-                servers.scale(SERVERS).await?;
+                servers.scale(replicas).await?;
             }
+            Self::Scale(count) => servers.scale(*count).await?,
+            Self::Apply(count) => {
+                gone = servers.uids(&all);
+                servers.scale_and_restart(*count).await?;
+            }
+            Self::Drain(one) => servers.drain(*one, DRAINED).await?,
             Self::Cut(one, other) => away(cut(*one, *other)).await?,
             Self::KillNode(node) => away(cluster(&["kill-node", &node.to_string()])).await?,
             Self::DeadNode(node) => away(let_die(*node)).await?,
             Self::StopApi => away(cluster(&["stop", "apiserver"])).await?,
         }
         servers
-            .wait_until_well(SERVERS, &gone, LIMIT)
+            .wait_until_well(self.replicas_after(replicas), &gone, LIMIT)
             .await
             .map(drop)
     }
