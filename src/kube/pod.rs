@@ -4,6 +4,7 @@ use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec};
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::SystemTime;
 
 /// The label by which a server's own Service selects its Pod. A server that stops sets it to
 /// `false`, so that connections are refused.
@@ -41,6 +42,23 @@ pub fn is_over(pod: &Pod) -> bool {
         .as_ref()
         .and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Returns when the Pod last started one of its running containers.
+pub fn last_start(pod: &Pod) -> Option<SystemTime> {
+    let containers = pod.status.as_ref()?.container_statuses.iter().flatten();
+    containers
+        .filter_map(|container| {
+            container
+                .state
+                .as_ref()?
+                .running
+                .as_ref()?
+                .started_at
+                .as_ref()
+        })
+        .map(|started| started.0.into())
+        .max()
 }
 
 pub fn is_terminating(pod: &Pod) -> bool {

@@ -98,7 +98,10 @@ fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
 /// Stops the leader of three servers. `data` has the last change in the data of each server. The first
 /// `losers` that shall take over lose their election. Returns the IDs of the servers that were asked.
 fn successors(data: [u64; 3], losers: usize) -> Vec<String> {
-    let mut server = Server::new("consul-server-0");
+    successors_of(Server::new("consul-server-0"), data, losers)
+}
+
+fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<String> {
     let ips = [server.ip, new_ip(), new_ip()];
     let addresses = ips.map(|ip| format!("{ip}:8300"));
     let raft = |(number, address): (usize, &String)| json!({"ID": number.to_string(), "Node": format!("consul-server-{number}"), "Address": address, "Leader": number == 0, "Voter": true});
@@ -148,6 +151,29 @@ fn leadership_goes_to_another_server_if_the_first_one_loses_the_election() {
 fn leadership_goes_to_a_server_that_has_applied_its_log() {
     assert_eq!(successors([9, 9, 5], 0), ["id=1"]);
     assert_eq!(successors([9, 5, 9], 0), ["id=2"]);
+}
+
+#[test]
+fn leadership_avoids_a_server_that_has_just_returned() {
+    for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        let mut server = Server::new("consul-server-0");
+        for (number, year) in [(0, 2000), (1, second), (2, third)] {
+            let state = json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
+            let status = json!({"containerStatuses": [{"name": "consul", "state": state}]});
+            kubernetes.apply(
+                &format!("pods/consul-server-{number}"),
+                json!({"status": status}),
+            );
+        }
+        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
+        kubernetes.terminate(&server.name);
+        std::fs::create_dir(server.data.join("convene")).unwrap();
+        let state = json!({"server": true, "outlives_pod": true}).to_string();
+        std::fs::write(server.data.join("convene/state.json"), state).unwrap();
+        server.in_kubernetes(&kubernetes);
+        assert_eq!(successors_of(server, [9, 9, 9], 0), [expected]);
+    }
 }
 
 #[test]

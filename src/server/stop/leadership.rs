@@ -4,8 +4,10 @@
 use super::preconditions::other_voters;
 use crate::consul::rpc::{Connection, DataEnd, LogEnd};
 use crate::consul::{Access, Error, RaftServer};
+use crate::kube::{Kube, pod};
 use crate::settings::Ordinal;
 use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,6 +22,24 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time, all healthy servers have applied a write. The leader tells them within 50 ms.
 const COMMIT_PAUSE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a connection to the Service of a server that has returned can hang. With iptables,
+/// kube-proxy updates two tables one after the other. A connection between the two updates leads
+/// nowhere, and Consul gives it up after 10 s. If that server leads, all requests wait for it.
+const RETURN_TIME: Duration = Duration::from_secs(12);
+/// How long the Kubernetes API may take to say when a server has returned.
+const POD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What is known of the other servers.
+#[derive(Debug, Default)]
+pub struct Followers {
+    /// The voters that see the leader.
+    pub healthy: BTreeSet<SocketAddr>,
+    /// While a server receives the end of the log or applies it, nobody can write.
+    pub behind: BTreeSet<SocketAddr>,
+    /// See [`RETURN_TIME`].
+    pub just_returned: BTreeSet<SocketAddr>,
+}
 
 /// Which server takes over leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,18 +56,17 @@ pub enum Successor {
     Lower,
 }
 
-/// Returns the servers that can take over leadership, the best one first. While a server receives
-/// the end of the log or applies it, nobody can write. So servers that are `behind` come last.
+/// Returns the servers that can take over leadership, the best one first. Servers that have just
+/// returned come later, and those that are behind come last.
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
-    healthy: &BTreeSet<SocketAddr>,
-    behind: &BTreeSet<SocketAddr>,
+    followers: &Followers,
     successor: Successor,
 ) -> Vec<&'a RaftServer> {
     let own = servers.iter().find(|server| server.leader).map(rank);
     let mut next_leaders: Vec<&RaftServer> = servers
         .iter()
-        .filter(|server| server.voter && !server.leader && is_in(healthy, server))
+        .filter(|server| server.voter && !server.leader && is_in(&followers.healthy, server))
         .collect();
     next_leaders.sort_by_key(|server| rank(server));
     let lower = next_leaders.partition_point(|server| Some(rank(server)) < own);
@@ -59,7 +78,12 @@ pub fn next_leaders<'a>(
         Successor::Lowest => {}
         Successor::Lower => next_leaders.truncate(lower),
     }
-    next_leaders.sort_by_key(|server| is_in(behind, server));
+    next_leaders.sort_by_key(|server| {
+        (
+            is_in(&followers.behind, server),
+            is_in(&followers.just_returned, server),
+        )
+    });
     next_leaders
 }
 
@@ -128,11 +152,26 @@ async fn is_behind(agent: &Access, server: SocketAddr, leader: &Reach) -> bool {
     reach.is_none_or(|reach| reach.log < leader.log || !reach.has_data_of(leader))
 }
 
+/// Returns the servers whose Pods have started a container within [`RETURN_TIME`], as far as the
+/// Kubernetes API says.
+async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> BTreeSet<SocketAddr> {
+    let others = servers.iter().filter(|server| !server.leader);
+    let answers = others.map(async |server| {
+        let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
+        let started = pod::last_start(&found.ok()?.ok()??)?;
+        // The clock of another node may be ahead.
+        let runs_for = started.elapsed().unwrap_or_default();
+        server.socket().filter(|_| runs_for < RETURN_TIME)
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
 /// Transfers leadership if this server leads, and returns the new leader's name. Does nothing if
 /// another server leads, since Consul would forward the request to that leader. Fails with the last
 /// error of Consul, for example because the token lacks `operator:write`, or because no server
-/// could take over.
+/// could take over. With `kube`, avoids servers that have just returned.
 pub async fn transfer(
+    kube: Option<&Kube>,
     agent: &Access,
     own: &BTreeSet<SocketAddr>,
     successor: Successor,
@@ -143,12 +182,20 @@ pub async fn transfer(
     };
     let servers = agent.raft_configuration().await?;
     let healthy = other_voters(agent, own).await.know_leader;
-    let behind = servers_behind(agent, leader, &healthy).await;
+    let (behind, just_returned) = tokio::join!(
+        servers_behind(agent, leader, &healthy),
+        just_returned(kube, &servers)
+    );
+    let followers = Followers {
+        healthy,
+        behind,
+        just_returned,
+    };
     let begun = Instant::now();
     let mut last_error = None;
     // A server whose log is behind can lose the election, and this server then leads again. So try
     // the next one. Give up after a while, since all other servers may be stopping too.
-    let next_leaders = next_leaders(&servers, &healthy, &behind, successor);
+    let next_leaders = next_leaders(&servers, &followers, successor);
     for next_leader in next_leaders.iter().chain(&next_leaders) {
         if begun.elapsed() >= TRANSFER_TIMEOUT || last_error.as_ref().is_some_and(Error::is_denied)
         {
@@ -191,43 +238,62 @@ mod tests {
         numbers.iter().map(address).collect()
     }
 
+    fn healthy(numbers: &[u8]) -> Followers {
+        Followers {
+            healthy: at(numbers),
+            ..Followers::default()
+        }
+    }
+
+    /// Of six servers, 1 does not vote, and 4 sees no leader.
+    fn order(leader: u8, behind: &[u8], just_returned: &[u8], successor: Successor) -> Vec<u8> {
+        let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
+        let followers = Followers {
+            behind: at(behind),
+            just_returned: at(just_returned),
+            ..healthy(&[0, 1, 2, 3, 10])
+        };
+        next_leaders(&servers, &followers, successor)
+            .iter()
+            .map(|server| server.id.parse().unwrap())
+            .collect()
+    }
+
     #[test]
     fn a_server_that_has_already_restarted_takes_over() {
         for (leader, behind, expected) in [
-            (2, &[][..], ["10", "3", "0"]),
-            (2, &[10], ["3", "0", "10"]),
-            (0, &[], ["10", "3", "2"]),
-            (10, &[], ["0", "2", "3"]),
+            (2, &[][..], [10, 3, 0]),
+            (2, &[10], [3, 0, 10]),
+            (0, &[], [10, 3, 2]),
+            (10, &[], [0, 2, 3]),
         ] {
-            let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
-            let ids: Vec<&str> = next_leaders(
-                &servers,
-                &at(&[0, 1, 2, 3, 10]),
-                &at(behind),
-                Successor::Restarted,
-            )
-            .iter()
-            .map(|server| server.id.as_str())
-            .collect();
-            assert_eq!(ids, expected, "{leader} {behind:?}");
+            assert_eq!(
+                order(leader, behind, &[], Successor::Restarted),
+                expected,
+                "{leader} {behind:?}"
+            );
         }
+    }
+
+    #[test]
+    fn a_server_that_has_just_returned_comes_only_before_one_that_is_behind() {
+        assert_eq!(order(3, &[], &[10], Successor::Restarted), [0, 2, 10]);
+        assert_eq!(order(3, &[0], &[10], Successor::Restarted), [2, 10, 0]);
     }
 
     #[test]
     fn a_server_that_a_scale_down_keeps_takes_over_from_one_that_leaves() {
         for (leader, successor, expected) in [
-            (10, Successor::Lower, &["0", "2", "3"][..]),
-            (3, Successor::Lower, &["0", "2"]),
+            (10, Successor::Lower, &[0, 2, 3][..]),
+            (3, Successor::Lower, &[0, 2]),
             (0, Successor::Lower, &[]),
-            (0, Successor::Lowest, &["2", "3", "10"]),
+            (0, Successor::Lowest, &[2, 3, 10]),
         ] {
-            let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
-            let healthy = at(&[0, 1, 2, 3, 10]);
-            let ids: Vec<&str> = next_leaders(&servers, &healthy, &at(&[]), successor)
-                .iter()
-                .map(|server| server.id.as_str())
-                .collect();
-            assert_eq!(ids, expected, "{leader} {successor:?}");
+            assert_eq!(
+                order(leader, &[], &[], successor),
+                expected,
+                "{leader} {successor:?}"
+            );
         }
     }
 
@@ -238,12 +304,8 @@ mod tests {
             for stops in [14, 13, 12, 11, 10] {
                 if stops == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
-                    let next_leaders = next_leaders(
-                        &servers,
-                        &at(&[10, 11, 12, 13, 14]),
-                        &at(&[]),
-                        Successor::Restarted,
-                    );
+                    let followers = healthy(&[10, 11, 12, 13, 14]);
+                    let next_leaders = next_leaders(&servers, &followers, Successor::Restarted);
                     leader = next_leaders[0].id.parse().unwrap();
                     moves += 1;
                 }

@@ -133,7 +133,13 @@ impl Shutdown<'_> {
     /// Transfers leadership if this server leads.
     pub(super) async fn transfer_leadership(&mut self, successor: Successor) {
         let begun = Instant::now();
-        match leadership::transfer(&self.agent, &self.own, successor).await {
+        // Only a connection to a server's own Service can hang after its return.
+        let kube = self
+            .context
+            .kube
+            .as_ref()
+            .filter(|_| self.state.outlives_pod);
+        match leadership::transfer(kube, &self.agent, &self.own, successor).await {
             Ok(None) => {}
             Ok(Some(name)) => self.step(
                 "leadership",

@@ -132,7 +132,11 @@ impl Shutdown<'_> {
             }
             // A leader that began to stop later may have chosen this server. But a leader cannot
             // remove itself.
-            let _ = timeout_at(until, transfer(&self.agent, &self.own, Successor::Lowest)).await;
+            let _ = timeout_at(
+                until,
+                transfer(None, &self.agent, &self.own, Successor::Lowest),
+            )
+            .await;
             sleep_until(until.min(Instant::now() + POLL_INTERVAL / 2)).await;
         }
         left
