@@ -4,13 +4,14 @@
 mod call;
 mod conditions;
 pub mod events;
+mod person;
 pub mod pod;
 pub mod restart_lock;
 
 use crate::report::failure::{Failure, chain};
 use crate::report::reason::Reason;
 use ::kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
-use ::kube::config::{KubeConfigOptions, Kubeconfig};
+use ::kube::config::Kubeconfig;
 use ::kube::runtime::{WatchStreamExt, watcher};
 use ::kube::{Api, Client, Config, Resource, ResourceExt};
 use call::API_SERVER;
@@ -25,15 +26,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+pub use person::Destination;
+
 /// How long one call to the Kubernetes API may take.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long one call may take in a command that a person runs. That connection may be slow, and
-/// such a command reads long logs.
-const PERSON_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long, convene assumes that an API server that refuses every call is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many seconds a watch lasts before it is renewed. If the API server loses power, the watch is
@@ -188,40 +187,6 @@ impl Kube {
             context: Kubeconfig::read()
                 .ok()
                 .and_then(|file| file.current_context),
-        })
-    }
-
-    /// Chooses the cluster as `kubectl` does with these flags. Gives the API server more time for
-    /// each call, since a person waits for the answers.
-    pub async fn for_person(
-        kubeconfig: Option<&Path>,
-        context: Option<&str>,
-        namespace: Option<&str>,
-    ) -> Result<Self, Error> {
-        let mut kube = if kubeconfig.is_some() || context.is_some() {
-            Self::of_context(kubeconfig, context).await?
-        } else {
-            Self::new(None, false).await?
-        };
-        kube.timeout = PERSON_TIMEOUT;
-        Ok(kube.in_namespace(namespace.unwrap_or(&kube.namespace)))
-    }
-
-    async fn of_context(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, Error> {
-        let no_access = |error| Error::NoAccess(chain(&error));
-        let file = kubeconfig
-            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
-            .map_err(no_access)?;
-        let options = KubeConfigOptions {
-            context: context.map(str::to_owned).or(file.current_context.clone()),
-            ..KubeConfigOptions::default()
-        };
-        let config = Config::from_custom_kubeconfig(file, &options)
-            .await
-            .map_err(no_access)?;
-        Ok(Self {
-            context: options.context,
-            ..Self::of(config, false)?
         })
     }
 

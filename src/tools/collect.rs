@@ -7,7 +7,7 @@ pub mod pod;
 
 use super::cluster::objects::{Objects, runs_consul, words};
 use super::cluster::{ClusterView, Server};
-use super::kubectl::Kubectl;
+use super::kubectl::{Kubectl, connect};
 use crate::consul::access::Secret;
 use crate::consul::remote::Remote;
 use crate::kube::Kube;
@@ -43,7 +43,8 @@ pub struct Collector {
 impl Collector {
     /// Finds the StatefulSet, and reads the person's token as Consul's own CLI does.
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
-        let kube = Kube::for_person(target.kubeconfig, target.context, target.namespace).await?;
+        let kube = connect(target.kubeconfig, target.context).await?;
+        let kube = kube.in_namespace(target.namespace.unwrap_or(&kube.namespace));
         let token = match variable("CONSUL_HTTP_TOKEN_FILE") {
             Some(file) => Some(std::fs::read_to_string(&file).map_err(|error| {
                 let message = format!("CONSUL_HTTP_TOKEN_FILE: {file}: {error}");

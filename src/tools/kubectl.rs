@@ -1,5 +1,7 @@
 //! The user's `kubectl`. It logs in wherever the user does, and has the user's rights.
 
+mod api;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -11,6 +13,8 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+pub use api::connect;
 
 /// How long `kubectl` may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -24,6 +24,7 @@ mod init;
 mod inject;
 mod install;
 mod join;
+mod kubectl;
 mod leave;
 mod manifests;
 mod modules;

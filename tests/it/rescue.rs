@@ -21,7 +21,7 @@ echo "$*" >>all-calls
 for word; do case $word in consul-[0-9]) pod=$word;; esac; last=$word; done
 case "$*" in
   *' port-forward '*) echo "Forwarding from $(cat "$pod/ip")$last -> $last"; exec sleep 60;;
-  *'/dev/tcp/'*) exit 1;;
+  *'/dev/tcp/'* | *'config view '*) exit 1;;
   *' exec '*) [ ! -e no-shell ] || { echo 'sh: executable file not found' >&2; exit 1; };;
 esac
 case "$last" in
