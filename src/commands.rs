@@ -24,6 +24,7 @@ mod rescue;
 mod run;
 mod secrets;
 mod sync;
+mod variables;
 mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};

@@ -8,6 +8,7 @@ mod address;
 pub mod agent_command;
 pub mod agent_config;
 pub mod args;
+pub mod entrypoint;
 pub mod hcl;
 mod pod;
 pub mod remote;

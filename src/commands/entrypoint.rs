@@ -11,7 +11,8 @@
 
 use crate::report::failure::Failure;
 use crate::server::run::process::{AGENT, PREPARED, become_agent, exec};
-use crate::settings::agent_command::{AgentCommand, ENTRYPOINT};
+use crate::settings::agent_command::AgentCommand;
+use crate::settings::entrypoint::ENTRYPOINT;
 use crate::settings::variable;
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! `convene init -- consul agent …`, for an init container. It exits with 0 as soon as the agent
 //! can start safely.
 
-use super::{install, warn_of};
+use super::{install, variables, warn_of};
 use crate::cli::InitArgs;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
@@ -20,6 +20,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         install::install(directory)?;
     }
     let command = AgentCommand::read(args.command)?;
+    variables::warn_of_init_container(&command);
     // Files that are mounted only in the agent's container cannot be read here. Then the command
     // must set `server` and `data_dir`.
     let is_known = ["server", "data_dir"]
@@ -48,7 +49,10 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         prepare(&context).await
     };
     match until_stopped(&mut signals, prepared).await {
-        Ok(prepared) => prepared.map(|_| ExitCode::SUCCESS),
+        Ok(prepared) => {
+            variables::warn_of_pod(&context).await;
+            prepared.map(|_| ExitCode::SUCCESS)
+        }
         Err(code) => Ok(code),
     }
 }

@@ -1,7 +1,7 @@
 //! `convene run -- consul agent …`, for a container's entrypoint. Exit code 0 after a shutdown, 75
 //! for a restart, else the agent's own.
 
-use super::warn_of;
+use super::{variables, warn_of};
 use crate::cli::RunArgs;
 use crate::kube::Kube;
 use crate::kube::events::Events;
@@ -30,6 +30,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::install()?;
     let command = AgentCommand::read(args.command)?;
     find(&command.words)?;
+    variables::warn_of_own(&command);
     if !command.keeps_data || !command.unclear.is_empty() {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }

@@ -222,6 +222,10 @@ reasons! {
     /// Consul has ACLs, and convene has no token. The message says what convene cannot do. To do:
     /// Give convene [a token](../how-it-works.md#tokens).
     TokenMissing => Usage,
+    /// A variable such as `CONSUL_LOCAL_CONFIG` has no effect, since only the entrypoint of Consul's
+    /// image reads it. To do: Remove the variable, or use a flag or a configuration file. In a
+    /// running cluster, first check that servers with and without these settings work together.
+    VariableIgnored => Usage,
     /// A flag, a variable or the agent's command is wrong.
     /// To do: Correct the value: the message says what is allowed.
     InvalidConfiguration => Usage,

@@ -6,6 +6,7 @@ mod running;
 pub use running::{RunningAgent, running_agent};
 
 use super::agent_config::{AgentConfig, Format, absolute, parse_bool};
+use super::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
 use super::{DEFAULT_DATA_DIR, variable};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
@@ -16,15 +17,13 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// The entrypoint script of Consul's image, which adds flags to the agent's command
-/// (<https://github.com/hashicorp/consul/blob/v1.22.6/.release/docker/docker-entrypoint.sh>).
-pub const ENTRYPOINT: &str = "docker-entrypoint.sh";
-
 #[derive(Clone, Default)]
 pub struct AgentCommand {
     /// The command with its program. If the user's command begins with `agent`, the program was
     /// added.
     pub words: Vec<OsString>,
+    /// Whether the user's command begins with `agent`.
+    pub began_with_agent: bool,
     /// The configuration from the command's flags and files, as far as convene can read them.
     pub config: AgentConfig,
     /// The part of `config` that flags set. No file can override these settings.
@@ -43,6 +42,8 @@ pub struct AgentCommand {
     /// What could not be read, one line each. No line shows a configured value, which may be a
     /// secret.
     pub unclear: Vec<String>,
+    /// Whether one of the agent's files has the text of `CONSUL_LOCAL_CONFIG`.
+    pub has_local_config: bool,
 }
 
 /// Whether the file that convene wrote for the agent counts. It has none of the user's settings.
@@ -71,7 +72,8 @@ impl AgentCommand {
         directory: Option<PathBuf>,
         rendered: Rendered,
     ) -> Result<Self, Failure> {
-        if words.first().is_some_and(|word| word == "agent") {
+        let began_with_agent = words.first().is_some_and(|word| word == "agent");
+        if began_with_agent {
             words.insert(
                 0,
                 if has_entrypoint() {
@@ -84,6 +86,7 @@ impl AgentCommand {
         }
         let mut this = Self {
             words,
+            began_with_agent,
             directory,
             ..Self::default()
         };
@@ -97,7 +100,7 @@ impl AgentCommand {
         };
         this.has_wrapper = program_at > 0;
         let (programs, given) = this.words.split_at(program_at + 1);
-        let is_for_entrypoint = programs.last().is_some_and(|last| is_entrypoint(last));
+        let is_for_entrypoint = programs.last().is_some_and(is_entrypoint);
         let mut flags = if is_for_entrypoint {
             added_by_entrypoint()
         } else {
@@ -115,10 +118,24 @@ impl AgentCommand {
                 && parse_bool(&flag.value) != Some(false)
         });
         // The entrypoint writes this variable into a configuration file before the agent starts.
-        let local_config = variable("CONSUL_LOCAL_CONFIG")
-            .filter(|_| programs.iter().any(|program| is_entrypoint(program)));
+        let local_config = variable(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
         this.read_config(&flags, &local_config.unwrap_or_default(), rendered);
         Ok(this)
+    }
+
+    /// Returns the variables of this process that only the entrypoint of Consul's image reads, and
+    /// that have no effect on this command.
+    pub fn ignored_variables(&self) -> Vec<&'static str> {
+        let command = self.words.join(OsStr::new(" "));
+        let value_of = |name: &str| variable(name).map(entrypoint::Value::Is);
+        let mut ignored = entrypoint::ignored(&command.to_string_lossy(), value_of);
+        // A script that ran before convene may have written these into the agent's files.
+        ignored.retain(|name| match *name {
+            LOCAL_CONFIG => !self.has_local_config,
+            "CONSUL_DATA_DIR" => variable(name).as_deref() != self.config.text("data_dir"),
+            _ => true,
+        });
+        ignored
     }
 
     pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {
@@ -139,8 +156,7 @@ impl AgentCommand {
                 .push("-config-format is neither json nor hcl".to_owned());
         };
         let directory = variable("CONSUL_CONFIG_DIR");
-        let local_file =
-            Path::new(directory.as_deref().unwrap_or("/consul/config")).join("local.json");
+        let local_file = Path::new(directory.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
         let local = (!local_config.is_empty()).then_some((&*local_file, local_config));
         for flag in flags
             .iter()
@@ -230,7 +246,7 @@ impl AgentCommand {
         self.files.extend_from_slice(&files);
         for mut file in files {
             if let Some((_, content)) = local.filter(|(local, _)| *local == file) {
-                self.merge("CONSUL_LOCAL_CONFIG", content.as_bytes(), Format::Json);
+                self.merge(LOCAL_CONFIG, content.as_bytes(), Format::Json);
                 continue;
             }
             // Of a link in a directory, the name of its target counts.
@@ -256,6 +272,8 @@ impl AgentCommand {
     }
 
     fn merge(&mut self, name: &str, content: &[u8], format: Format) {
+        self.has_local_config |= variable(LOCAL_CONFIG)
+            .is_some_and(|local| local.trim().as_bytes() == content.trim_ascii());
         if let Err(error) = self.config.merge(content, format) {
             self.unclear.push(format!("could not read {name}: {error}"));
         }
@@ -330,10 +348,7 @@ fn added_by_entrypoint() -> Vec<String> {
         |name: &str, default: &str| variable(name).unwrap_or_else(|| default.to_owned());
     let mut added = vec![
         format!("-data-dir={}", directory("CONSUL_DATA_DIR", "/consul/data")),
-        format!(
-            "-config-dir={}",
-            directory("CONSUL_CONFIG_DIR", "/consul/config")
-        ),
+        format!("-config-dir={}", directory("CONSUL_CONFIG_DIR", CONFIG_DIR)),
     ];
     for (flag, given, interface) in [
         ("bind", "CONSUL_BIND", "CONSUL_BIND_INTERFACE"),
@@ -353,21 +368,6 @@ fn added_by_entrypoint() -> Vec<String> {
 /// Whether two words of a command are `consul agent`.
 fn starts_agent(pair: &[OsString]) -> bool {
     matches!(pair, [program, word] if word == "agent" && is_consul(program))
-}
-
-/// Whether a program is Consul or the entrypoint of its image. The binary may be called
-/// `consul-1.22`.
-fn is_consul(program: &OsStr) -> bool {
-    let name = Path::new(program)
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .to_lowercase();
-    name.contains("consul") || is_entrypoint(program)
-}
-
-fn is_entrypoint(program: &OsStr) -> bool {
-    Path::new(program).ends_with(ENTRYPOINT)
 }
 
 #[cfg(test)]

@@ -37,3 +37,4 @@ mod secure;
 mod settings;
 mod sync;
 mod usage;
+mod variables;
