@@ -2,6 +2,7 @@
 {{- define "convene.validateValues" -}}
 {{- $components := .Values.components | default list -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
+{{- $result := include "convene.result" . | fromYaml -}}
 
 {{- range list "fullnameOverride" "nameOverride" -}}
   {{- if index $.Values . -}}
@@ -26,7 +27,7 @@
   {{- fail "external.enabled: The component pod-ip deletes the servers' own Services, which would be the load balancers. Remove one of both." -}}
 {{- end -}}
 
-{{- if and (eq (toString (.Values.service).type) "LoadBalancer") (or (not $on.acls) $on.anyStep) (not .Values.service.loadBalancerSourceRanges) -}}
+{{- if and (eq (toString (.Values.service).type) "LoadBalancer") (or (not $on.acls) $on.anyStep) $result.isOpen (not .Values.service.loadBalancerSourceRanges) -}}
   {{- fail "service.type: Consul accepts requests without a token, so a load balancer would let others change its data. Set secure=true, or service.loadBalancerSourceRanges to the networks that may do this." -}}
 {{- else if and (.Values.ingress).enabled (eq "true" (toString .Values.ingress.tls)) (not .Values.ingress.hostname) -}}
   {{- fail "ingress.tls: this also needs ingress.hostname." -}}

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
+mod notes;
 mod other_charts;
 mod upgrade;
 mod values;

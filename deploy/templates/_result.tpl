@@ -1,0 +1,76 @@
+{{- /*
+Returns what the servers run with, after `extraArgs` and `extraConfig` have overridden the chart's own settings. Use it as
+`{{- $result := include "convene.result" . | fromYaml }}`. Files on other volumes are unknown here: only `convene doctor` sees those.
+*/ -}}
+{{- define "convene.result" -}}
+{{- $on := include "convene.parts" . | fromYaml -}}
+{{- $hasAcls := $on.acls -}}
+{{- $denies := and $on.acls (not $on.anyStep) -}}
+{{- $dataDir := "/consul/data" -}}
+
+{{- /* Each text is HCL or JSON, and the last one wins. Consul accepts keys in any case, and a list around a single value. */ -}}
+{{- $texts := list -}}
+{{- range $text := .Values.extraArgs -}}
+  {{- range $.Values.extraEnvVars }}{{ if .value }}{{ $text = replace (printf "$(%s)" .name) (toString .value) $text }}{{ end }}{{ end -}}
+  {{- $texts = append $texts $text -}}
+{{- end -}}
+{{- $is := `"?\s*[=:]\s*\[?\s*"?` -}}
+{{- range $text := append $texts (include "convene.extraConfig" .) -}}
+  {{- range regexFindAll (printf `(?i)\bacl"?\s*[=:]?\s*\[?\s*\{([^{}]|\{[^{}]*\})*?\benabled%s\w+` $is) $text -1 -}}
+    {{- $hasAcls = regexMatch `(?i)\b(true|t|1)$` . -}}
+  {{- end -}}
+  {{- range regexFindAll (printf `(?i)\b(acl_)?default_policy%s\w+` $is) $text -1 -}}
+    {{- $denies = hasSuffix "deny" . -}}
+  {{- end -}}
+  {{- range regexFindAll (printf `(?i)\bdata_dir%s[^"]+` $is) $text -1 -}}
+    {{- $dataDir = regexFind `[^"]+$` . | clean -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* Raft's files are on the volume with the longest path above them. */ -}}
+{{- $persistent := list "data" -}}
+{{- range .Values.extraVolumes -}}
+  {{- /* A volume without a kind is an emptyDir. */ -}}
+  {{- if omit . "name" "emptyDir" "ephemeral" }}{{ $persistent = append $persistent .name }}{{ end -}}
+{{- end -}}
+{{- $volume := dict "name" "" "path" "" -}}
+{{- range prepend (.Values.extraVolumeMounts | default list) (dict "name" "data" "mountPath" "/consul/data") -}}
+  {{- $path := printf "%s/" (clean (toString .mountPath)) -}}
+  {{- if and (hasPrefix $path (printf "%s/raft/" $dataDir)) (gt (len $path) (len $volume.path)) -}}
+    {{- $volume = dict "name" .name "path" $path -}}
+  {{- end -}}
+{{- end -}}
+
+isOpen: {{ not (and $hasAcls $denies) }}
+dataDir: {{ toJson $dataDir }}
+keepsData: {{ has $volume.name $persistent }}
+{{- end -}}
+
+{{- /* Warns of values that open Consul or lose its data. Such values are not refused, since an upgrade must not fail because of them. */ -}}
+{{- define "convene.warnings" -}}
+{{- $on := include "convene.parts" . | fromYaml -}}
+{{- $result := include "convene.result" . | fromYaml -}}
+{{- $type := toString (.Values.service).type -}}
+{{- $ways := list -}}
+{{- if has $type (list "LoadBalancer" "NodePort") }}{{ $ways = append $ways (printf "service.type=%s" $type) }}{{ end -}}
+{{- if (.Values.ingress).enabled }}{{ $ways = append $ways "ingress.enabled" }}{{ end -}}
+{{- if $on.external }}{{ $ways = append $ways "external" }}{{ end -}}
+{{- $isOverridden := and $result.isOpen $on.acls (not $on.anyStep) -}}
+{{- if and $result.isOpen $ways }}
+
+WARNING (OpenApi): Consul accepts requests without a token, also from outside of the Kubernetes cluster: {{ join ", " $ways }}.
+Whoever reaches it can read and change its data.
+{{- if $isOverridden }} Remove acl.enabled and acl.default_policy from extraConfig and extraArgs.
+{{- else }} Turn on security: docs/install.md#turn-on-security.
+{{- end }}
+{{- else if $isOverridden }}
+
+WARNING: Consul accepts requests without a token, since extraConfig or extraArgs overrides acl.enabled or acl.default_policy.
+Every Pod can read and change its data.
+{{- end }}
+{{- if not $result.keepsData }}
+
+WARNING (DataNotPersistent): {{ $result.dataDir }}/raft is not on a persistent volume, so the servers lose their data with their Pods.
+Save a snapshot. Then remove data_dir from extraConfig and extraArgs, and each of extraVolumeMounts that hides /consul/data/raft.
+{{- end }}
+{{- end -}}
