@@ -51,6 +51,8 @@ pub struct Tuning {
     pub version: String,
     /// Whether a request without a token may do everything.
     pub is_open: bool,
+    /// The ports at which others can send requests without bringing a certificate.
+    pub ports_without_certificate: Vec<u16>,
     /// Whether convene can remove a server from the Raft peers itself: either ACLs are off, or
     /// convene can send its token to the leader over verified TLS. Elsewhere, autopilot must do it.
     pub lets_convene_remove: bool,
@@ -176,7 +178,28 @@ impl Tuning {
             count.as_str()?.parse().ok()
         };
         let policies = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
+        // The second name of each setting is that of Consul before 1.12.
+        let verifies = |protocol: &str, old: &str| {
+            is(&format!("TLS/{protocol}/VerifyIncoming"), true)
+                || is(old, true)
+                || is("VerifyIncoming", true)
+        };
+        let listed = |path: &str| {
+            setting(path)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+        };
+        let mut listeners: Vec<_> = listed("HTTPAddrs").collect();
+        if !verifies("HTTPS", "VerifyIncomingHTTPS") {
+            listeners.extend(listed("HTTPSAddrs"));
+        }
+        // With `auto_encrypt`, the server port gives a certificate to everybody whom ACLs allow.
+        if !verifies("InternalRPC", "VerifyIncomingRPC") || is("AutoEncryptAllowTLS", true) {
+            listeners.extend(setting("RPCBindAddr"));
+        }
         Self {
+            ports_without_certificate: listeners.into_iter().filter_map(port_for_others).collect(),
             version: text("Version").to_owned(),
             is_open: is("ACLsEnabled", false) || policies.map(text).contains(&"allow"),
             lets_convene_remove: is("ACLsEnabled", false)
@@ -187,6 +210,12 @@ impl Tuning {
                 .and_then(|all| all.checked_sub(count("failed")? + count("left")?)),
         }
     }
+}
+
+/// Returns the port of a listener such as `tcp://0.0.0.0:8500`, unless only its own Pod reaches it.
+fn port_for_others(listener: &Value) -> Option<u16> {
+    let address: SocketAddr = listener.as_str()?.strip_prefix("tcp://")?.parse().ok()?;
+    (!address.ip().is_loopback()).then_some(address.port())
 }
 
 async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str) -> Option<T> {
@@ -285,6 +314,27 @@ mod tests {
                 message: message.to_owned(),
             };
             assert_eq!(commits(&Err(error)), expected, "{status} {message}");
+        }
+    }
+
+    #[test]
+    fn a_port_is_open_unless_it_is_local_or_demands_a_certificate() {
+        let verified = serde_json::json!({"VerifyIncoming": true});
+        let both = serde_json::json!({"HTTPS": verified, "InternalRPC": verified});
+        for (http, tls, signs, expected) in [
+            ("0.0.0.0:80", &Value::Null, false, &[80, 8501, 8300][..]),
+            ("127.0.0.1:80", &Value::Null, false, &[8501, 8300]),
+            ("[::]:80", &both, false, &[80]),
+            ("[::1]:80", &both, true, &[8300]),
+        ] {
+            let tuning = Tuning::of(&serde_json::json!({"DebugConfig": {
+                "HTTPAddrs": [format!("tcp://{http}"), "unix:///http"],
+                "HTTPSAddrs": ["tcp://0.0.0.0:8501"],
+                "RPCBindAddr": "tcp://0.0.0.0:8300",
+                "TLS": tls,
+                "AutoEncryptAllowTLS": signs,
+            }}));
+            assert_eq!(tuning.ports_without_certificate, expected, "{http}");
         }
     }
 

@@ -15,6 +15,8 @@ pub struct Settings {
     pub advertise: Option<IpAddr>,
     /// Whether the server forms a cluster of its own if it has no data.
     pub bootstraps_alone: bool,
+    /// Whether the agent has a token for requests that bring none (`acl.tokens.default`).
+    pub has_default_token: bool,
     pub api_port: u16,
     /// The certificates of the HTTP API. `None` if it is open without TLS.
     pub api_tls: Option<Tls>,
@@ -50,12 +52,22 @@ impl Settings {
             node_id: agent.node_id(),
             advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
             bootstraps_alone: agent.bootstraps_alone(),
+            has_default_token: agent.text("acl.tokens.default").is_some(),
             api_port,
             api_tls: (!has_http).then(|| tls(&agent, "https")),
             server_port: port(&agent, "ports.server").unwrap_or(SERVER_PORT),
             servers_tls: servers_tls(&agent),
         }
     }
+}
+
+/// Returns the data directory that `-hcl` sets in a manifest's command, unless it is a variable.
+pub fn data_dir_of_hcl<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
+    let flags = words.skip_while(|word| !word.starts_with("-hcl"));
+    let flags = flags.filter(|word| !word.contains("-data-dir"));
+    let agent = super::agent_command::with_flags(AgentConfig::default(), flags);
+    let directory = agent.text("data_dir")?;
+    directory.starts_with('/').then(|| directory.to_owned())
 }
 
 impl Default for Settings {

@@ -107,6 +107,7 @@ impl Collector {
         let objects = &mut view.objects;
         (objects.services, objects.budgets, objects.backups) =
             (more.services, more.budgets, more.backups);
+        objects.ingresses = more.ingresses;
         (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
         Ok(view)
     }

@@ -8,11 +8,14 @@ mod applications;
 mod backups;
 mod check;
 mod diagnosis;
+mod exposure;
 mod fixes;
 mod logged;
 mod logs;
 mod manifests;
 mod pods;
+mod services;
+mod setup;
 mod table;
 mod zones;
 

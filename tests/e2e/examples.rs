@@ -8,7 +8,8 @@ fn ids(voters: Vec<Voter>) -> Vec<String> {
     voters.into_iter().map(|voter| voter.id).collect()
 }
 
-/// Asserts that the servers form a cluster, and find each other again when all have new addresses.
+/// Asserts that the servers form a cluster without findings of `convene doctor`, and find each other
+/// again when all have new addresses.
 fn survives_the_deletion_of_all_pods(manifest: &str) {
     let servers = Servers::new(&[]);
     let mut manifest = manifest.to_owned();
@@ -27,6 +28,7 @@ fn survives_the_deletion_of_all_pods(manifest: &str) {
         servers.ask_any(Method::PUT, "/v1/kv/kept", "x"),
         json!(true)
     );
+    servers.assert_no_findings("");
 
     servers.kubectl("delete pod --all");
     assert_eq!(ids(servers.formed(3)), before);

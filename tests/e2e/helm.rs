@@ -58,6 +58,9 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     assert!(ui.ends_with("port-forward service/consul 8501"), "{ui}");
     let voters = servers.formed(3);
     helm(&servers, &["test", "first"]).unwrap();
+    for token in ["", &expected] {
+        servers.assert_no_findings(token);
+    }
 
     for (values, named) in [
         ("secure=false", "secure=true"),

@@ -538,6 +538,21 @@ impl Servers {
         self.until(what, || step().map_err(|error| eprintln!("{error}")).ok())
     }
 
+    /// Waits until `convene doctor` ends with 0. It also names what lasts only for a moment, such as
+    /// an election.
+    #[track_caller]
+    pub fn assert_no_findings(&self, token: &str) {
+        self.until("an examination without findings", || {
+            let output = Command::new(env!("CARGO_BIN_EXE_convene"))
+                .args(["doctor", "--namespace", &self.namespace])
+                .env("CONSUL_HTTP_TOKEN", token)
+                .output()
+                .unwrap();
+            eprintln!("{}", String::from_utf8_lossy(&output.stdout));
+            output.status.success().then_some(())
+        });
+    }
+
     /// Returns the logs and Events of all Pods.
     pub fn logs_and_events(&self) -> String {
         let mut text = self.kubectl("get events -o yaml");

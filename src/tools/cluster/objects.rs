@@ -4,6 +4,7 @@
 use super::known::Known;
 use crate::kube::pod::TEMPORARY_VOLUMES;
 use crate::settings::DEFAULT_DATA_DIR;
+use crate::settings::remote::data_dir_of_hcl;
 use ::kube::ResourceExt;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -11,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     Container, Event, Node, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec,
     Service, Volume, VolumeMount,
 };
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -44,6 +45,7 @@ pub struct Objects {
     pub has_secure: bool,
     // Only `doctor` reads these.
     pub services: Known<Vec<Service>>,
+    pub ingresses: Known<Vec<Ingress>>,
     pub budgets: Known<Vec<PodDisruptionBudget>>,
     pub nodes: Known<Vec<Node>>,
     /// The Pods of all namespaces: clients, and applications that should be registered in Consul.
@@ -117,11 +119,18 @@ impl Objects {
         // The entrypoint of Consul's image adds `-data-dir` with this directory.
         let is_default =
             has_consuls_image(&self.container) && !words(&self.container).contains("consul agent");
-        self.data_dir.clone().or(match self.flag("-data-dir") {
-            // The value may be a variable.
-            Some(directory) => directory.starts_with('/').then_some(directory),
-            None => is_default.then(|| DEFAULT_DATA_DIR.to_owned()),
-        })
+        let container = &self.container;
+        let words = container.command.iter().chain(&container.args).flatten();
+        // `-hcl` overrides the flag.
+        let by_hcl = data_dir_of_hcl(words.map(String::as_str));
+        self.data_dir
+            .clone()
+            .or(by_hcl)
+            .or(match self.flag("-data-dir") {
+                // The value may be a variable.
+                Some(directory) => directory.starts_with('/').then_some(directory),
+                None => is_default.then(|| DEFAULT_DATA_DIR.to_owned()),
+            })
     }
 
     /// Returns the specification that the StatefulSet would give to a server's Pod.

@@ -121,6 +121,8 @@ pub struct Disk {
     /// When the server's certificate for calls between servers ends, and its last authority.
     pub certificate_end: Option<Timestamp>,
     pub authority_end: Option<Timestamp>,
+    /// The names of the container's variables that begin with `CONSUL_`.
+    pub variables: Vec<String>,
 }
 
 impl PodState {

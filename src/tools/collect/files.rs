@@ -25,6 +25,8 @@ const CONFIGURATION: &str = r#"cd $p/cwd
 for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
   for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
 done; true"#;
+/// Prints only the names of Consul's variables, since their values can be secrets.
+const VARIABLES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
 
 /// Consul's container in a server's Pod.
 pub struct Shell<'a> {
@@ -83,6 +85,7 @@ impl Shell<'_> {
     pub async fn disk(&self, settings: &Settings) -> io::Result<Disk> {
         let tls = settings.servers_tls.clone().unwrap_or_default();
         let [
+            variables,
             certificate,
             authority,
             Some(entries),
@@ -93,6 +96,7 @@ impl Shell<'_> {
             space,
         ] = self
             .run([
+                VARIABLES,
                 &cat(&tls.cert_file),
                 &cat(&tls.ca_file),
                 &format!("cd {} && ls", quoted(&settings.data_dir)),
@@ -124,6 +128,11 @@ impl Shell<'_> {
             }),
             certificate_end: certificate.and_then(|pem| tls::ends(&pem).next()),
             authority_end: authority.and_then(|pem| tls::ends(&pem).max()),
+            variables: variables
+                .iter()
+                .flat_map(|names| names.lines())
+                .map(str::to_owned)
+                .collect(),
             ..Disk::default()
         };
         for line in gossip.iter().flat_map(|text| text.lines()) {

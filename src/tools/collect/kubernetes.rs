@@ -226,7 +226,8 @@ fn nodes_of(volume: PersistentVolume) -> Option<String> {
 
 /// Reads the objects that only `doctor` examines.
 pub async fn read_more(kube: &Kube) -> Objects {
-    let (services, budgets, backups, nodes, all_pods) = tokio::join!(
+    let (ingresses, services, budgets, backups, nodes, all_pods) = tokio::join!(
+        kube.list("", ""),
         kube.list("", ""),
         kube.list("", ""),
         kube.list(BACKUP_LABELS, ""),
@@ -234,6 +235,7 @@ pub async fn read_more(kube: &Kube) -> Objects {
         kube.all(),
     );
     Objects {
+        ingresses: ingresses.into(),
         services: services.into(),
         budgets: budgets.into(),
         backups: backups.into(),

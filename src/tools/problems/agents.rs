@@ -2,8 +2,9 @@
 
 use super::check::Finding;
 use super::logged::last_errors;
-use super::manifests::keep_addresses;
 use super::pods::volumes_empty;
+use super::services::keep_addresses;
+use super::setup;
 use crate::consul::log::Logged;
 use crate::server::cluster::quorum::{is_majority, needed};
 use crate::tools::cluster::{ClusterView, Server, Voter, Writes, names};
@@ -73,6 +74,16 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     let replicas = view.servers.len();
+    // convene's flag comes before that of Consul.
+    let expect = setup::option(&view.objects, "expect").pop();
+    if let Some(expect) =
+        expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
+    {
+        return Some(view.finding(
+            format!("--expect waits for {expect} servers, but there are only {replicas}"),
+            format!("give convene --expect={replicas}, and delete the Pods that wait. Or set replicas: {expect}"),
+        ));
+    }
     let expect = view.objects.flag("-bootstrap-expect");
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))

@@ -6,7 +6,7 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The cluster or one of its servers does not work.
+    /// The cluster or one of its servers does not work, or a setting exposes or loses its data.
     Error,
     /// The cluster may lose its quorum or its data.
     Warning,
@@ -54,6 +54,9 @@ pub(super) enum Need {
     Logs,
     Events,
     Services,
+    Ingresses,
+    /// The variables that `envFrom` sets.
+    Variables,
     Budgets,
     Claims,
     Volumes,
@@ -120,6 +123,11 @@ impl Need {
                 .services
                 .why_unknown()
                 .or(objects.headless.why_unknown()),
+            Self::Ingresses => objects.ingresses.why_unknown(),
+            Self::Variables => {
+                objects.container.env_from.as_ref()?;
+                return Self::Files.missing(view);
+            }
             Self::Budgets => objects.budgets.why_unknown(),
             Self::Claims => objects.claims.why_unknown(),
             Self::Volumes => view.servers.iter().find_map(volume_of_waiting),

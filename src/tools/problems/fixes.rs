@@ -275,11 +275,15 @@ impl ClusterView {
         self.kubectl(&format!("delete --ignore-not-found {claim}pod/{server}"))
     }
 
+    pub(super) fn is_hashicorps_chart(&self) -> bool {
+        self.objects.label("chart") == Some("consul-helm")
+    }
+
     /// The fix as a value of HashiCorp's Helm chart, if this chart installed the servers: `helm
     /// upgrade` would undo a patch.
     pub(super) fn chart_value_or(&self, value: &str, otherwise: String) -> String {
-        let is_chart = self.objects.label("chart") == Some("consul-helm");
-        match self.objects.label("release").filter(|_| is_chart) {
+        let release = self.objects.label("release");
+        match release.filter(|_| self.is_hashicorps_chart()) {
             Some(release) => format!("change the values of the Helm release {release}: {value}"),
             None => otherwise,
         }

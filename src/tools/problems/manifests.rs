@@ -1,17 +1,19 @@
-//! Checks of the StatefulSet, its Services and its PodDisruptionBudget.
+//! Checks of the StatefulSet and its PodDisruptionBudget.
 
 use super::check::Finding;
 use super::fixes::{IN_MANIFEST, commented_out};
-use crate::consul::access::HTTP_PORT;
-use crate::kube::pod::{REACHABLE, is_terminating};
+use super::setup::Setup;
 use crate::server::cluster::quorum::is_majority;
-use crate::tools::cluster::objects::words;
-use crate::tools::cluster::{ClusterView, Server};
+use crate::tools::cluster::ClusterView;
+use crate::tools::cluster::objects::{is_temporary, words};
+use crate::tools::kubectl::quoted;
 use ::kube::ResourceExt;
-use k8s_openapi::api::core::v1::{Probe, Service};
+use ::kube::core::{Selector, SelectorExt};
+use k8s_openapi::api::core::v1::Probe;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// After this time in seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
 const VOTES_AFTER_S: i32 = 30;
@@ -33,128 +35,15 @@ pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
         .all(|(key, value)| labels.get(key) == Some(value))
 }
 
-fn shows_not_ready(service: &Service) -> bool {
-    service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.publish_not_ready_addresses)
-        == Some(true)
-}
-
 /// Whether there is more than one server. A single server has no others that could keep the quorum.
-fn has_quorum(view: &ClusterView) -> bool {
+pub fn has_quorum(view: &ClusterView) -> bool {
     view.servers.len() > 1
-}
-
-/// Returns the Service that gives a server an address of its own. It does not if it selects the
-/// label that convene sets, and the server runs without convene.
-fn own_service(server: &Server) -> Option<&Service> {
-    let service = server.service.get()?.as_ref()?;
-    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
-    let lacks_convene = selector.any(|labels| labels.contains_key(REACHABLE))
-        && server
-            .pod
-            .iter()
-            .any(|pod| !pod.labels().contains_key(REACHABLE));
-    (!lacks_convene).then_some(service)
-}
-
-/// Whether the address of each server stays the same when the server restarts.
-pub fn keep_addresses(view: &ClusterView) -> bool {
-    view.servers
-        .iter()
-        .all(|server| own_service(server).is_some())
 }
 
 pub fn updates_paused(view: &ClusterView) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = view.kubectl(&format!("patch {} -p '{change}'", view.object()));
     Some(view.finding("", format!("# when all servers vote\n{patch}")))
-}
-
-pub fn headless_service(view: &ClusterView) -> Option<Finding> {
-    let name = view.objects.stateful_set.service_name.as_deref()?;
-    let waits = needs_leader(&view.objects.container.readiness_probe);
-    let (details, fix) = match view.objects.headless.get()? {
-        Some(service) if !shows_not_ready(service) && waits => ("", view.publish_not_ready(name)),
-        None => (
-            "this Service does not exist",
-            "create this Service as in deploy/server/services.yaml, with clusterIP: None and \
-             publishNotReadyAddresses: true"
-                .to_owned(),
-        ),
-        _ => return None,
-    };
-    Some(Finding::new(format!("service/{name}"), details, fix))
-}
-
-pub fn server_service(view: &ClusterView) -> Option<Finding> {
-    view.each("service", |server| {
-        let (service, pod) = (own_service(server)?, server.pod.as_ref()?);
-        // Ignore a Pod that is being deleted, since a server removes itself from its Service before
-        // it stops.
-        if !selects(&service.spec.as_ref()?.selector, pod.labels()) && !is_terminating(pod) {
-            let show = view.kubectl(&format!(
-                "get service,pod {} --show-labels -o wide",
-                server.name
-            ));
-            let fix = format!(
-                "# correct the selector. If you use namePrefix of kustomize, use a namespace \
-                 instead\n{show}"
-            );
-            let details = "the Service's selector does not match the labels of the server's Pod";
-            return Some((details.to_owned(), fix));
-        }
-        let details = "the Service hides a server that is not ready, but a server becomes ready \
-                       only if the other servers can reach it";
-        (!shows_not_ready(service))
-            .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
-    })
-}
-
-pub fn server_address(view: &ClusterView) -> Option<Finding> {
-    let servers =
-        view.names(|server| server.service.get().is_some() && own_service(server).is_none());
-    // Older versions of HashiCorp's chart start Consul without the image's entrypoint. But that
-    // entrypoint starts convene.
-    let is_old = words(&view.objects.container).contains("exec /bin/consul agent");
-    let upgrade = if is_old {
-        ". First upgrade the chart to 0.33.0 or newer"
-    } else {
-        ""
-    };
-    let fix = view.chart_value_or(
-        &format!(
-            "set server.image to an image that contains convene, as in \
-            docs/install.md#hashicorps-chart{upgrade}"
-        ),
-        "run the servers with convene, and give each a Service: \
-         docs/install.md#your-own-statefulset"
-            .to_owned(),
-    );
-    let objects: Vec<_> = servers.iter().map(|name| format!("pod/{name}")).collect();
-    (!servers.is_empty() && has_quorum(view)).then(|| Finding::new(objects.join(" "), "", fix))
-}
-
-pub fn open_api(view: &ClusterView) -> Option<Finding> {
-    view.agents()
-        .find(|(_, agent)| agent.tuning.iter().any(|tuning| tuning.is_open))?;
-    let service = view.objects.services.seen().iter().find(|service| {
-        let spec = service.spec.clone().unwrap_or_default();
-        // Only Consul uses this port.
-        matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
-            && spec.ports.iter().flatten().any(|port| {
-                port.port == i32::from(HTTP_PORT)
-                    || port.target_port == Some(IntOrString::Int(HTTP_PORT.into()))
-            })
-    })?;
-    let service = format!("service/{}", service.name_any());
-    let close = view.patch(&service, &json!({"spec": {"type": "ClusterIP"}}));
-    Some(Finding::new(
-        service,
-        "",
-        format!("{close}\n# or turn on ACLs and TLS: docs/install.md#turn-on-security"),
-    ))
 }
 
 /// Returns the command or the URL path of a probe.
@@ -241,6 +130,13 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         .find_map(|probe| probe.http_get.as_ref())?;
     let asks_convene = ["/live", "/ready"].contains(&get.path.as_deref()?)
         && words(&view.objects.container).contains("convene");
+    if asks_convene && Setup::of(&view.objects).ends_early() {
+        return Some(view.finding(
+            "after init or run --exec, no convene runs that could answer",
+            "use exec probes with convene check, as in \
+             deploy/examples/init-container-selector.yaml",
+        ));
+    }
     let IntOrString::Int(port) = get.port else {
         return None;
     };
@@ -258,28 +154,6 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
 pub fn liveness_probe(view: &ClusterView) -> Option<Finding> {
     let fix = view.patch_container("livenessProbe", &json!(null));
     needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
-}
-
-pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
-    let hook = view
-        .objects
-        .container
-        .lifecycle
-        .as_ref()?
-        .pre_stop
-        .as_ref()?
-        .exec
-        .as_ref()?
-        .command
-        .as_ref()?
-        .join(" ");
-    let leaves = hook.contains("consul leave") && keep_addresses(view) && has_quorum(view);
-    leaves.then(|| {
-        view.finding(
-            "",
-            view.patch_container("lifecycle", &json!({"preStop": null})),
-        )
-    })
 }
 
 pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
@@ -328,8 +202,35 @@ pub fn even_servers(view: &ClusterView) -> Option<Finding> {
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
+/// Finds servers that have a PersistentVolumeClaim, and write their data somewhere else. Their owner
+/// believes that the data is safe.
+pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
+    let objects = &view.objects;
+    let data = objects
+        .data_directory()
+        .filter(|data| data.starts_with('/') && !objects.is_in_memory())?;
+    let (pod, raft) = (objects.pod_spec_of(""), Path::new(&data).join("raft"));
+    let mounts = || objects.container.volume_mounts.iter().flatten();
+    let claim = mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
+    let mut volumes = pod.volumes.iter().flatten();
+    let is_persistent = mounts()
+        .filter(|mount| raft.starts_with(&mount.mount_path))
+        .max_by_key(|mount| mount.mount_path.len())
+        .and_then(|mount| volumes.find(|volume| volume.name == mount.name))
+        .is_some_and(|volume| !is_temporary(volume));
+    let (raft, volume, path) = (raft.display(), &claim.name, &claim.mount_path);
+    let fix = format!(
+        "save the data with consul snapshot save\n\
+         set data_dir or -data-dir to {path}, and mount no other volume below it. In the Helm chart \
+         of convene, remove data_dir from extraConfig and extraArgs\n\
+         restore the data with consul snapshot restore"
+    );
+    let details = format!("the data is in {raft}, but the volume {volume} is mounted at {path}");
+    (!is_persistent).then(|| view.finding(details, fix))
+}
+
 pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
-    if view.objects.keeps_data() {
+    if view.objects.keeps_data() || data_beside_volume(view).is_some() {
         return None;
     }
     if view.objects.is_in_memory() {
@@ -392,8 +293,10 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
     let found: Vec<_> = budgets
         .iter()
         .filter(|budget| {
-            let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-            selector.is_some_and(|selector| selects(&selector.match_labels, &labels))
+            let selector = budget.spec.clone().and_then(|spec| spec.selector);
+            selector
+                .and_then(|selector| Selector::try_from(selector).ok())
+                .is_some_and(|selector| selector.matches(&labels))
         })
         .collect();
     if found.len() > 1 {
@@ -413,7 +316,8 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         ));
     }
     let Some(budget) = found.first() else {
-        let (name, selector) = (&view.name, view.objects.selector());
+        let selector = Selector::try_from(view.objects.stateful_set.selector.clone()).ok()?;
+        let (name, selector) = (&view.name, quoted(&selector.to_string()));
         let create =
             format!("create poddisruptionbudget {name} --max-unavailable=1 --selector={selector}");
         let fix = view.chart_value_or(

@@ -128,8 +128,8 @@ fn find_node(view: &ClusterView) -> String {
     }
     if !zones::prefers_spread(&view.objects.pod_spec, zones::HOST) {
         return "add a node, or reduce the number of replicas. To let servers share a node: first \
-            reduce the replicas until no Pod is pending, then apply deploy/components/one-node, \
-            and then increase the replicas again"
+            reduce the replicas until no Pod is pending, then remove the required podAntiAffinity \
+            or apply deploy/components/one-node, and then increase the replicas again"
             .to_owned();
     }
     // deploy/components/one-node lets servers share nodes, but a rule in the object forbids it.

@@ -1,7 +1,10 @@
 //! The table of all problems.
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
-use super::{agents, applications, backups, diagnosis, logs, manifests, pods, zones};
+use super::{
+    agents, applications, backups, diagnosis, exposure, logs, manifests, pods, services, setup,
+    zones,
+};
 use crate::tools::cluster::ClusterView;
 
 macro_rules! checks {
@@ -61,8 +64,16 @@ checks! {
         "A server has been unready for over a minute, which is longer than a normal start.";
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not open.";
-    ServerService Error Related [Services] manifests::server_service,
+    ServerService Error Related [Services] services::server_service,
         "A server cannot be reached through its own Service.";
+    BootstrapFlag Error Related [] setup::bootstrap_flag,
+        "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
+         override. A server with an empty disk would form a second cluster, so it cannot start.";
+    DataNotPersistent Error Related [] manifests::data_beside_volume,
+        "The servers have persistent volumes, but keep their data elsewhere. They lose it when \
+         their Pods are deleted.";
+    OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
+        "Consul's API can be reached from outside of the Kubernetes cluster, without a token.";
     DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
         "A server's disk is nearly full. A server with a full disk stops working.";
     AuthorityEnds Warning Later [Files] diagnosis::authority_ends,
@@ -72,8 +83,14 @@ checks! {
     Unprotected Warning Related [Events] pods::unprotected,
         "convene could not read a server's settings. So it started the agent unchanged, and does \
          not protect this server when it starts or stops.";
-    HeadlessService Warning Related [Services] manifests::headless_service,
-        "The servers cannot find each other through the StatefulSet's Service before they are ready.";
+    VariableIgnored Warning Related [Variables] setup::variable_ignored,
+        "Variables have no effect, since only the entrypoint of Consul's image reads them, and \
+         the container's command goes around it.";
+    TokenMissing Warning Later [Token, Variables] setup::token_missing,
+        "Consul has ACLs, but convene has no token. Servers still start and leave, but with less \
+         protection.";
+    HeadlessService Warning Related [Services] services::headless_service,
+        "The servers cannot find each other through their Service before they are ready.";
     ReadinessProbe Warning Later [] manifests::readiness_probe,
         "During a rollout, Kubernetes restarts a server before the previous one votes again.";
     HostNetworkDns Warning Related [] manifests::host_network_dns,
@@ -106,7 +123,7 @@ checks! {
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although there are others: if that zone fails, the cluster \
          loses its quorum.";
-    ServerAddress Warning Later [Services] manifests::server_address,
+    ServerAddress Warning Later [Services] services::server_address,
         "A server gets a new address at each restart, which changes the Raft membership.";
     AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server only restarts.";
@@ -117,14 +134,15 @@ checks! {
     LocksWithClients Warning Later [Token] agents::locks_with_clients,
         "Applications still lose their locks when a server restarts slowly: the servers' \
          `suspicion_mult` has no effect while clients are members too.";
-    PreStopLeave Warning Later [] manifests::pre_stop_leave,
+    PreStopLeave Warning Later [] services::pre_stop_leave,
         "A server leaves the cluster at each restart, although its address stays the same.";
     DisruptionBudget Warning Later [Budgets] manifests::disruption_budget,
         "When nodes are drained, too many servers can stop at once, or no server can stop at all.";
     BackupOverdue Warning Later [Backups] backups::backup_overdue,
         "Backups have stopped, so a restore would lose everything since the last backup.";
-    OpenApi Warning Later [Token, Services] manifests::open_api,
-        "Consul's API can be reached from outside of the Kubernetes cluster, without a token.";
+    OpenApi Warning Later [Token, Services] exposure::open_to_some_networks,
+        "A load balancer lets some networks outside of the Kubernetes cluster use Consul's API \
+         without a token.";
     NotSynced Warning Later [AllPods] applications::not_synced,
         "Pods with annotations for Consul run on nodes without `convene sync`.";
     CpuLimit Warning Later [] manifests::cpu_limit,

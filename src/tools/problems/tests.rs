@@ -22,6 +22,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 
+mod by_hand;
+mod exposure;
+
 const NOW: &str = "2026-01-01T12:00:00Z";
 const LONG_AGO: &str = "2026-01-01T11:50:00Z";
 const JUST_NOW: &str = "2026-01-01T11:59:50Z";
@@ -89,6 +92,7 @@ fn running(
         members: Some(members.collect()),
         tuning: Some(Tuning {
             is_open: true,
+            ports_without_certificate: vec![8500],
             alive: Some(names.len()),
             ..Tuning::default()
         }),
@@ -127,6 +131,7 @@ fn running(
     let objects = &mut view.objects;
     objects.headless = service(objects.stateful_set.service_name.as_ref().unwrap());
     (objects.services, objects.budgets) = (Known::Is(services), Known::Is(budgets));
+    objects.ingresses = Known::Is(Vec::new());
     (objects.events, objects.claims) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.nodes, objects.all_pods) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.backups, objects.policies) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
@@ -664,8 +669,23 @@ const CASES: &[(&str, Change, Change)] = &[
                 &mut known(&mut view.objects.services)[1],
                 &json!({"spec": {"type": "LoadBalancer"}}),
             );
-            (0..3).for_each(|number| tuning(view, number).is_open = false);
+            acls(view);
+            set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
         },
+    ),
+    ("TokenMissing", acls, |view| {
+        acls(view);
+        set_variable(view, "CONSUL_HTTP_TOKEN", "s3cret");
+    }),
+    (
+        "VariableIgnored",
+        |view| set_variable(view, "CONSUL_LOCAL_CONFIG", "{\"datacenter\": \"eu1\"}"),
+        |view| set_variable(view, "CONSUL_DATA_DIR", "/consul/data"),
+    ),
+    (
+        "BootstrapFlag",
+        |view| after_init(view, "-bootstrap-expect=1"),
+        |view| after_init(view, "-bootstrap-expect=3"),
     ),
     (
         "NotSynced",
@@ -998,6 +1018,23 @@ const CASES: &[(&str, Change, Change)] = &[
     ),
     ("CpuLimit", |view| cpu(view, "500m"), |view| cpu(view, "2")),
 ];
+
+/// ACLs deny requests without a token.
+fn acls(view: &mut ClusterView) {
+    agents(view).for_each(|agent| agent.tuning.as_mut().unwrap().is_open = false);
+}
+
+fn set_variable(view: &mut ClusterView, name: &str, value: &str) {
+    let variables = view.objects.container.env.get_or_insert_default();
+    variables.push(typed(json!({"name": name, "value": value})));
+}
+
+/// `convene init` prepares an agent with this flag.
+fn after_init(view: &mut ClusterView, flag: &str) {
+    let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
+    view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
+    args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
+}
 
 /// Adds the PersistentVolumeClaim of the first server, with more metadata.
 fn claim(view: &mut ClusterView, mut metadata: Value) {
