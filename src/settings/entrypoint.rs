@@ -56,7 +56,7 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
     let first_argument = words
         .iter()
         .take(agent_at + 1)
-        .rposition(|word| is_entrypoint(word))
+        .rposition(is_entrypoint)
         .and_then(|at| words.get(at + 1).copied());
     let directory = match value_of("CONSUL_CONFIG_DIR") {
         Some(Value::Is(directory)) if !directory.is_empty() => directory,

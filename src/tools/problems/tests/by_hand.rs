@@ -17,6 +17,10 @@ const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
 const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
 const HIDES: (&str, &str) = ("Addresses: true", "Addresses: false");
 const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
+const BY_COMMAND: (&str, &str) = (
+    "readinessProbe:",
+    "readinessProbe: {exec: {command: [/convene/convene, check, ready]}}\n          old:",
+);
 const HTTP_PROBE: &str = "httpGet: {path: /ready, port: 8510}";
 const EXEC_PROBE: &str = "exec: {command: [/convene/convene, check, ready]}";
 const HOOK: (&str, &str) = (
@@ -67,7 +71,7 @@ fn the_examples_have_no_findings_with_harmless_changes() {
         }
     }
     let cases: [(&str, Changes<'_>); 6] = [
-        (RUN, &[EXEC, (HTTP_PROBE, EXEC_PROBE), HOOK]),
+        (RUN, &[EXEC, BY_COMMAND, HOOK]),
         (RUN, &[("serviceName: consul", "serviceName: none")]),
         (RUN, &[("dns:consul", "k8s:app=consul"), HIDES]),
         (RUN, &[ONE, HIDES]),
@@ -108,7 +112,7 @@ fn a_harmful_change_of_an_example_has_its_finding() {
         (INIT, &[(SELECTOR, "dns:consul")], "HeadlessService"),
         (RUN, &[EXEC, HOOK], "ProbePort"),
         (INIT, &[(EXEC_PROBE, HTTP_PROBE)], "ProbePort"),
-        (RUN, &[EXEC, (HTTP_PROBE, EXEC_PROBE)], "ServerAddress"),
+        (RUN, &[EXEC, BY_COMMAND], "ServerAddress"),
         (
             INIT,
             &[("[/convene/convene, leave]", "[sleep, '5']")],
