@@ -130,7 +130,13 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
         {
             return None;
         }
-        Some(service) if is_headless(service) => ("", view.publish_not_ready(name)),
+        Some(service) if is_headless(service) => (
+            "",
+            format!(
+                "# if applications use this Service, first give them one of their own\n{}",
+                view.publish_not_ready(name)
+            ),
+        ),
         // Applications use such a Service, and it must not send them to servers that are not ready.
         Some(_) if matches!(lookup, Lookup::Named(_)) => (
             "this Service is not headless, and leads only to servers that are ready",
