@@ -66,7 +66,7 @@ checks! {
         "The probes use a port that `convene run` does not open.";
     ServerService Error Related [Services] services::server_service,
         "A server cannot be reached through its own Service.";
-    BootstrapFlag Error Related [] setup::bootstrap_flag,
+    BootstrapForced Error Related [] setup::bootstrap_flag,
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
          override. A server with an empty disk would form a second cluster, so it cannot start.";
     DataNotPersistent Error Related [] manifests::data_beside_volume,

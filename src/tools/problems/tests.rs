@@ -683,7 +683,7 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| set_variable(view, "CONSUL_DATA_DIR", "/consul/data"),
     ),
     (
-        "BootstrapFlag",
+        "BootstrapForced",
         |view| after_init(view, "-bootstrap-expect=1"),
         |view| after_init(view, "-bootstrap-expect=3"),
     ),

@@ -165,7 +165,7 @@ fn a_bootstrap_flag_is_found_only_after_init_and_beside_other_servers() {
         let with_flags = format!("{flags}, {LAST_FLAG}");
         let change = (LAST_FLAG, with_flags.as_str());
         let found = reasons(&example(INIT, &[change]));
-        assert_eq!(found.contains(&"BootstrapFlag"), is_found, "{flags}");
+        assert_eq!(found.contains(&"BootstrapForced"), is_found, "{flags}");
         assert_eq!(reasons(&example(INIT, &[change, ONE])), [""; 0]);
         // `run` overrides the flag.
         let with_flags = format!("-server, {flags},");
