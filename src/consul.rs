@@ -8,6 +8,7 @@ pub(crate) mod acl;
 pub mod agent;
 mod answers;
 mod client;
+pub mod gossip;
 pub mod log;
 pub mod remote;
 pub mod rpc;

@@ -69,6 +69,13 @@ reasons! {
     /// The server has lost its volume and starts again without data. So the leader removed the
     /// server's old Raft peer.
     PredecessorRemoved => Done,
+    /// The server returns at a new address, and its last agent did not leave. convene told the other
+    /// servers that the old address has left, so they accept the new one at once.
+    OldAddressLeft => Done,
+    /// The server returns at a new address, but convene could not tell the other servers that the
+    /// old one has left. The agent starts anyway. To do: Wait a minute. If the server still does not
+    /// vote, look for a second agent with its name, such as one with a copy of its volume.
+    OldAddressKept => Done,
     /// convene moved old data to `convene/archive` on the volume. To do: Delete the archived data
     /// when you no longer need it, since convene never does.
     DataArchived => Done,

@@ -286,7 +286,14 @@ impl Peer {
         self.addresses.first().or(self.service.first()).copied()
     }
 
+    pub fn gossip_address(&self, serf_port: u16) -> Option<SocketAddr> {
+        Some(SocketAddr::new(
+            self.address()?,
+            self.serf_port.unwrap_or(serf_port),
+        ))
+    }
+
     pub fn join_address(&self, serf_port: u16) -> Option<String> {
-        Some(SocketAddr::new(self.address()?, self.serf_port.unwrap_or(serf_port)).to_string())
+        Some(self.gossip_address(serf_port)?.to_string())
     }
 }

@@ -7,6 +7,7 @@
 mod advertise;
 pub mod decide;
 mod found;
+mod moved;
 pub mod overrides;
 pub mod progress;
 mod render;
@@ -119,6 +120,12 @@ async fn prepare_server(
         report_loss(context, &found).await;
     }
     set_obstacle(None);
+    if let Some(advertise) = address.ip
+        && found.volume.has_data
+        && !start.archive
+    {
+        moved::announce(context, &found, advertise, &own).await;
+    }
     write_start_files(context, start, &address, &found.discovery)
 }
 

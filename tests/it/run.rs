@@ -8,6 +8,7 @@ mod failover;
 mod kubernetes;
 mod lost_write;
 mod manifests;
+mod moved;
 mod old_data;
 mod stateful_sets;
 mod unchanged;

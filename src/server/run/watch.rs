@@ -39,8 +39,8 @@ const REJOIN_AFTER: Duration = Duration::from_secs(5);
 /// How long to wait if convene could not record that the server is ready.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a server joins the leader again while the leader does not list it as a voter at its
-/// address. The other servers accept a new address for a failed server only 30 s after its failure.
-/// Then a join tells them at once, while gossip can take another minute.
+/// address. Unless the old address has left, the other servers accept a new one only 30 s after
+/// the failure. Then a join tells them at once, while gossip can take another minute.
 const REINTRODUCE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a client asks whether the servers list it as alive. Only the leader answers, and
 /// thousands of clients may ask.
