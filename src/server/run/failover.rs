@@ -18,7 +18,7 @@ use crate::server::cluster::quorum::is_majority;
 use crate::server::cluster::ready::leads;
 use crate::server::context::Context;
 use crate::server::peers::{ordinals, pod_names};
-use crate::settings::Role;
+use crate::settings::{Ordinal, Role};
 use ::kube::ResourceExt;
 use futures_util::future::{join_all, try_join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -150,10 +150,6 @@ impl ServerPods {
     /// Returns the Pod to mark as not ready, and its address. A ready Pod is a voter, by convene's
     /// readiness probe.
     fn to_mark(&self, silent: &SilentAddresses) -> Option<(&Pod, IpAddr)> {
-        // During a rollout, Kubernetes 1.37 at once replaces a Pod that is not ready.
-        if self.is_rolling_out() {
-            return None;
-        }
         let (not_answering, staying): (Vec<_>, Vec<_>) = self
             .pods
             .iter()
@@ -165,18 +161,31 @@ impl ServerPods {
         }
         not_answering
             .into_iter()
-            .find(|(_, address)| silent.is_due(*address))
+            .find(|(pod, address)| silent.is_due(*address) && !self.would_replace(pod))
     }
 
-    fn is_rolling_out(&self) -> bool {
-        let Some(status) = &self.stateful_set.status else {
+    /// Whether Kubernetes 1.37 would delete a Pod as soon as it is not ready
+    /// (`stateful_set_control.go`). A false alarm would then restart a server out of turn.
+    fn would_replace(&self, pod: &Pod) -> bool {
+        let StatefulSet {
+            metadata,
+            spec,
+            status,
+        } = &self.stateful_set;
+        let (Some(spec), Some(status)) = (spec, status) else {
             return true;
         };
-        status.observed_generation != self.stateful_set.metadata.generation
-            || self
-                .pods
-                .iter()
-                .any(|pod| pod::revision(pod) != status.update_revision.as_deref())
+        let strategy = spec.update_strategy.clone().unwrap_or_default();
+        let partition = strategy
+            .rolling_update
+            .and_then(|update| u32::try_from(update.partition?).ok())
+            .unwrap_or_default();
+        let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
+            || Ordinal::of_pod(&pod.name_any()).is_some_and(|ordinal| ordinal.number < partition);
+        // A change that Kubernetes has not seen yet may be a rollout.
+        let is_outdated = status.observed_generation != metadata.generation
+            || pod::revision(pod) != status.update_revision.as_deref();
+        spec.pod_management_policy.as_deref() == Some("Parallel") && is_outdated && !is_held_back
     }
 
     fn replicas(&self) -> usize {

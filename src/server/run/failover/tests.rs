@@ -11,7 +11,7 @@ fn servers(letters: &str) -> ServerPods {
         let ready = if letter == 'n' { "False" } else { "True" };
         json!({
             "metadata": {
-                "name": number.to_string(),
+                "name": format!("consul-{number}"),
                 "labels": {"controller-revision-hash": revision},
                 "deletionTimestamp": (letter == 't').then_some("2026-01-01T00:00:00Z"),
             },
@@ -23,7 +23,7 @@ fn servers(letters: &str) -> ServerPods {
     });
     let stateful_set = json!({
         "metadata": {"generation": 1},
-        "spec": {"replicas": letters.len()},
+        "spec": {"replicas": letters.len(), "podManagementPolicy": "Parallel"},
         "status": {"observedGeneration": 1, "updateRevision": "new"},
     });
     ServerPods {
@@ -48,7 +48,7 @@ fn marked(servers: &ServerPods, rounds: &[(u32, &[usize])]) -> String {
         for _ in 0..*times {
             silent.count(&answers, servers.replicas());
             if let Some((pod, address)) = servers.to_mark(&silent) {
-                marked += &pod.name_any();
+                marked += pod.name_any().trim_start_matches("consul-");
                 silent.set_marked(address);
             }
         }
@@ -74,7 +74,8 @@ fn a_silent_server_is_marked_only_while_a_majority_stays_ready() {
         ("one of five is not ready", "RnRRR", &[2], "2"),
         ("one of five is not ready, two silent", "RnRRR", &[2, 3], ""),
         ("a rollout will replace it", "RRo", &[2], ""),
-        ("a rollout has replaced it", "oRR", &[2], ""),
+        ("a rollout has replaced it", "oRR", &[2], "2"),
+        ("a rollout will replace one of two", "RRRoR", &[3, 4], "4"),
     ] {
         let found = marked(&servers(pods), &[(20, silent)]);
         assert_eq!(found, expected, "{case}");
@@ -103,4 +104,23 @@ fn a_change_that_kubernetes_has_not_seen_may_be_a_rollout() {
     let mut servers = servers("RRR");
     servers.stateful_set.metadata.generation = Some(2);
     assert_eq!(marked(&servers, &[(20, &[2])]), "");
+}
+
+#[test]
+fn an_outdated_server_is_marked_if_kubernetes_would_not_replace_it() {
+    let partition = |first| json!({"type": "RollingUpdate", "rollingUpdate": {"partition": first}});
+    for (policy, strategy, expected) in [
+        ("Parallel", partition(0), ""),
+        ("Parallel", partition(1), ""),
+        ("Parallel", partition(2), "1"),
+        ("Parallel", json!({"type": "OnDelete"}), "1"),
+        ("OrderedReady", partition(0), "1"),
+    ] {
+        let mut servers = servers("ooo");
+        let spec = servers.stateful_set.spec.as_mut().unwrap();
+        spec.pod_management_policy = Some(policy.to_owned());
+        spec.update_strategy = serde_json::from_value(strategy.clone()).unwrap();
+        let found = marked(&servers, &[(20, &[1])]);
+        assert_eq!(found, expected, "{policy} {strategy}");
+    }
 }
