@@ -130,8 +130,9 @@ pub struct RunArgs {
     /// `convene leave` as its preStop hook
     #[arg(long, env = "CONVENE_EXEC")]
     pub exec: bool,
-    /// Answer HTTP probes at this port of the Pod: /ready, /live and /joined as `check` does, and
-    /// /metrics for Prometheus. With an address, such as 127.0.0.1:8510, only at that address
+    /// Answer HTTP probes at this port of the Pod: /ready, /live and /joined as `check` does,
+    /// /serving for a server's readiness probe, and /metrics for Prometheus. With an address, such
+    /// as 127.0.0.1:8510, only at that address
     #[arg(
         long,
         env = "CONVENE_PROBE_PORT",

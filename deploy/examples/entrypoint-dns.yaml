@@ -52,8 +52,8 @@ spec:
             - --probe-port=8510
             - --
           args: [consul, agent, -server, -data-dir=/consul/data, -client=0.0.0.0] # convene adds retry_join and bootstrap_expect.
-          # Ready means that the server votes, so a rollout waits for that. An election must not make all servers unready.
-          readinessProbe: {httpGet: {path: /ready, port: 8510}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
+          # Ready means that the server votes, so a rollout waits for that. An election does not make a server unready.
+          readinessProbe: {httpGet: {path: /serving, port: 8510}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           resources: {requests: {cpu: 100m, memory: 256Mi}}
           securityContext: *restricted
           volumeMounts:

@@ -80,9 +80,9 @@ spec:
           # There is no CPU limit, since a throttled leader loses its leadership.
           resources: {requests: {cpu: 100m, memory: 256Mi}}
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So a few seconds without a leader must not make
-          # them unready.
-          readinessProbe: {httpGet: {path: /ready, port: 8510}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
+          # Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So /serving outlasts an election, and the long
+          # timeout outlasts a disk that stalls.
+          readinessProbe: {httpGet: {path: /serving, port: 8510}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           securityContext: *restricted
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}

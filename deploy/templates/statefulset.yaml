@@ -132,7 +132,7 @@ spec:
             {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /ready, port: 8510}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
+          readinessProbe: {httpGet: {path: /serving, port: 8510}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: convene, mountPath: /convene, readOnly: true}

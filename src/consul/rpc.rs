@@ -94,6 +94,13 @@ struct RaftStats {
     last_index: u64,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Contact {
+    /// A duration as Go prints it, such as `12.5ms` or `1m3s`. Or `never`, or `0` on the leader.
+    last_contact: String,
+}
+
 /// The part of an answer that all queries have in common.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -227,6 +234,15 @@ impl Connection {
     pub async fn log_end(&mut self) -> Result<LogEnd, Error> {
         let stats: RaftStats = self.call("Status.RaftStats", &Arguments::default()).await?;
         Ok((stats.last_term, stats.last_index))
+    }
+
+    /// Whether the server is a follower that has heard a leader, or has voted, within a second.
+    pub async fn has_fresh_contact(&mut self) -> Result<bool, Error> {
+        let Contact { last_contact } = self.call("Status.RaftStats", &Arguments::default()).await?;
+        // Go uses these units only below a second.
+        Ok(["ms", "µs", "ns"]
+            .iter()
+            .any(|unit| last_contact.ends_with(unit)))
     }
 
     /// Where the server's own data ends. Needs no token, unless `enable_key_list_policy` is set.

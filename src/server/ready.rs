@@ -2,6 +2,7 @@
 //! answers belongs to another server.
 
 mod log;
+pub mod patience;
 
 use crate::consul::{Access, AgentSelf, Error, RaftServer};
 use crate::report::failure::{Failure, chain};

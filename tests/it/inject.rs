@@ -159,9 +159,11 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
             (&command, &args),
             "{given}"
         );
-        assert_eq!(changed["readinessProbe"]["httpGet"]["path"], "/ready");
-        // Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once.
-        assert_eq!(changed["readinessProbe"]["failureThreshold"], 15);
+        // Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So the
+        // probe must outlast an election, and a convene that stalls.
+        assert_eq!(changed["readinessProbe"]["httpGet"]["path"], "/serving");
+        assert_eq!(changed["readinessProbe"]["timeoutSeconds"], 30);
+        assert_eq!(changed["readinessProbe"]["failureThreshold"], 2);
     }
     let bitnami = container(&stateful_set(&json!({"image": "bitnami/consul:1.21.4"})));
     let script = bitnami["args"][0].as_str().unwrap();

@@ -1,11 +1,15 @@
 //! Tests the HTTP probes of `convene run --probe-port` with simulated agents.
 
 use crate::check::{healthy, serve_agent};
+use crate::run::cluster::three_formed;
 use crate::run::{ALONE, agent, fake};
-use crate::support::http::{accept, exchange, request};
+use crate::support::http::{accept, exchange, request, serve};
+use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
+use crate::support::skip::needs_consul;
 use serde_json::{Value, json};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
 
 const RUNS: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
 
@@ -52,7 +56,9 @@ fn a_start_that_waits_is_live_and_tells_why_it_is_not_ready() {
     );
     server.until_logged("PeerUnknown");
     assert_eq!(ask(probes, "/live").0, 200);
-    assert_eq!(ask(probes, "/ready"), (503, "PeerUnknown".to_owned()));
+    for path in ["/ready", "/serving"] {
+        assert_eq!(ask(probes, path), (503, "PeerUnknown".to_owned()));
+    }
     let (head, metrics) = exchange(probes, "GET", "/metrics", "").unwrap();
     // Prometheus 3 refuses an answer without this header.
     let kind = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -84,7 +90,7 @@ fn probes_say_what_the_agent_says() {
     answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
     serve_agent(SocketAddr::new(server.ip, 8500), answers);
     // While a check takes long, convene repeats its last answer.
-    for path in ["/ready", "/joined", "/live"] {
+    for path in ["/ready", "/serving", "/joined", "/live"] {
         server.until(path, || (ask(probes, path).0 == 200).then_some(()));
     }
     // `convene doctor` reads these if Consul's own API listens only at 127.0.0.1.
@@ -97,6 +103,61 @@ fn probes_say_what_the_agent_says() {
         assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
     }
     assert_eq!(ask(probes, "/v1/agent/self").0, 404);
+}
+
+/// Returns a server that was ready, and has lost its leader. `others` are its two Raft peers.
+fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
+    let (server, probes) = start(&ALONE, &[]);
+    let answers = Arc::new(Mutex::new(healthy(&server)));
+    let served = Arc::clone(&answers);
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        Some((200, served.lock().unwrap()[&request.path].clone()))
+    });
+    server.until("that it serves", || {
+        (ask(probes, "/serving").0 == 200).then_some(())
+    });
+    let peers = [server.ip, others[0], others[1]].map(|ip| SocketAddr::new(ip, 8300));
+    answers.lock().unwrap()["/v1/status/peers"] = json!(peers);
+    answers.lock().unwrap()["/v1/status/leader"] = json!("");
+    server.until("that it is not ready", || {
+        (ask(probes, "/ready") == (503, "NoLeader".to_owned())).then_some(())
+    });
+    (server, probes)
+}
+
+#[test]
+fn a_server_without_a_leader_serves_until_a_follower_hears_one() {
+    let Some(consul) = needs_consul("a_server_without_a_leader_serves_until_a_follower_hears_one")
+    else {
+        return;
+    };
+    let (cluster, _) = three_formed(&consul);
+    let in_election = [
+        ("the leader has died", true, "1.2s"),
+        ("the other server has voted", false, "12ms"),
+        ("the leader may not know yet that it is alone", true, "0"),
+    ]
+    .map(|(case, names_leader, contact)| {
+        let (other, silent) = (new_ip(), new_ip());
+        let leader = names_leader.then(|| format!("{silent}:8300"));
+        let answers = json!({
+            "/v1/status/leader": leader.unwrap_or_default(),
+            "Status.RaftStats": {"LastContact": contact},
+        });
+        serve_peer(other, answers);
+        (case, without_leader([other, silent]))
+    });
+    // At least one of two real servers is a follower.
+    let (cut_off, probes) = without_leader([cluster[0].ip, cluster[1].ip]);
+    let mut answers = 0;
+    cut_off.until("that it does not serve", || {
+        for (case, (_, probes)) in &in_election {
+            assert_eq!(ask(*probes, "/serving").0, 200, "{case}");
+        }
+        // The others get some more probes, and had their first one earlier.
+        answers += usize::from(ask(probes, "/serving") == (503, "NoLeader".to_owned()));
+        (answers == 3).then_some(())
+    });
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn answer(mut stream: TcpStream, answers: &Value) -> std::io::Result<()> {
 }
 
 fn result(method: &str, answers: &Value) -> Option<Value> {
-    if method == "Status.RaftStats" {
+    if method == "Status.RaftStats" && answers.get(method).is_none() {
         let number = |name: &str| {
             answers["/v1/agent/self"]["Stats"]["raft"][name]
                 .as_str()?

@@ -37,6 +37,6 @@ spec:
             # Kubernetes API.
             - {name: CONVENE_GRACE_PERIOD, value: 120s}
           livenessProbe: {exec: null, tcpSocket: null, httpGet: {path: /live, port: 8510, scheme: HTTP}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {exec: null, tcpSocket: null, httpGet: {path: /ready, port: 8510, scheme: HTTP}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
+          readinessProbe: {exec: null, tcpSocket: null, httpGet: {path: /serving, port: 8510, scheme: HTTP}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           volumeMounts: [{name: convene, mountPath: /convene, readOnly: true}]
       volumes: [{name: convene, emptyDir: {}}]

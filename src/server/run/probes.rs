@@ -1,6 +1,7 @@
 //! The HTTP server of `convene run --probe-port`. `/ready`, `/live` and `/joined` return what
 //! `convene check` prints, but need no new process for each probe. While the start waits, `/ready`
-//! and `/joined` return the reason instead. `/metrics` is for Prometheus.
+//! and `/joined` return the reason instead. `/serving` is `/ready` with the patience of
+//! [`crate::server::ready::patience`]. `/metrics` is for Prometheus.
 //!
 //! Every answer comes within a second. If the agent is slower, the server repeats the last answer
 //! for this probe.
@@ -9,6 +10,7 @@ use crate::consul::Error;
 use crate::report::failure::Failure;
 use crate::report::metrics::{METRICS, TYPE as METRICS_TYPE};
 use crate::report::reason::Reason;
+use crate::server::ready::patience::{Patience, Seen, ask_others};
 use crate::server::ready::{Probe, check};
 use crate::server::start::progress::obstacle;
 use crate::settings::Config;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 /// How long an answer may take. Kubernetes waits 1 s for a probe, unless the manifest sets a longer
@@ -74,15 +76,24 @@ impl FromStr for ProbePort {
     }
 }
 
+/// What a probe asks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Question {
+    Check(Probe),
+    Serving,
+}
+
 struct Probes {
     config: Config,
-    last: Mutex<BTreeMap<Probe, ProbeResult>>,
+    last: Mutex<BTreeMap<Question, ProbeResult>>,
+    patience: Mutex<Patience>,
 }
 
 pub async fn serve(port: ProbePort, config: Config) -> Infallible {
     let probes = Arc::new(Probes {
         config,
         last: Mutex::default(),
+        patience: Mutex::default(),
     });
     let listener = listen(port).await;
     loop {
@@ -133,7 +144,8 @@ async fn respond(
     let path = request.uri().path().trim_start_matches('/');
     let access = &probes.config.access;
     let (kind, answer) = match (path, Probe::from_str(path, false)) {
-        (_, Ok(check)) => (TEXT, probes.answer(check).await.map(|line| line + "\n")),
+        (_, Ok(check)) => (TEXT, probes.answer(Question::Check(check)).await),
+        ("serving", _) => (TEXT, probes.answer(Question::Serving).await),
         ("metrics", _) => (METRICS_TYPE, Ok(METRICS.text())),
         (LEADER, _) => {
             // Without a leader, Consul answers with an empty text.
@@ -143,7 +155,7 @@ async fn respond(
         }
         (RAFT_PEERS, _) => (JSON, as_json(access.raft_peers().await)),
         _ => {
-            let text = "not found: use /ready, /live, /joined or /metrics\n".to_owned();
+            let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
             return Ok(response(StatusCode::NOT_FOUND, TEXT, text));
         }
     };
@@ -172,32 +184,61 @@ fn as_json<T: Serialize>(answer: Result<T, Error>) -> ProbeResult {
 }
 
 impl Probes {
-    async fn answer(self: Arc<Self>, what: Probe) -> ProbeResult {
-        if let Some(wait) = obstacle().filter(|_| what != Probe::Live) {
-            return Err(wait);
-        }
+    async fn answer(self: Arc<Self>, question: Question) -> ProbeResult {
         let this = Arc::clone(&self);
         let asked = tokio::spawn(async move {
-            let answer = check(what, &this.config).await;
-            this.last.lock().await.insert(what, answer.clone());
+            let answer = match question {
+                Question::Check(what) => this.check(what).await,
+                Question::Serving => this.check_serving().await,
+            };
+            this.last.lock().await.insert(question, answer.clone());
             answer
         });
-        if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, asked).await {
-            return answer;
+        let answer = match timeout(ANSWER_TIMEOUT, asked).await {
+            Ok(Ok(answer)) => answer,
+            _ => self.last_answer(question).await,
+        };
+        answer.map(|line| line + "\n")
+    }
+
+    async fn last_answer(&self, question: Question) -> ProbeResult {
+        if let Some(answer) = self.last.lock().await.get(&question) {
+            return answer.clone();
         }
-        let unknown = match what {
-            Probe::Live => Ok("live: the agent has not answered yet".to_owned()),
+        match question {
+            Question::Check(Probe::Live) => Ok("live: the agent has not answered yet".to_owned()),
             _ => Err(Failure::new(
                 Reason::AgentUnavailable,
                 "the agent has not answered yet",
             )),
+        }
+    }
+
+    async fn check(&self, what: Probe) -> ProbeResult {
+        match obstacle() {
+            Some(wait) if what != Probe::Live => Err(wait),
+            _ => check(what, &self.config).await,
+        }
+    }
+
+    async fn check_serving(&self) -> ProbeResult {
+        let answer = self.check(Probe::Ready).await;
+        let has_ended = *self.patience.lock().await == Patience::Ended;
+        let seen = match &answer {
+            Ok(_) => Seen::Ready,
+            Err(failure) if failure.reason == Reason::NoLeader && !has_ended => {
+                ask_others(&self.config).await
+            }
+            Err(_) => Seen::NotReady,
         };
-        self.last
-            .lock()
-            .await
-            .get(&what)
-            .cloned()
-            .unwrap_or(unknown)
+        let mut patience = self.patience.lock().await;
+        patience.note(seen, Instant::now());
+        match answer {
+            Err(failure) if *patience != Patience::Ended => {
+                Ok(format!("still serving: {}: {failure}", failure.reason))
+            }
+            answer => answer,
+        }
     }
 }
 

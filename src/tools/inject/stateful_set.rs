@@ -276,15 +276,15 @@ impl<'a> Servers<'a> {
         );
         // If the agent fails, `kubectl describe pod` shows the end of the container's log.
         container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
-        for (probe, path, period, failures) in [
-            ("livenessProbe", "/live", 10, 6),
-            ("readinessProbe", "/ready", 2, 15),
+        for (probe, path, period, timeout, failures) in [
+            ("livenessProbe", "/live", 10, 5, 6),
+            ("readinessProbe", "/serving", 1, 30, 2),
         ] {
             if container[probe]["httpGet"]["port"] != port {
                 container[probe] = json!({
                     "httpGet": {"path": path, "port": port},
                     "periodSeconds": period,
-                    "timeoutSeconds": 5,
+                    "timeoutSeconds": timeout,
                     "failureThreshold": failures,
                 });
             }

@@ -17,9 +17,9 @@ use std::path::Path;
 
 /// After this time in seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
 const VOTES_AFTER_S: i32 = 30;
-/// The paths of the probes of `convene run` that fail without a leader. Only `/ready` also shows
-/// whether the server votes.
-const PROBES: [&str; 2] = ["/ready", "/joined"];
+/// The paths of the probes of `convene run` that show whether the server votes. Like `/joined`,
+/// they fail without a leader.
+const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
 /// The lowest CPU limit that is not reported, in thousandths of a core. Below that, a leader can be
 /// too slow for its heartbeats.
 const CPU_LIMIT: u32 = 1000;
@@ -73,7 +73,8 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
     let reads_answer = !question.starts_with("/v1/");
     question.contains("operator")
         || is_command && reads_answer
-        || PROBES.contains(&question.as_str())
+        || VOTER_PROBES.contains(&question.as_str())
+        || question == "/joined"
 }
 
 pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
@@ -100,7 +101,7 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
     let tells_vote = ["check ready", "operator"]
         .iter()
         .any(|word| probe.contains(word))
-        || probe == PROBES[0];
+        || VOTER_PROBES.contains(&probe.as_str());
     let waits = view
         .objects
         .stateful_set
@@ -128,7 +129,8 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         .into_iter()
         .flatten()
         .find_map(|probe| probe.http_get.as_ref())?;
-    let asks_convene = ["/live", "/ready"].contains(&get.path.as_deref()?)
+    let path = get.path.as_deref()?;
+    let asks_convene = (path == "/live" || VOTER_PROBES.contains(&path))
         && words(&view.objects.container).contains("convene");
     if asks_convene && Setup::of(&view.objects).ends_early() {
         return Some(view.finding(

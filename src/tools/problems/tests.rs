@@ -1665,6 +1665,24 @@ fn each_check_finds_its_case_and_no_other() {
 }
 
 #[test]
+fn serving_is_judged_like_ready() {
+    for path in ["/ready", "/serving"] {
+        let mut view = deploy_server(3);
+        probes_by_http(&mut view, &json!([]));
+        let probe = json!({"httpGet": {"path": path, "port": 8510}});
+        view.objects.container.readiness_probe = Some(typed(probe.clone()));
+        view.objects.container.liveness_probe = Some(typed(probe));
+        view.objects.stateful_set.pod_management_policy = None;
+        view.has_marker = Some(false);
+        let found = reasons(&view);
+        for expected in ["OrderedStart", "ProbePort", "LivenessProbe"] {
+            assert!(found.contains(&expected), "{path}: {found:?}");
+        }
+        assert!(!found.contains(&"ReadinessProbe"), "{path}: {found:?}");
+    }
+}
+
+#[test]
 fn hashicorps_chart_is_told_by_its_values() {
     let mut view = hashicorp_chart();
     assert_eq!(
