@@ -52,6 +52,7 @@ enum Row {
     /// A server's node is drained, and available again after a while.
     Drain,
     OneKilled,
+    TwoKilled,
     TwoDeleted,
     AllDeleted,
     AllKilled,
@@ -61,12 +62,13 @@ enum Row {
     InstalledAgain,
 }
 
-const ROWS: [Row; 10] = [
+const ROWS: [Row; 11] = [
     Row::Formation,
     Row::FormationAgain,
     Row::RollingRestart,
     Row::Drain,
     Row::OneKilled,
+    Row::TwoKilled,
     Row::TwoDeleted,
     Row::AllDeleted,
     Row::AllKilled,
@@ -85,6 +87,10 @@ const SIDES: [(&str, Option<f64>); 7] = [
     ("chart-shaped", None),
     ("chart-shaped-fast", None),
 ];
+
+/// The setups whose servers have new addresses after a kill, and the setup that they must beat.
+const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
+const PLAIN: &str = "chart-shaped";
 
 /// One run of a measurement.
 struct Run {
@@ -111,6 +117,8 @@ struct Figures {
     fewest_voters: Option<usize>,
     /// The longest pause of writes in each run, in seconds.
     pause: Option<Spread>,
+    /// The seconds until each server accepted writes.
+    all_accept: Option<Spread>,
     lost_writes: usize,
     locks: [Lost; 2],
 }
@@ -211,7 +219,7 @@ async fn measure(servers: &Servers, row: Row) -> Result<(f64, Option<Seen>)> {
 async fn disturb(servers: &Servers, row: Row) -> Result<Instant> {
     let ordinals: &[usize] = match row {
         Row::Drain | Row::OneKilled => &[1],
-        Row::TwoDeleted => &[0, 1],
+        Row::TwoKilled | Row::TwoDeleted => &[0, 1],
         _ => &[0, 1, 2],
     };
     let gone = servers.uids(ordinals);
@@ -224,7 +232,7 @@ async fn disturb(servers: &Servers, row: Row) -> Result<Instant> {
             servers.apply().await?;
         }
         _ => {
-            let kill = matches!(row, Row::OneKilled | Row::AllKilled);
+            let kill = matches!(row, Row::OneKilled | Row::TwoKilled | Row::AllKilled);
             servers.delete(ordinals, kill).await?;
         }
     }
@@ -257,23 +265,24 @@ fn draw(runs: &[Run]) -> Result<()> {
 /// Prints a line for each measurement and setup, and returns the aims that were missed.
 fn print_table(runs: &[Run]) -> Vec<String> {
     println!(
-        "| | | runs | seconds | fewest voters | longest write pause s | lost writes | lost locks | without node check |"
+        "| | | runs | seconds | fewest voters | longest write pause s | each accepts writes s | lost writes | lost locks | without node check |"
     );
-    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|");
+    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
     for row in ROWS {
         for (side, formation) in SIDES {
-            let runs: Vec<&Run> = runs
-                .iter()
-                .filter(|run| run.row == row && run.side == side)
-                .collect();
-            let Some(figures) = Figures::new(&runs) else {
+            let Some(figures) = Figures::new(runs, row, side) else {
                 continue;
             };
             println!("| {} | {side} | {figures} |", row.name());
-            let aims = formation
+            let mut aims = formation
                 .map(|formation| figures.missed(row, formation))
                 .unwrap_or_default();
+            if EXAMPLES.contains(&side)
+                && let Some(plain) = Figures::new(runs, row, PLAIN)
+            {
+                aims.extend(figures.missed_beside(row, &plain));
+            }
             missed.extend(
                 aims.into_iter()
                     .map(|aim| format!("{}, {side}: {aim}", row.name())),
@@ -284,16 +293,39 @@ fn print_table(runs: &[Run]) -> Vec<String> {
 }
 
 impl Figures {
-    fn new(runs: &[&Run]) -> Option<Self> {
+    fn new(runs: &[Run], row: Row, side: &str) -> Option<Self> {
+        let runs: Vec<&Run> = runs
+            .iter()
+            .filter(|run| run.row == row && run.side == side)
+            .collect();
         let seen = || runs.iter().filter_map(|run| run.seen.as_ref());
         Some(Self {
             runs: runs.len(),
             seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
             fewest_voters: seen().map(|seen| seen.noticed.fewest_voters()).min(),
             pause: Spread::of(seen().map(|seen| seen.noticed.pause().as_secs_f64())),
+            all_accept: Spread::of(seen().map(|seen| seen.noticed.all_accept.as_secs_f64())),
             lost_writes: seen().map(|seen| seen.lost_writes).sum(),
             locks: [0, 1].map(|kind| seen().map(|seen| seen.locks[kind]).sum()),
         })
+    }
+
+    /// Returns the aim that an example has missed beside plain Consul.
+    fn missed_beside(&self, row: Row, plain: &Self) -> Option<String> {
+        let all_accept =
+            |figures: &Self| figures.all_accept.map_or(f64::INFINITY, |all| all.median);
+        let (is_met, aim) = match row {
+            Row::OneKilled => (
+                self.seconds.median <= plain.seconds.median / 2.0,
+                "all vote in half of plain Consul's time",
+            ),
+            Row::TwoKilled => (
+                all_accept(self) <= all_accept(plain) / 3.0,
+                "each server accepts writes in a third of plain Consul's time",
+            ),
+            _ => return None,
+        };
+        (!is_met || self.seconds.median.is_infinite()).then(|| aim.to_owned())
     }
 
     /// Returns the aims that were missed. `formation` is the aim for the median of a formation, in
@@ -305,7 +337,7 @@ impl Figures {
             Row::Drain => (30.0, true),
             Row::TwoDeleted => (16.0, true),
             Row::AllDeleted => (25.0, true),
-            Row::OneKilled | Row::AllKilled => (20.0, false),
+            Row::OneKilled | Row::TwoKilled | Row::AllKilled => (20.0, false),
             Row::SlowRestart => (60.0, true),
             Row::InstalledAgain => (15.0, false),
         };
@@ -350,15 +382,17 @@ impl fmt::Display for Figures {
             seconds,
             fewest_voters,
             pause,
+            all_accept,
             lost_writes,
             locks: [ordinary, without_node_check],
         } = self;
         let none = || "–".to_owned();
         let fewest_voters = fewest_voters.map_or_else(none, |voters| voters.to_string());
         let pause = pause.map_or_else(none, |pause| pause.to_string());
+        let all_accept = all_accept.map_or_else(none, |seconds| seconds.to_string());
         write!(
             f,
-            "{runs} | {seconds} | {fewest_voters} | {pause} | {lost_writes} | {ordinary} | {without_node_check}"
+            "{runs} | {seconds} | {fewest_voters} | {pause} | {all_accept} | {lost_writes} | {ordinary} | {without_node_check}"
         )
     }
 }
@@ -371,6 +405,7 @@ impl Row {
             Self::RollingRestart => "rolling restart",
             Self::Drain => "node drained",
             Self::OneKilled => "one killed",
+            Self::TwoKilled => "two killed",
             Self::TwoDeleted => "two deleted",
             Self::AllDeleted => "all deleted",
             Self::AllKilled => "all killed",

@@ -40,6 +40,8 @@ const WRITE_EVERY: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_millis(250);
 /// The aim of `fast-failover`: no write fails that begins later than this after a node's death.
 const LAST_FAILURE_S: f64 = 8.0;
+/// The same aim after a cut, with and without fast failover.
+const LAST_FAILURE_IN_CUT_S: f64 = 12.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Row {
@@ -213,6 +215,12 @@ fn print_table(runs: &[Run]) -> Vec<String> {
         println!(
             "| {name} | {side} | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
         );
+        let has_convene = ["convene", "fast-failover"].contains(&side);
+        if row == Row::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {
+            missed.push(format!(
+                "{name}, {side}: no failed write after {LAST_FAILURE_IN_CUT_S} s"
+            ));
+        }
         if side != "fast-failover" {
             continue;
         }

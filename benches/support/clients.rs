@@ -25,6 +25,8 @@ pub struct Clients<'a> {
     tried: Cell<usize>,
     acknowledged: RefCell<BTreeSet<String>>,
     begun: Cell<Instant>,
+    /// The servers whose last write has failed.
+    failing: RefCell<BTreeSet<usize>>,
     noticed: RefCell<Noticed>,
 }
 
@@ -35,6 +37,8 @@ pub struct Noticed {
     pub writes: Vec<Duration>,
     /// How many voters the leader's Raft configuration had, each time that a server reported it.
     pub voters: Vec<(Duration, usize)>,
+    /// From when on each server accepted all writes. At the latest, this is `end`.
+    pub all_accept: Duration,
     /// When all servers were Ready and voted again.
     pub end: Duration,
 }
@@ -53,6 +57,7 @@ impl<'a> Clients<'a> {
             tried: Cell::default(),
             acknowledged: RefCell::default(),
             begun: Cell::new(Instant::now()),
+            failing: RefCell::default(),
             noticed: RefCell::default(),
         }
     }
@@ -72,13 +77,12 @@ impl<'a> Clients<'a> {
             result = disturbance => result?,
             result = async { tokio::join!(writes, voters); pending().await } => result,
         };
-        Ok((
-            result,
-            Noticed {
-                end: self.begun.get().elapsed(),
-                ..self.noticed.take()
-            },
-        ))
+        let mut noticed = self.noticed.take();
+        noticed.end = self.begun.get().elapsed();
+        if !self.failing.take().is_empty() {
+            noticed.all_accept = noticed.end;
+        }
+        Ok((result, noticed))
     }
 
     async fn write(&self, server: usize) {
@@ -90,10 +94,13 @@ impl<'a> Clients<'a> {
             .is_some_and(|stored| stored == true)
         {
             self.acknowledged.borrow_mut().insert(key);
-            self.noticed
-                .borrow_mut()
-                .writes
-                .push(self.begun.get().elapsed());
+            let (mut noticed, now) = (self.noticed.borrow_mut(), self.begun.get().elapsed());
+            noticed.writes.push(now);
+            if self.failing.borrow_mut().remove(&server) {
+                noticed.all_accept = now;
+            }
+        } else {
+            self.failing.borrow_mut().insert(server);
         }
     }
 
