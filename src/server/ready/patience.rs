@@ -113,7 +113,8 @@ async fn heard_leader(access: &Access, peer: SocketAddr) -> Result<Option<Socket
 }
 
 /// Whether another server and its followers are a majority of the Raft peers. `leaders` has one
-/// entry for each follower.
+/// entry for each follower. Followers without a vote count too: a leader without a majority of the
+/// voters resigns before this server would miss it.
 fn has_other_leader(leaders: &[SocketAddr], own: &BTreeSet<SocketAddr>, peers: usize) -> bool {
     leaders
         .iter()
@@ -132,7 +133,8 @@ mod tests {
     #[test]
     fn the_patience_ends_after_30_s_or_when_the_server_is_cut_off_twice() {
         // Each check has its time in tenths of a second, and whether the server then serves.
-        let cases: [(&str, &[(u32, Seen, bool)]); 8] = [
+        type Check = (u32, Seen, bool);
+        let cases: [(&str, &[Check]); 8] = [
             ("a start", &[(0, Election, false), (9, NotReady, false)]),
             (
                 "a long election",
