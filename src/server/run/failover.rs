@@ -180,8 +180,11 @@ impl ServerPods {
             .rolling_update
             .and_then(|update| u32::try_from(update.partition?).ok())
             .unwrap_or_default();
+        let (first, _) = ordinals(&self.stateful_set);
+        let first_replaced = first.saturating_add(partition);
         let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
-            || Ordinal::of_pod(&pod.name_any()).is_some_and(|ordinal| ordinal.number < partition);
+            || Ordinal::of_pod(&pod.name_any())
+                .is_some_and(|ordinal| ordinal.number < first_replaced);
         // A change that Kubernetes has not seen yet may be a rollout.
         let is_outdated = status.observed_generation != metadata.generation
             || pod::revision(pod) != status.update_revision.as_deref();

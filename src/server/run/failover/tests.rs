@@ -124,3 +124,16 @@ fn an_outdated_server_is_marked_if_kubernetes_would_not_replace_it() {
         assert_eq!(found, expected, "{policy} {strategy}");
     }
 }
+
+#[test]
+fn a_partition_counts_from_the_first_ordinal() {
+    let mut servers = servers("-ooo");
+    let spec = json!({
+        "replicas": 3,
+        "ordinals": {"start": 1},
+        "podManagementPolicy": "Parallel",
+        "updateStrategy": {"rollingUpdate": {"partition": 1}},
+    });
+    servers.stateful_set.spec = serde_json::from_value(spec).unwrap();
+    assert_eq!(marked(&servers, &[(20, &[1]), (20, &[2])]), "1");
+}
