@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const NAME: &str = "consul-server";
 /// The label selector of the servers' Pods in all manifests of this repository.
 pub const SELECTOR: &str = "app.kubernetes.io/component=server";
-/// How often the Pods are listed. No measured time is more exact than this.
+/// How often a request is repeated.
 const POLL: Duration = Duration::from_millis(200);
 /// The timeout for an answer of Kubernetes or Consul.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -42,6 +42,8 @@ pub struct Servers {
     pub selector: String,
     /// Consul's management token, if it needs one.
     pub token: RefCell<Option<String>>,
+    /// How often the Pods are listed. No measured time is more exact than this.
+    pub list_every: Duration,
     manifest: RefCell<String>,
     kubernetes: Client,
     consul: reqwest::Client,
@@ -116,6 +118,7 @@ impl Servers {
             name: name.to_owned(),
             selector: selector.to_owned(),
             token: RefCell::default(),
+            list_every: POLL,
             manifest: RefCell::new(manifest),
             kubernetes: Client::try_default().await?,
             consul: consul.timeout(ANSWER).build()?,
@@ -314,7 +317,7 @@ impl Servers {
                 Err(reason) if begun.elapsed() > limit => {
                     return Err(format!("not well after {} s: {reason}", limit.as_secs()).into());
                 }
-                Err(_) => sleep(POLL).await,
+                Err(_) => sleep(self.list_every).await,
             }
         }
     }

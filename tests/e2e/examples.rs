@@ -8,9 +8,9 @@ fn ids(voters: Vec<Voter>) -> Vec<String> {
     voters.into_iter().map(|voter| voter.id).collect()
 }
 
-/// Asserts that the servers form a cluster without findings of `convene doctor`, and find each other
-/// again when all have new addresses.
-fn survives_the_deletion_of_all_pods(manifest: &str) {
+/// Asserts that the servers form a cluster without findings of `convene doctor`, find each other
+/// again when all have new addresses, and keep a leader when two of them leave at once.
+fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     let servers = Servers::new(&[]);
     let mut manifest = manifest.to_owned();
     for (image, variable) in [
@@ -34,16 +34,33 @@ fn survives_the_deletion_of_all_pods(manifest: &str) {
     assert_eq!(ids(servers.formed(3)), before);
     let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
     assert_eq!(kept[0]["Key"], "kept");
+
+    // The highest number leads, as it often does after a rollout.
+    let transfer = format!("/v1/operator/raft/transfer-leader?id={}", before[2]);
+    let last = servers.addresses()[2];
+    servers.wait_for("the last server's leadership", || {
+        let leader = servers.ask_any(Method::GET, "/v1/status/leader", "");
+        if leader == format!("{last}:8300") {
+            return true;
+        }
+        servers.ask(Method::POST, last, &transfer, "");
+        false
+    });
+    let writes = servers.under_writes(|| {
+        servers.kubectl("scale statefulset consul --replicas=1");
+        assert_eq!(ids(servers.formed(1)), before[..1]);
+    });
+    writes.assert_kept();
 }
 
 #[test]
 fn an_entrypoint_needs_only_dns() {
-    survives_the_deletion_of_all_pods(include_str!("../../deploy/examples/entrypoint-dns.yaml"));
+    survives_a_deletion_and_a_scale_down(include_str!("../../deploy/examples/entrypoint-dns.yaml"));
 }
 
 #[test]
 fn an_init_container_finds_the_servers_by_a_selector() {
-    survives_the_deletion_of_all_pods(include_str!(
+    survives_a_deletion_and_a_scale_down(include_str!(
         "../../deploy/examples/init-container-selector.yaml"
     ));
 }

@@ -28,8 +28,9 @@ use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, setting, 
 use tokio::time::sleep;
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
-/// longer before each further restart of a container.
-const LIMIT: Duration = Duration::from_secs(240);
+/// longer before each further restart of a container. And in a rollout of an example, each of five
+/// servers needs 40 s.
+const LIMIT: Duration = Duration::from_secs(400);
 /// How long a node, a connection or the API server stays away.
 const AWAY: Duration = Duration::from_secs(15);
 /// How long a drained node takes no Pods.
@@ -100,9 +101,11 @@ async fn chaos() -> Result<()> {
     let setup = setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned())?;
     let number = setting("CONVENE_CHAOS_NUMBER", 1)?;
     let namespace = format!("chaos-{setup}-{number}");
-    let servers = sides::named(&setup)?
+    let mut servers = sides::named(&setup)?
         .servers_sharing_nodes(&namespace)
         .await?;
+    // Only pauses are measured here, and each list costs CPU time.
+    servers.list_every = Duration::from_secs(1);
     let result = disturb(&servers, kinds, random).await;
     if result.is_err() {
         let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{namespace}.log"));
