@@ -12,16 +12,27 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// One client for each of the first three servers. Together they write 20 times a second.
-const CLIENTS: usize = 3;
-const WRITE_EVERY: Duration = Duration::from_millis(150);
-/// How often each server is asked for the voters.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+/// How many clients there are, and how often each one calls its server.
+#[derive(Clone, Copy)]
+pub struct Load {
+    /// One client for each of this many servers, as far as they exist.
+    pub clients: usize,
+    pub write_every: Duration,
+    /// How often a client asks for the voters.
+    pub ask_every: Duration,
+}
+
+/// Three clients that together write 20 times a second.
+const LOAD: Load = Load {
+    clients: 3,
+    write_every: Duration::from_millis(150),
+    ask_every: Duration::from_millis(200),
+};
 
 /// The clients of one cluster.
 pub struct Clients<'a> {
     servers: &'a Servers,
-    count: usize,
+    load: Load,
     tried: Cell<usize>,
     acknowledged: RefCell<BTreeSet<String>>,
     begun: Cell<Instant>,
@@ -46,13 +57,13 @@ pub struct Noticed {
 impl<'a> Clients<'a> {
     /// Creates the clients. They do not write yet.
     pub fn new(servers: &'a Servers) -> Self {
-        Self::for_first(CLIENTS, servers)
+        Self::with(LOAD, servers)
     }
 
-    /// Creates one client for each of the first `count` servers, as far as they exist.
-    pub fn for_first(count: usize, servers: &'a Servers) -> Self {
+    /// Creates the clients of another load.
+    pub fn with(load: Load, servers: &'a Servers) -> Self {
         Self {
-            count,
+            load,
             servers,
             tried: Cell::default(),
             acknowledged: RefCell::default(),
@@ -68,10 +79,15 @@ impl<'a> Clients<'a> {
         disturbance: impl Future<Output = Result<T>>,
     ) -> Result<(T, Noticed)> {
         self.begun.set(Instant::now());
+        let Load {
+            clients,
+            write_every,
+            ask_every,
+        } = self.load;
         let writes =
-            join_all((0..self.count).map(|server| every(WRITE_EVERY, move || self.write(server))));
+            join_all((0..clients).map(|server| every(write_every, move || self.write(server))));
         let voters = join_all(
-            (0..self.count).map(|server| every(ASK_EVERY, move || self.count_voters(server))),
+            (0..clients).map(|server| every(ask_every, move || self.count_voters(server))),
         );
         let result = tokio::select! {
             result = disturbance => result?,

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use support::clients::Clients;
+use support::clients::{Clients, Load};
 use support::servers::Servers;
 use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, setting, sides};
 use tokio::time::sleep;
@@ -41,6 +41,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(3);
 const SERVERS: usize = 3;
 /// The highest number of servers. Some nodes then run two servers.
 const MORE_SERVERS: usize = 5;
+/// A light load, so that several runs fit on one machine.
+const LOAD: Load = Load {
+    clients: MORE_SERVERS,
+    write_every: Duration::from_millis(500),
+    ask_every: Duration::from_secs(3),
+};
 
 const KINDS: [&str; 14] = [
     "delete",
@@ -140,7 +146,7 @@ async fn disturb(
         .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
         .await?;
     let cluster_id = cluster_id(servers, 0).await?;
-    let clients = Clients::for_first(MORE_SERVERS, servers);
+    let clients = Clients::with(LOAD, servers);
     let begun = Instant::now();
     let (mut replicas, mut count) = (SERVERS, 0);
     for kind in kinds {
