@@ -118,7 +118,7 @@ external:
   # Which load balancer to use. On GKE it must accept TCP and UDP together.
   loadBalancerClass: ""
 networkPolicy:
-  # Only servers and clients of this release reach ports 8300 and 8301. The API, DNS and metrics stay open.
+  # Only servers and clients of this release reach ports 8300 and 8301, but with `external` or `node-address`, everybody does. The API, DNS and metrics stay open.
   enabled: false
   # More rules, for example for clients in other namespaces: `[{from: [{namespaceSelector: {}}]}]`.
   extraIngress: []
@@ -154,5 +154,5 @@ client:
 sync:
   # Registers Pods with convene's annotations in Consul. Needs `client.enabled`.
   enabled: false
-# More directories of `deploy/components`, such as `openshift` or `locks`. Each one's `kustomization.yaml` says what it does.
+# More directories of `deploy/components`: `acls`, `external`, `gossip-encryption`, `locks`, `no-kubernetes-api`, `node-address`, `openshift`, `pod-ip`, `secure/step-1`, `secure/step-2` or `tls`. Each one's `kustomization.yaml` says what it does.
 components: []

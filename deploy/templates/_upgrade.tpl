@@ -51,7 +51,7 @@ never changes the output, since `helm template` and Argo CD read nothing there.
   {{- else if and (eq (dig "spec" "type" "" $service) "LoadBalancer") (not $on.external) (not (dig "metadata" "annotations" "convene.dev/advertise" "" $service)) -}}
     {{- $lines := list
       "external: The running servers advertise the addresses of their load balancers, which exist only with external. Before you remove it, run these commands:\n"
-      (printf "  %s annotate services --selector=app.kubernetes.io/component=server convene.dev/advertise=cluster-ip" $kubectl)
+      (printf "  %s annotate services --selector=app.kubernetes.io/name=consul,app.kubernetes.io/component=server convene.dev/advertise=cluster-ip" $kubectl)
       (printf "  %s rollout restart statefulset consul-server" $kubectl)
       (printf "  %s rollout status statefulset consul-server" $kubectl)
     -}}

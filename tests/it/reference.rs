@@ -269,7 +269,7 @@ fn files() -> String {
         .into_iter()
         .map(|(item, comment)| vec![code(item.split('"').nth(1).unwrap()), comment]);
     format!(
-        "convene writes these files below the agent's data directory. None holds a secret. But `convene recover` also saves a snapshot, `recovery-*.snap`, which contains secrets.\n\n{}",
+        "convene writes these files below the agent's data directory. Only `convene/archive` holds secrets, because Consul's data has tokens and gossip keys. So does the snapshot `recovery-*.snap`, which `convene recover` saves.\n\n{}",
         table(&["file", "content"], files)
     )
 }
