@@ -194,6 +194,13 @@ impl Access {
             .await
     }
 
+    /// The servers in the gossip pool between datacenters. Empty if that pool is off, or if the
+    /// token lacks `node:read`.
+    pub async fn wan_members(&self) -> Result<Vec<Member>, Error> {
+        let members: Option<Vec<Member>> = self.get("/v1/agent/members?wan=1", TIMEOUT).await?;
+        Ok(members.unwrap_or_default())
+    }
+
     /// Whether the servers list a node as alive. Only their leader answers. `None` if the token
     /// lacks `node:read`.
     pub async fn lists_as_alive(&self, node: &str) -> Result<Option<bool>, Error> {

@@ -241,8 +241,8 @@ fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
              NetworkPolicy may prevent"
         }
         (false, Some(_)) if !finds_all(facts) => &format!(
-            "This wait lasts until the API answers, since convene does not find all servers without the \
-             Kubernetes API{}. Let the Pods reach the API. Or find the servers by a headless \
+            "This wait lasts until the API answers, since convene does not find all servers \
+             without it{}. Let the Pods reach the API. Or find the servers by a headless \
              Service, with --discover=dns:NAME",
             facts
                 .discovery

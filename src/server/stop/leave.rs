@@ -14,7 +14,7 @@ use super::leadership::Successor;
 use super::preconditions::{OtherVoters, other_voters};
 use super::steps::Lock;
 use super::{LEAVE_RESERVE, NO_LEADER_TIMEOUT, POLL_INTERVAL, STOP_RESERVE, Shutdown};
-use crate::consul::Access;
+use crate::consul::{Access, Member};
 use crate::kube::pod;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
@@ -28,6 +28,8 @@ use crate::settings::args::Leave;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use removal::REMOVED_AFTER;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
@@ -38,7 +40,7 @@ const SERVICE_DELAY: Duration = Duration::from_secs(2);
 const WATCH: Duration = Duration::from_secs(1);
 /// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
 /// at once.
-const STOP_SKEW: Duration = Duration::from_secs(2);
+const STOP_SKEW: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
     /// Leaves the cluster as soon as the other servers have a leader and a majority. `leave` is the
@@ -137,9 +139,19 @@ impl Shutdown<'_> {
         let begun = Instant::now();
         let until = until.min(begun + STOP_SKEW + REMOVED_AFTER);
         while Instant::now() < until && !self.is_alone(others).await {
+            if begun.elapsed() >= STOP_SKEW && self.do_all_stay(others).await {
+                break;
+            }
             sleep(POLL_INTERVAL).await;
         }
         self.step("others", "let other servers leave first", begun);
+    }
+
+    /// Whether it is known that no other voter has begun to leave. A server first leaves the WAN,
+    /// so that shows it 5 s before its removal.
+    async fn do_all_stay(&self, others: &OtherVoters) -> bool {
+        let members = self.agent.wan_members().await;
+        members.is_ok_and(|members| are_alive(&others.know_leader, &members))
     }
 
     /// Whether the Pods of all other servers of this StatefulSet are being deleted too. If all
@@ -237,5 +249,41 @@ impl Shutdown<'_> {
             lock.release().await?;
         }
         Ok(())
+    }
+}
+
+/// Whether gossip lists each of these servers as alive.
+fn are_alive(servers: &BTreeSet<SocketAddr>, members: &[Member]) -> bool {
+    servers.iter().all(|server| {
+        members
+            .iter()
+            .any(|member| member.is_alive() && member.addr.parse() == Ok(server.ip()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_server_stays_only_if_gossip_lists_it_as_alive() {
+        const ALIVE: u8 = 1;
+        const LEAVING: u8 = 2;
+        let servers = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 8300)));
+        let member = |(host, status): &(u8, u8)| {
+            let member = json!({"Name": "a", "Addr": format!("10.0.0.{host}"), "Status": status});
+            serde_json::from_value(member).unwrap()
+        };
+        for (members, expected) in [
+            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], true),
+            (&[(1, ALIVE), (2, LEAVING)], false),
+            (&[(1, ALIVE)], false),
+            // Without a WAN or a token, the list is empty.
+            (&[], false),
+        ] {
+            let listed: Vec<Member> = members.iter().map(member).collect();
+            assert_eq!(are_alive(&servers.into(), &listed), expected, "{members:?}");
+        }
     }
 }
