@@ -467,11 +467,16 @@ impl Servers {
                     .any(|spec| spec.node_name == Some(node.clone()))
             })
             .ok_or_else(|| format!("{} has no server on {node}", self.namespace))?;
+        self.make_leader(&pod.name_any()).await
+    }
+
+    /// Makes the server in the Pod with this name the leader.
+    pub async fn make_leader(&self, pod: &str) -> Result<()> {
         let begun = Instant::now();
         while begun.elapsed() < ANSWER_WITHIN {
             let configuration = self.wait_for(0, "/v1/operator/raft/configuration").await?;
             let mut servers = configuration["Servers"].as_array().into_iter().flatten();
-            if let Some(server) = servers.find(|server| server["Node"] == pod.name_any()) {
+            if let Some(server) = servers.find(|server| server["Node"] == pod) {
                 if server["Leader"] == true {
                     return Ok(());
                 }
@@ -482,7 +487,7 @@ impl Servers {
             // A new leader needs a moment until it serves requests.
             sleep(ANSWER).await;
         }
-        Err(format!("{} does not become the leader", pod.name_any()).into())
+        Err(format!("{pod} does not become the leader").into())
     }
 
     /// Returns a line with the versions of convene, Consul and Kubernetes, and today's date.

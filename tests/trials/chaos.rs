@@ -48,7 +48,7 @@ const LOAD: Load = Load {
     ask_every: Duration::from_secs(3),
 };
 
-const KINDS: [&str; 14] = [
+const KINDS: [&str; 15] = [
     "delete",
     "kill",
     "restart",
@@ -58,6 +58,7 @@ const KINDS: [&str; 14] = [
     "scale-3",
     "scale-5",
     "apply",
+    "lead-last",
     "drain",
     "cut",
     "kill-node",
@@ -82,6 +83,8 @@ enum Disturbance {
     Scale(usize),
     /// One change both scales to this number of servers, and starts a rollout.
     Apply(usize),
+    /// The server with the highest number becomes the leader, so a scale-down removes the leader.
+    LeadLast,
     /// The node of a server is drained.
     Drain(usize),
     /// The Pods of two nodes cannot reach each other.
@@ -215,6 +218,7 @@ impl Disturbance {
             "scale-3" => Self::Scale(SERVERS),
             "scale-5" => Self::Scale(MORE_SERVERS),
             "apply" => Self::Apply(random.choice([1, SERVERS, MORE_SERVERS])?),
+            "lead-last" => Self::LeadLast,
             "drain" => Self::Drain(server),
             "cut" => Self::Cut(nodes[0], nodes[1]),
             "kill-node" => Self::KillNode(nodes[0]),
@@ -241,7 +245,7 @@ impl Disturbance {
     /// Whether each server that stops has its grace period, and another one keeps running.
     fn is_planned(&self, replicas: usize) -> bool {
         match self {
-            Self::UpAndDown | Self::Scale(_) => true,
+            Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
             Self::Delete(some) => some.len() < replicas,
             Self::Restart | Self::Drain(_) => replicas > 1,
             Self::Apply(count) => replicas > 1 && *count > 1,
@@ -275,6 +279,10 @@ impl Disturbance {
             Self::Apply(count) => {
                 gone = servers.uids(&all);
                 servers.scale_and_restart(*count).await?;
+            }
+            Self::LeadLast => {
+                let last = format!("{}-{}", servers.name, replicas - 1);
+                servers.make_leader(&last).await?;
             }
             Self::Drain(one) => servers.drain(*one, DRAINED).await?,
             Self::Cut(one, other) => away(cut(*one, *other)).await?,
