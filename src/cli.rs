@@ -331,10 +331,10 @@ pub struct RescueArgs {
         value_delimiter = ','
     )]
     pub lost: Vec<String>,
-    /// Allow a later step to lose the writes that only lost disks have
+    /// Allow a later step to lose the writes that only lost disks have, or only a minority
     #[arg(long, env = "CONVENE_LOSE_WRITES")]
     pub lose_writes: bool,
-    /// Allow a later step to keep only the larger one of two clusters
+    /// Of two clusters, give up the one that is known to be smaller in every kind of data
     #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
     pub lose_smaller_cluster: bool,
     /// If ACLs refuse a step and CONSUL_HTTP_TOKEN is not set, create a new management token

@@ -15,6 +15,7 @@ pub mod rpc;
 mod server_tls;
 mod services;
 pub mod sockets;
+pub mod stored;
 
 pub use access::Access;
 pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};

@@ -1,5 +1,5 @@
 # Runs `convene recover` on a server's volume if the server's own container does not run. Write the server's name into pod.yaml, in two
-# places, and follow docs/runbook.md. On OpenShift, also add this line below: components: [../components/openshift]
+# places, and follow docs/recovery.md. On OpenShift, also add this line below: components: [../components/openshift]
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -132,6 +132,9 @@ impl Agent {
         let raft = raft
             .map(|raft| raft.servers)
             .or_else(|| own_raft(described.as_ref()?));
+        // After its start, a server applies its log only when a leader has reached it.
+        let committed = described.as_ref().and_then(|it| it.raft("commit_index"));
+        let has_applied = has_leader || committed > Some(0);
         let (leader, commits) = if described.as_ref().is_some_and(AgentSelf::is_candidate) {
             (None, Some(false))
         } else {
@@ -152,7 +155,7 @@ impl Agent {
             // Where ACLs hide something, its list is empty. But a server always knows itself.
             members: members.ok().map(only_servers).filter(|all| !all.is_empty()),
             catalog: catalog.filter(|all| !all.is_empty()),
-            keys: keys.filter(|count| *count > 0 || raft.is_some()),
+            keys: keys.filter(|count| has_applied && (*count > 0 || raft.is_some())),
             raft,
             health: state.map(|state| state.servers.into_values().collect()),
             node_id: described.map(|agent| agent.config.node_id),

@@ -28,6 +28,8 @@ pub enum Logged {
     BadPeersJson,
     /// The agent does not start, since the file `node-id` is damaged.
     BadNodeId,
+    /// The agent does not start, since it refuses a flag or a file of its configuration.
+    BadSetting,
 }
 
 impl Logged {
@@ -64,7 +66,18 @@ impl Logged {
             ],
             Self::BadPeersJson => &[&["recovery failed"]],
             Self::BadNodeId => &[&["nodeid in ", " is invalid"]],
+            Self::BadSetting => &[
+                &["flag provided but not defined"],
+                &["invalid value ", " for flag "],
+                &["==> failed to parse"],
+                &["==> config"],
+            ],
         }
+    }
+
+    /// Whether this is the first line of a crash of Go's runtime.
+    pub fn is_panic(line: &str) -> bool {
+        line.starts_with("panic: ") || line.starts_with("fatal error: ")
     }
 
     /// Whether a line is of this kind. Consul 2 writes some messages in another case.

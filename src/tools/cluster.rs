@@ -18,6 +18,7 @@ pub mod split;
 mod view;
 
 pub use crate::consul::agent::{Agent, CatalogNode};
+pub use crate::consul::stored::Stored;
 pub use crate::consul::{Member, RaftServer};
 pub use crate::settings::remote::Settings;
 pub use known::Known;

@@ -6,7 +6,7 @@ mod kubernetes;
 pub mod pod;
 
 use super::cluster::objects::{Objects, runs_consul, words};
-use super::cluster::{ClusterView, Server};
+use super::cluster::{ClusterView, RaftRole, Server, Stored};
 use super::kubectl::{Kubectl, connect};
 use crate::consul::access::Secret;
 use crate::consul::remote::Remote;
@@ -90,6 +90,9 @@ impl Collector {
             self.ask(&mut view, |server| Some(&server.name) == leader.as_ref())
                 .await;
         }
+        if view.clusters().is_ok_and(|clusters| clusters.len() > 1) {
+            self.count_stored(&mut view).await;
+        }
         let running = view
             .agents()
             .find(|(server, _)| server.disk.get().is_some());
@@ -126,6 +129,22 @@ impl Collector {
         });
         let links = join_all(asked).await;
         self.links.extend(links);
+    }
+
+    /// Asks only leaders, since any other server may not have applied its whole log.
+    async fn count_stored(&self, view: &mut ClusterView) {
+        let leaders: Vec<_> = view
+            .all()
+            .filter(|server| view.role(server) == RaftRole::Leader)
+            .map(|server| server.name.clone())
+            .collect();
+        for server in view.servers.iter_mut().chain(&mut view.extra) {
+            if leaders.contains(&server.name)
+                && let Some(api) = self.api(&server.name)
+            {
+                server.stored = Stored::ask(&api).await;
+            }
+        }
     }
 
     pub fn kube(&self) -> &Kube {

@@ -157,8 +157,16 @@ pub async fn finish(command: &mut Command, limit: Duration) -> io::Result<Output
 pub fn failure(output: &Output) -> io::Error {
     let said = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
     let text = said.join(" ");
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    io::Error::other(String::from_iter(line.chars().take(MAX_ERROR)))
+    let mut line = String::new();
+    for word in text.split_whitespace() {
+        if line.len() + word.len() > MAX_ERROR {
+            line += "...";
+            break;
+        }
+        line += word;
+        line += " ";
+    }
+    io::Error::other(line.trim_end())
 }
 
 /// Quotes a word for a shell.
@@ -170,5 +178,21 @@ pub fn quoted(word: &str) -> String {
         word.to_owned()
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_failure_ends_between_two_words() {
+        let output = Output {
+            status: std::process::ExitStatus::default(),
+            stdout: Vec::new(),
+            stderr: "refused\n".repeat(99).replacen('r', "it r", 1).into(),
+        };
+        let text = failure(&output).to_string();
+        assert!(text.ends_with(" refused ...") && text.len() <= MAX_ERROR + 4);
     }
 }

@@ -7,6 +7,7 @@ mod agents;
 mod applications;
 mod backups;
 mod check;
+mod crashes;
 mod diagnosis;
 mod exposure;
 mod fixes;
@@ -20,7 +21,9 @@ mod table;
 mod zones;
 
 pub use check::{Check, Finding, Kind, Severity, Verdict};
+pub use crashes::known_cause;
 pub use logged::last_errors;
+pub use pods::SIDECARS;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 
 #[cfg(test)]

@@ -4,11 +4,15 @@
 //! from that, or names it. It forces a leader only if the majority is gone, and first makes sure
 //! that it stays gone.
 //!
+//! No rule knows all that can happen to disks. So each disk that can be read is saved before
+//! anything changes, and between two sets of data, a person chooses.
+//!
 //! [`plan`] and [`next`] are pure functions of the view, which `tests/votes` runs too.
 //! `commands.rs` turns an action into what it runs. `run.rs` only collects and carries out.
 
 mod action;
 mod annotation;
+mod archive;
 mod commands;
 mod execute;
 mod history;

@@ -6,6 +6,7 @@ use super::cluster::{ClusterView, Server, Writes};
 use super::problems::{Check, Finding, Report, Severity};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The width of a line of text. Commands can be longer.
 pub const COLUMNS: usize = 100;
@@ -105,6 +106,9 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
     if !view.accepts_writes() {
         details.extend(keys(server).map(|keys| format!("{keys} keys")));
     }
+    if let Some((term, index)) = server.log_end().filter(|_| shows_log_ends(view)) {
+        details.push(format!("log ends at index {index} of term {term}"));
+    }
     if view.extra.iter().any(|extra| extra.name == server.name) {
         details.push("the StatefulSet does not ask for it".to_owned());
     }
@@ -119,6 +123,12 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
         version(view, server).unwrap_or_default().to_owned(),
         details.join(", "),
     ]
+}
+
+/// Whether the logs end differently, and no leader is about to even that out.
+fn shows_log_ends(view: &ClusterView) -> bool {
+    let ends: BTreeSet<_> = view.all().filter_map(Server::log_end).collect();
+    ends.len() > 1 && view.with_data().any(|server| !server.sees_leader())
 }
 
 fn keys(server: &Server) -> Option<usize> {

@@ -1,4 +1,4 @@
-//! Tests the steps of `docs/runbook.md`: for lost volumes, and for servers that return with old
+//! Tests the steps of `docs/recovery.md`: for lost volumes, and for servers that return with old
 //! data.
 
 use crate::support::{SERVERS, Servers, Voter};
@@ -97,7 +97,7 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
     // The last command can end with an error, since the restart of the container closes the
     // connection.
     servers.wait_for("the last command", || {
-        let ended = servers.run_commands("runbook.md", "Lost quorum");
+        let ended = servers.run_commands("recovery.md", "Recover by hand");
         println!("{ended:?}");
         ended.map_or_else(|error| error.contains(" --yes"), |()| true)
     });
@@ -114,7 +114,7 @@ fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     put(&servers, "before");
     servers.customize("recover", json!([]));
     servers
-        .run_commands("runbook.md", "The server's own container does not run")
+        .run_commands("recovery.md", "The server's own container does not run")
         .unwrap();
     assert_eq!(servers.formed(3), before);
     scale(&servers, 0);

@@ -38,11 +38,34 @@ fn rescue(servers: &Servers) {
 }
 
 #[test]
-fn after_the_loss_of_two_disks_the_third_one_leads() {
+fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_cluster() {
     let servers = start();
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
     rescue(&servers);
+
+    servers.kubectl("delete pvc --all --wait=false");
+    servers.kubectl("delete pod --all --force --grace-period=0");
+    servers.formed(3);
+    servers.ask_any(Method::PUT, "/v1/kv/new", "x");
+    assert_eq!(
+        servers.ask_any(Method::GET, "/v1/kv/?keys", ""),
+        json!(["new"])
+    );
+    let directory = servers.directory.path();
+    let mut files = std::fs::read_dir(directory).unwrap().flatten();
+    let archive = files
+        .find_map(|it| Some(it.path().join("consul-0.tar.gz")).filter(|file| file.exists()))
+        .unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_convene"), directory.join("convene")).unwrap();
+    let variables = [("ARCHIVE", archive.to_str().unwrap())];
+    servers
+        .run_commands_with("runbook.md", "Use saved data", &variables)
+        .unwrap();
+    assert_eq!(
+        servers.ask_any(Method::GET, "/v1/kv/?keys", ""),
+        json!(["before"])
+    );
 }
 
 #[test]

@@ -26,7 +26,7 @@ case "$*" in
 esac
 case "$last" in
   *cmdline*) printf '\0360\036consul\0agent\0-data-dir=.\0360\036\0360\036'; exit;;
-  *'df -Pk'* | *ClusterID*) cd "$pod" && exec sh -c "df() { echo 10%; }; $last";;
+  *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; $last";;
 esac
 printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
 case "$*" in
@@ -36,7 +36,7 @@ case "$*" in
     [ ! -e interrupt ] || kill -INT "-$PPID"
     # At first, all or a part is lost without an error.
     echo >>saved
-    case $(wc -l <saved) in 1) ;; 2) echo data | gzip | head -c 15;; *) echo data | gzip;; esac;;
+    case $(wc -l <saved) in 1) ;; 2) tar cz -C "$pod" raft | head -c 15;; *) tar cz -C "$pod" raft;; esac;;
   *'raft/peers.json'*) touch led; exit 137;;
 esac
 "#;
@@ -237,6 +237,32 @@ fn what_runs_was_shown_and_the_data_is_saved_first() {
     assert_eq!(cluster.annotation(), Value::Null);
 }
 
+/// The servers' files have the bytes of users' data, which may look like another cluster's log.
+#[test]
+fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
+    let cluster = Cluster::without_majority();
+    let seen = || {
+        let doctor = cluster.convene(&["doctor", "-o", "json"]).output().unwrap();
+        let plan = cluster.rescue(&[], 1);
+        // The name of the directory for the saved data has the time.
+        let plan = Vec::from_iter(plan.lines().filter(|line| !line.contains("consul-rescue-")));
+        (String::from_utf8(doctor.stdout).unwrap(), plan.join("\n"))
+    };
+    let (before, mut random) = (seen(), fastrand::Rng::with_seed(1));
+    let other = include_bytes!("run/format-1/volume/raft/raft.db");
+    let id = br#"{"ClusterID": "0b7e2a52-7c1e-4f0e-9d43-5a1f6c3e8b21"}"#;
+    for value in [&other[..], id] {
+        let mut noise = vec![0; 64];
+        random.fill(&mut noise);
+        fs::write(
+            cluster.path("consul-0/raft/raft.db"),
+            [&noise, value].concat(),
+        )
+        .unwrap();
+        assert_eq!(seen(), before);
+    }
+}
+
 #[test]
 fn a_candidate_that_names_its_old_leader_is_rescued() {
     let cluster = Cluster::without_majority();
@@ -253,6 +279,14 @@ fn if_the_data_cannot_be_saved_nothing_changes() {
     assert!(
         cluster.read("calls").contains("tar cz ") && !cluster.read("calls").contains("peers.json")
     );
+}
+
+#[test]
+fn data_that_does_not_fit_is_not_saved_and_the_commands_are_left_to_the_person() {
+    let cluster = Cluster::without_majority();
+    fs::write(cluster.path("size"), (1_u64 << 50).to_string()).unwrap();
+    assert!(cluster.rescue(&["--yes"], 78).contains("raft/peers.json"));
+    assert_eq!(cluster.read("calls"), "");
 }
 
 #[test]
@@ -286,6 +320,16 @@ fn a_damaged_snapshot_or_a_misspelt_name_changes_nothing() {
     let cluster = Cluster::without_majority();
     fs::write(cluster.path("backup.snap"), b"\x1f\x8b\x08").unwrap();
     cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
+    let mut tar = Command::new("tar");
+    tar.args(["czf", "saved.tar.gz", "-C", "consul-0", "raft"]);
+    assert!(
+        tar.current_dir(cluster.path(""))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let refusal = cluster.rescue(&["--yes", "--restore=saved.tar.gz"], 78);
+    assert!(refusal.contains("#use-saved-data"));
     cluster.rescue(&["--yes", "--lost=consul-7"], 64);
     assert_eq!(
         (cluster.read("calls"), cluster.annotation()),

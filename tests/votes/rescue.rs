@@ -2,7 +2,7 @@
 //! each step, from a view of a small model of Consul and Kubernetes ([`world`], [`consul`],
 //! [`look`]).
 //!
-//! Four properties must hold ([`properties`]):
+//! Six properties must hold ([`properties`]):
 //!
 //! 1. No acknowledged write is lost while a disk has it, unless the person has given up that disk, and a
 //!    step has shown the loss.
@@ -10,15 +10,18 @@
 //! 3. If a cluster would heal without an action, it also heals with it, and survives a restart.
 //! 4. If a disk has data, and only disks and addresses are lost, the rescue ends with a whole cluster.
 //!    The person names the lost disks. The rescue never calls another cluster whole.
+//! 5. Each server that runs is saved before the first action. A join that can lose nothing loses
+//!    nothing, also if disks have gone back in time.
+//! 6. The rescue ends when somebody takes back its change of the StatefulSet.
 //!
 //! [`trial::Limit`] names what no rule can prevent, and a schedule below shows each limit.
 //!
 //! The model assumes that a look and its action are one step, and that an action either succeeds or
-//! has no effect. No server gets an address that another one had. A disk does not return once its
-//! server has joined with an empty directory. Servers with convene follow a short stand-in for its
-//! rules, in which the marker is the fence. The model has no catalog, gossip keys, full disks,
-//! snapshots to restore, or `bootstrap_expect=1` on several servers: `src/tools/rescue/tests.rs`
-//! has those cases.
+//! has no effect. Only an adoption changes one server after the other. No server gets an address
+//! that another one had. A disk does not return once its server has joined with an empty directory.
+//! Servers with convene follow a short stand-in for its rules, in which the marker is the fence. The
+//! model has no catalog, gossip keys, full disks, snapshots to restore, or correction of
+//! `bootstrap_expect=1`: `src/tools/rescue/tests.rs` has those cases.
 
 mod consul;
 mod disk;
@@ -57,7 +60,7 @@ const PLAIN: Setup = Setup {
 fn run(setup: Setup, rules: Rules, moves: &[Move]) -> (Result<(), End>, Vec<String>) {
     let mut trial = Trial::new(setup, rules);
     let end = trial.play(moves).and_then(|()| trial.conclude());
-    (end, trial.reached)
+    (end.map_err(|end| trial.excuse(end)), trial.reached)
 }
 
 fn broken(setup: Setup, rules: Rules, moves: &[Move]) -> Option<Broken> {
@@ -86,10 +89,19 @@ fn rescued(events: &[Event], names: Names) -> Vec<Move> {
         .collect()
 }
 
+fn rare_schedules() -> impl Iterator<Item = (Setup, Vec<Move>)> {
+    let mut random = Rng::with_seed(SEED);
+    std::iter::repeat_with(move || {
+        let setup = schedule::setup(&mut random);
+        (setup, schedule::rare_moves(&mut random, setup))
+    })
+}
+
 #[test]
 fn a_rescue_keeps_its_promises() {
     let mut counts: BTreeMap<String, u32> = BTreeMap::new();
-    for (setup, moves) in random_schedules().take(schedules(1200) as usize) {
+    let rare = rare_schedules().take(schedules(1200) as usize / 3);
+    for (setup, moves) in rare.chain(random_schedules().take(schedules(1200) as usize)) {
         let (end, mut reached) = run(setup, Rules::Production, &moves);
         match end {
             Ok(()) => {}
@@ -120,6 +132,8 @@ fn a_rescue_keeps_its_promises() {
         "Lead",
         "RemovePeer",
         "NewToken",
+        "Reverted",
+        "OlderCopy",
         "Whole",
         "Stop(Person)",
         "Stop(Time)",
@@ -142,8 +156,56 @@ fn each_rule_of_the_first_release_breaks_a_promise() {
             .filter(|(_, (setup, moves))| rules.may_matter(setup.size, moves))
             .find(|(_, (setup, moves))| broken(*setup, rules, moves) == Some(expected));
         let (count, (setup, moves)) = found.unwrap_or_else(|| panic!("{rules:?} cannot fail"));
-        assert_eq!(broken(setup, Rules::Production, &moves), None);
+        assert_eq!(
+            broken(setup, Rules::Production, &moves),
+            None,
+            "{setup:?} {moves:?}"
+        );
         println!("{rules:?} fails in schedule {}", count + 1);
+    }
+}
+
+#[test]
+fn each_rule_that_guessed_breaks_a_promise() {
+    for (rules, expected) in [
+        (Rules::SavesLate, Broken::Unsaved),
+        (Rules::JoinsAll, Broken::NothingWasUnknown),
+        (Rules::CountsKeys, Broken::Destroyed),
+        (Rules::ReplacesWhileRunning, Broken::Lost(Harm::ClustersMet)),
+        (Rules::KeepsClaims, Broken::Rival),
+        (Rules::RepeatsChanges, Broken::Fights),
+    ] {
+        let found = (rare_schedules().take(2000).enumerate())
+            .find(|(_, (setup, moves))| broken(*setup, rules, moves) == Some(expected));
+        let (count, (setup, moves)) = found.unwrap_or_else(|| panic!("{rules:?} cannot fail"));
+        assert_eq!(
+            broken(setup, Rules::Production, &moves),
+            None,
+            "{setup:?} {moves:?}"
+        );
+        println!("{rules:?} fails in schedule {}", count + 1);
+    }
+    let moves = rescued(&[ExpectOne, Damage(vec![2]), Settle(0)], Names::Broken);
+    let ends = [Rules::IgnoresExpect, Rules::Production]
+        .map(|rules| Trial::new(PLAIN, rules).play(&moves));
+    assert_eq!(ends, [Err(End::Broken(Broken::Worse)), Ok(())]);
+}
+
+#[test]
+fn the_one_disk_that_did_not_go_back_in_time_wins() {
+    for newest in 0..3 {
+        let older = Vec::from_iter((0..3).filter(|at| *at != newest));
+        let events = [
+            Backup(older.clone()),
+            Write(ALL.to_vec()),
+            BreakJoinList,
+            Restore(older),
+            DeletePods(ALL.to_vec()),
+            Kubelet,
+        ];
+        let (end, reached) = run(PLAIN, Rules::Production, &rescued(&events, Names::Nobody));
+        assert_eq!(end, Ok(()));
+        assert_eq!(reached, ["Save", "Join", "Join", "Whole"]);
     }
 }
 

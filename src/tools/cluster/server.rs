@@ -4,6 +4,7 @@ use super::known::Known;
 use crate::consul::agent::Agent;
 use crate::consul::log::Logged;
 use crate::consul::rpc::LogEnd;
+use crate::consul::stored::Stored;
 use crate::kube::LogLine;
 use crate::settings::remote::Settings;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
@@ -40,8 +41,14 @@ pub struct Server {
     pub settings: Settings,
     /// Whether the container is known to run without an agent, as while convene waits.
     pub lacks_agent: bool,
+    /// Whether the agent is the container's first process, which ignores SIGSTOP and SIGKILL from
+    /// inside of its container.
+    pub is_first_process: bool,
     pub disk: Known<Disk>,
     pub agent: Known<Agent>,
+    /// What this server's cluster has stored. Only leaders are asked, and only while there are
+    /// several clusters.
+    pub stored: Option<Stored>,
     /// What Consul's container logged in the last ten minutes.
     pub log: Known<Vec<LogLine>>,
     /// What convene answers to the readiness probe, if the server is not ready.
@@ -100,12 +107,18 @@ pub struct Claim {
     pub volume: Option<String>,
     /// The nodes that can mount the volume, as a selector. `None` if all can.
     pub nodes: Known<Option<String>>,
+    /// Whether a new claim of this StorageClass is known to get a volume.
+    pub is_replaceable: bool,
 }
 
 /// What a server's container shows of its files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
     pub has_raft: bool,
+    /// The size of the directory `raft`, in bytes.
+    pub raft_size: Option<u64>,
+    /// Whether the container has no `gzip`, as in Consul's UBI image.
+    pub lacks_gzip: bool,
     /// Whether a rescue has moved earlier data aside.
     pub has_set_aside: bool,
     pub has_peers_json: bool,

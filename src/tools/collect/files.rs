@@ -16,11 +16,11 @@ const TRIES: usize = 3;
 /// The characters that end each answer and exit code, and each file within an answer.
 const RECORD: char = '\x1e';
 const PAGE: char = '\x0c';
-/// Sets `p` to the agent's directory in /proc. Without an agent, it takes the container's first
-/// process, whose arguments may have the agent's command, and fails.
+/// Sets `p` to the agent's directory in /proc, and prints its process ID. Without an agent, it takes
+/// the container's first process, whose arguments may have the agent's command, and fails.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
   p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
-done; [ "$p" ] || ! p=/proc/1"#;
+done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
 const CONFIGURATION: &str = r#"cd $p/cwd
 for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
   for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
@@ -63,16 +63,16 @@ impl Shell<'_> {
         ))
     }
 
-    /// Returns the agent's settings, and whether the agent runs.
-    pub async fn settings(&self) -> io::Result<(Settings, bool)> {
-        let [runs, Some(command), Some(files)] = self
+    /// Returns the agent's settings, and its process ID if it runs.
+    pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
+        let [process, Some(command), Some(files)] = self
             .run([FIND_AGENT, "cat $p/cmdline", CONFIGURATION])
             .await?
         else {
             return Err(io::Error::other("cannot read the agent's command"));
         };
         let settings = Settings::read(command.split('\0'), files.split(PAGE));
-        Ok((settings, runs.is_some()))
+        Ok((settings, process))
     }
 
     /// Returns the agent's certificate with its key. They stay in memory.
@@ -94,6 +94,8 @@ impl Shell<'_> {
             time,
             gossip,
             space,
+            size,
+            gzip,
         ] = self
             .run([
                 VARIABLES,
@@ -105,6 +107,8 @@ impl Shell<'_> {
                 "stat -c %Y node-id",
                 "grep -a '^alive: ' serf/local.snapshot | tail -n 1000",
                 "df -Pk .",
+                "du -sk raft",
+                "command -v gzip",
             ])
             .await?
         else {
@@ -115,6 +119,11 @@ impl Shell<'_> {
         };
         let mut disk = Disk {
             has_raft: entries.lines().any(|name| name == "raft"),
+            raft_size: size.and_then(|text| {
+                let kibibytes: u64 = text.split_whitespace().next()?.parse().ok()?;
+                kibibytes.checked_mul(1024)
+            }),
+            lacks_gzip: gzip.is_none(),
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
@@ -144,18 +153,6 @@ impl Shell<'_> {
             }
         }
         Ok(disk)
-    }
-
-    /// Searches Raft's files for the ID of the cluster, which follows the text `ClusterID`. Large
-    /// files are not read to their ends.
-    pub async fn cluster_id(&self, data_dir: &str) -> Option<String> {
-        let search = format!(
-            "cd {}/raft && timeout 8 cat snapshots/*/state.bin raft.db wal/*.wal |
-             tr -cs 'A-Za-z0-9-' '\\n' | grep -A 1 -x ClusterID | grep -xE '[0-9a-f-]{{36}}'",
-            quoted(data_dir)
-        );
-        let [ids] = self.run([&search]).await.ok()?;
-        ids?.lines().last().map(str::to_owned)
     }
 }
 

@@ -28,12 +28,11 @@ pub struct Link {
     /// When the container started in which the agent has answered.
     started: Option<Timestamp>,
     settings: Settings,
+    is_first_process: bool,
     api_identity: Option<Secret>,
     rpc_identity: Option<Secret>,
     api: Option<Tunnel>,
     rpc: Option<Tunnel>,
-    /// The result of the search for the cluster's ID in the files, which takes seconds.
-    searched: Option<Option<String>>,
 }
 
 impl Link {
@@ -84,14 +83,19 @@ impl Asker {
         if link.started.is_none() || link.started != server.started {
             link = Link::default();
             match shell.settings().await {
-                Ok((settings, runs)) => (link.settings, server.lacks_agent) = (settings, !runs),
+                Ok((settings, process)) => {
+                    link.settings = settings;
+                    link.is_first_process = process.as_deref() == Some("1");
+                    server.lacks_agent = process.is_none();
+                }
                 Err(error) => (link.settings, no_shell) = (of_manifest(container), Some(error)),
             }
             link.api_identity = shell.identity(link.settings.api_tls.as_ref()).await;
         }
         server.settings = link.settings.clone();
+        server.is_first_process = link.is_first_process;
         let has_shell = no_shell.is_none();
-        let (disk, mut agent) = tokio::join!(
+        let (disk, agent) = tokio::join!(
             async {
                 match no_shell {
                     Some(error) => Err(error),
@@ -100,18 +104,6 @@ impl Asker {
             },
             self.ask_agent(shell, server, container, &mut link),
         );
-        // A server that has seen no leader since its start does not tell to which cluster it
-        // belongs.
-        if let Ok(agent) = &mut agent
-            && agent.has_data()
-            && agent.leader.is_none()
-            && agent.cluster_id.is_none()
-        {
-            if link.searched.is_none() {
-                link.searched = Some(shell.cluster_id(&server.settings.data_dir).await);
-            }
-            agent.cluster_id = link.searched.clone().flatten();
-        }
         link.started = server.started.filter(|_| agent.is_ok() && has_shell);
         (server.disk, server.agent) = (disk.into(), agent.into());
         link

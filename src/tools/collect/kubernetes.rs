@@ -21,6 +21,8 @@ use std::collections::BTreeSet;
 /// deploy/components/secure.
 const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
 const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
+/// The provisioner of a StorageClass whose volumes a person creates.
+const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// Returns the view that the StatefulSet alone gives.
 pub fn view_of(object: StatefulSet) -> ClusterView {
@@ -109,6 +111,11 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
     view.extra = extra(&view, &pods.unwrap_or_default());
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
+    if let Some(rescue) = &view.rescue {
+        for server in &mut view.servers {
+            pod::note_restart(server, &view.objects.container.name, rescue.at);
+        }
+    }
     Ok(view)
 }
 
@@ -180,6 +187,45 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
         servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
     )
     .await;
+    read_replaceable(kube, view).await;
+}
+
+/// Finds out whether the servers that look empty would get volumes for new claims.
+async fn read_replaceable(kube: &Kube, view: &mut ClusterView) {
+    let mut empty: Vec<_> = view
+        .servers
+        .iter_mut()
+        .filter(|server| server.is_empty())
+        .collect();
+    let needed = empty.len();
+    for server in &mut empty {
+        if let Storage::Claim(claim) = &mut server.storage {
+            let offered = offers_volumes(kube, &view.objects, &claim.name, needed).await;
+            claim.is_replaceable = offered == Some(true);
+        }
+    }
+}
+
+/// Whether the StorageClass of a claim creates volumes, or has enough that wait for a claim.
+async fn offers_volumes(
+    kube: &Kube,
+    objects: &Objects,
+    claim: &str,
+    needed: usize,
+) -> Option<bool> {
+    let mut claims = objects.claims.seen().iter();
+    let claim = claims.find(|one| one.name_any() == claim)?;
+    let name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
+    let mut classes = objects.storage_classes.seen().iter();
+    if classes.find(|class| class.name_any() == *name)?.provisioner != NO_PROVISIONER {
+        return Some(true);
+    }
+    let volumes: Vec<PersistentVolume> = kube.all().await.ok()?;
+    let available = volumes
+        .into_iter()
+        .filter_map(|volume| volume.spec)
+        .filter(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(name));
+    Some(available.count() >= needed)
 }
 
 async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
@@ -209,6 +255,7 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
             None => Known::Is(None),
         },
         volume: spec.volume_name,
+        is_replaceable: false,
     })
 }
 

@@ -1,10 +1,11 @@
 //! What a server's Pod says about it.
 
 use crate::kube::pod::{addresses, has_condition, is_ready, revision, unmet};
+use crate::report::reason::Reason;
 use crate::tools::cluster::{PodState, Server};
 use crate::tools::zones::ZONE;
 use ::kube::ResourceExt;
-use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// How long a new Pod may wait for a node, for example while its volume is created.
@@ -13,6 +14,12 @@ const SCHEDULING: SignedDuration = SignedDuration::from_secs(15);
 const STARTING: SignedDuration = SignedDuration::from_secs(120);
 /// How long after the end of its grace period a kubelet has certainly ended a Pod.
 const STOPPING: SignedDuration = SignedDuration::from_secs(30);
+/// The exit codes of an agent that a rescue has ended, by SIGQUIT or by SIGKILL.
+const ENDED_BY_RESCUE: [i32; 2] = [2, 137];
+/// An agent that cannot start ends within this time.
+const CRASHING: SignedDuration = SignedDuration::from_secs(5);
+/// How far the end of an agent can be from the last note of the rescue that ended it.
+const SAME_RESCUE: SignedDuration = SignedDuration::from_secs(120);
 
 /// Fills in the plain facts of `server.pod`. `container` is the name of Consul's container.
 pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Timestamp) {
@@ -58,6 +65,37 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
     }));
 }
 
+/// Notes that a container only waits for the kubelet, if a rescue has ended its agent. `noted` is
+/// the time of that rescue's last step.
+pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
+    let is_by_rescue = last_end(server, container).is_some_and(|ended| {
+        let times = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
+        ENDED_BY_RESCUE.contains(&ended.exit_code)
+            && !is_out_of_memory(ended)
+            && times.is_some_and(|(started, finished)| {
+                finished.0.duration_since(started.0) > CRASHING
+                    && finished.0.duration_since(noted).abs() < SAME_RESCUE
+            })
+    });
+    if is_by_rescue && matches!(server.state, PodState::Down(_)) {
+        server.state = PodState::Changing("restarts, since a rescue has ended its agent".into());
+    }
+}
+
+/// Returns how a container of a server's Pod ended the last time.
+pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a ContainerStateTerminated> {
+    let statuses = server.pod.as_ref()?.status.as_ref()?;
+    let mut statuses = statuses.container_statuses.iter().flatten();
+    let status = statuses.find(|one| one.name == container)?;
+    [&status.state, &status.last_state]
+        .into_iter()
+        .find_map(|state| state.as_ref()?.terminated.as_ref())
+}
+
+pub fn is_out_of_memory(ended: &ContainerStateTerminated) -> bool {
+    ended.reason.as_deref() == Some("OOMKilled")
+}
+
 fn responds(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| &status.conditions);
     !conditions
@@ -72,9 +110,13 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
         .spec
         .as_ref()
         .is_some_and(|spec| spec.readiness_gates.is_some());
+    // With fast failover, the leader marks a Pod in the same way, also if its node works.
+    let is_marked_by_leader = unmet(pod, "Ready")
+        .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
         Some(end) => now.duration_since(end.0) > STOPPING,
-        None => !is_ready(pod) && has_condition(pod, "ContainersReady") && !has_gates,
+        None if has_gates || is_marked_by_leader => false,
+        None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
     }
 }
 

@@ -1,16 +1,18 @@
 //! Why servers that have their data do not work. Each check shows its evidence, and needs no token.
 
 use super::check::Finding;
+use super::crashes::doubled;
 use super::fixes::commented_out;
 use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
 use crate::consul::log::Logged;
 use crate::tls::AUTHORITY_WARNING;
-use crate::tools::cluster::{ClusterView, PodState, Server, Writes};
+use crate::tools::cluster::{ClusterView, PodState, Server, Writes, names};
 use ::kube::ResourceExt;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// A disk is nearly full from here on, in per cent.
@@ -20,6 +22,8 @@ const NEARLY_FULL: u8 = 90;
 const PORT_OPEN: SignedDuration = SignedDuration::from_secs(20);
 /// For this long, a failed liveness probe explains a restart. The kubelet can wait five minutes.
 const PROBE_FAILED: SignedDuration = SignedDuration::from_mins(6);
+/// After so many failures of a liveness probe, Kubernetes restarts a container by default.
+const FAILURE_THRESHOLD: i32 = 3;
 
 pub fn disk_full(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
@@ -75,7 +79,7 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
             .as_ref()?
             .get("storage")
     });
-    let Some((claim, size)) = claim.zip(size) else {
+    let Some((claim, size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
         let then = if server.keeps_data() {
             "then free space on this volume"
         } else {
@@ -84,12 +88,7 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
         };
         return format!("{save}\n# {then}");
     };
-    let unit = size
-        .0
-        .trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
-    let double = 2.0 * size.0.trim_end_matches(unit).parse().unwrap_or(1.0);
-    let larger =
-        json!({"spec": {"resources": {"requests": {"storage": format!("{double}{unit}")}}}});
+    let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
     let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
     format!("{save}\n# then enlarge the claims: docs/runbook.md#larger-disks\n{enlarge}")
 }
@@ -132,24 +131,49 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
             view.secure_log()
         )
     } else {
+        let suspects = suspects(view);
         format!(
             "# put a valid certificate into {}, from an authority that all servers trust. With \
-             its files \
-             at hand, this makes one: consul tls cert create -server\n# then restart the servers\n{}",
-            certificate_place(view).unwrap_or("the files of the servers".to_owned()),
-            view.delete_pods()
+             its files at hand, this makes one: consul tls cert create -server\n\
+             # then restart the servers that use it\n{}",
+            certificate_places(view, &suspects),
+            view.delete_pods_of(&suspects)
         )
     };
     Some(view.finding(details.join("\n"), fix))
 }
 
-/// Names the Secret that has the servers' certificate, or else the file.
-fn certificate_place(view: &ClusterView) -> Option<String> {
-    let mut settings = view
+/// Returns the servers whose certificates may be wrong. Beside a leader, these are the ones that it
+/// does not reach.
+fn suspects(view: &ClusterView) -> Vec<&Server> {
+    let suspects: Vec<_> = view
         .servers
         .iter()
-        .flat_map(|server| &server.settings.servers_tls);
-    let file = settings.find_map(|tls| tls.cert_file.as_deref())?;
+        .filter(|server| {
+            let end = server.disk.get().and_then(|disk| disk.certificate_end);
+            !server.sees_leader() || end.is_some_and(|end| end < view.now)
+        })
+        .collect();
+    if suspects.is_empty() {
+        return view.servers.iter().collect();
+    }
+    suspects
+}
+
+fn certificate_places(view: &ClusterView, servers: &[&Server]) -> String {
+    let places: BTreeSet<_> = servers
+        .iter()
+        .filter_map(|server| certificate_place(view, server))
+        .collect();
+    if places.is_empty() {
+        return format!("the files of {}", names(servers.iter().copied()));
+    }
+    Vec::from_iter(places).join(", ")
+}
+
+/// Names the file of a server's certificate, and its Secret.
+fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
+    let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
         .objects
         .container
@@ -300,7 +324,8 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
 pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     // A probe that needs a leader fails in each outage, and works again after it.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
-    view.objects.container.liveness_probe.as_ref()?;
+    let liveness = view.objects.container.liveness_probe.as_ref()?;
+    let threshold = liveness.failure_threshold.unwrap_or(FAILURE_THRESHOLD);
     let none_is_ready = view.servers.iter().all(|server| !server.is_ready);
     let said = view
         .servers
@@ -314,7 +339,9 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
                 let fails_again = server.agent.get().is_some()
                     && Some(time) > server.started
                     && view.is_recent(time);
+                // A probe can fail once or twice during any restart.
                 let is_cause = said.starts_with("Liveness probe failed")
+                    && event.count.unwrap_or(1) >= threshold
                     && (Logged::Denied.is_in(said) || !needs_leader)
                     && (fails_again || none_is_ready && view.is_within(PROBE_FAILED, time));
                 is_cause.then_some(said)

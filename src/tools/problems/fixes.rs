@@ -138,7 +138,7 @@ impl ClusterView {
     }
 
     /// Returns the command that prints a plan, by which Consul accepts writes again.
-    pub(super) fn rescue_command(&self) -> String {
+    pub fn rescue_command(&self) -> String {
         let (flags, namespace) = (self.cluster_flags(), &self.kubectl.namespace);
         format!(
             "{} rescue{flags} --namespace={namespace} {}",
@@ -219,22 +219,35 @@ impl ClusterView {
             return patch;
         }
         format!(
-            "{patch}\n# restart all servers at once: a rollout would wait for the first one, \
-             which needs \
+            "{patch}\n# restart the servers: a rollout would wait for the first one, which needs \
              the others\n{}",
             self.delete_pods()
         )
     }
 
-    /// Returns the command that replaces all Pods at once. Only a comment if the Pods have the
-    /// data.
     pub(super) fn delete_pods(&self) -> String {
+        self.delete_pods_of(&Vec::from_iter(&self.servers))
+    }
+
+    /// Returns the command that replaces these Pods. While Consul works, it replaces only one, and
+    /// not the leader. Only a comment if the Pods have the data.
+    pub(super) fn delete_pods_of(&self, servers: &[&Server]) -> String {
         if !self.objects.keeps_data() {
             return "# restart the agents in their containers. Do not delete the Pods, since they \
                 have the data"
                 .to_owned();
         }
-        self.kubectl(&format!("delete pod {}", self.names(|_| true).join(" ")))
+        let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
+        if names.len() < 2 || self.writes() == Writes::Refused {
+            return self.kubectl(&format!("delete pod {}", names.join(" ")));
+        }
+        let leader = self.leader().map(|leader| leader.name.as_str());
+        names.sort_by_key(|name| Some(*name) == leader);
+        format!(
+            "# one at a time, each when the previous one votes again: {}\n{}",
+            names.join(", "),
+            self.kubectl(&format!("delete pod {}", names.first().unwrap_or(&"POD")))
+        )
     }
 
     pub(super) fn patch_container(&self, key: &str, value: &Value) -> String {

@@ -1,11 +1,12 @@
 //! Checks of the servers' Pods.
 
 use super::check::Finding;
+use super::crashes::{lacks_memory, last_words};
 use super::diagnosis::{forbidden_data, shared_nodes};
 use super::fixes::commented_out;
 use super::logged::{LASTING, not_ready_since};
 use super::zones;
-use crate::consul::log::{Logged, without_secrets};
+use crate::consul::log::without_secrets;
 use crate::kube::pod;
 use crate::report::reason::Reason;
 use crate::server::cluster::marker;
@@ -48,7 +49,7 @@ const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// For each service mesh: the name of its container, and the annotation and value that keep this
 /// container out of a Pod.
-const SIDECARS: [(&str, &str, &str); 3] = [
+pub const SIDECARS: [(&str, &str, &str); 3] = [
     ("istio-proxy", "sidecar.istio.io/inject", "false"),
     ("linkerd-proxy", "linkerd.io/inject", "disabled"),
     (
@@ -61,7 +62,10 @@ const SIDECARS: [(&str, &str, &str); 3] = [
 pub fn not_running(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
         // These findings say more.
-        if forbidden_data(view, server).is_some() || shared_nodes(view, server).is_some() {
+        if forbidden_data(view, server).is_some()
+            || shared_nodes(view, server).is_some()
+            || lacks_memory(view, server)
+        {
             return None;
         }
         let why = why_not_running(view, server)?;
@@ -220,10 +224,15 @@ fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
         .iter()
         .chain(&status.container_statuses)
         .flatten();
-    containers.find_map(|container| why_waiting(container, server, is_new))
+    containers.find_map(|container| why_waiting(view, container, server, is_new))
 }
 
-fn why_waiting(container: &ContainerStatus, server: &Server, is_new: bool) -> Option<String> {
+fn why_waiting(
+    view: &ClusterView,
+    container: &ContainerStatus,
+    server: &Server,
+    is_new: bool,
+) -> Option<String> {
     let state = container.state.as_ref()?;
     // Between two crashes, a container can also stay as it ended.
     let ended = state.terminated.as_ref();
@@ -239,17 +248,18 @@ fn why_waiting(container: &ContainerStatus, server: &Server, is_new: bool) -> Op
         let said = server.events.seen().last()?.message.as_deref()?;
         return (said.contains("\" not found") && !is_new).then(|| said.to_owned());
     }
-    let last = ended.or(container
-        .last_state
-        .as_ref()
-        .and_then(|state| state.terminated.as_ref()));
+    // How the last container ended does not say why the next one cannot be created.
+    let last = ended
+        .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
+        .filter(|_| reason == "CrashLoopBackOff");
     let code = last
         .map(|last| format!(" (exit code {})", last.exit_code))
         .unwrap_or_default();
     let log = server.log.seen().iter().map(|line| line.text.as_str());
     let texts = [
         last.and_then(|last| last.message.as_deref().map(without_secrets)),
-        last.map(|_| log.collect::<Vec<_>>().join("\n")),
+        last.filter(|_| container.name == view.objects.container.name)
+            .map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.clone(),
     ];
     let text = texts
@@ -257,16 +267,7 @@ fn why_waiting(container: &ContainerStatus, server: &Server, is_new: bool) -> Op
         .flatten()
         .find(|text| !text.trim().is_empty())
         .unwrap_or_default();
-    let lines: Vec<_> = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .collect();
-    // Before Consul has a log, it writes a mistake in its settings on a few lines.
-    let last_lines = match lines.iter().rfind(|line| Logged::Error.is_in(line)) {
-        Some(error) => (*error).to_owned(),
-        None => lines.rchunks(3).next().unwrap_or_default().join(" "),
-    };
+    let last_lines = last_words(&text);
     Some(format!(
         "container {} is in {reason}{code}: {last_lines}",
         container.name
@@ -358,7 +359,7 @@ fn waits_because(server: &Server, reason: Reason) -> bool {
 
 pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
     let empty = view.names(|server| waits_because(server, Reason::ClusterMarkerExists));
-    if empty.is_empty() || empty.len() < view.servers.len() {
+    if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
     }
     let marker = marker::name(&view.name);

@@ -2,7 +2,7 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    agents, applications, backups, diagnosis, exposure, logs, manifests, pods, services, setup,
+    agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods, services, setup,
     zones,
 };
 use crate::tools::cluster::ClusterView;
@@ -26,6 +26,8 @@ checks! {
         "The servers belong to different clusters.";
     DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
         "A server's disk is full, so it can neither vote nor save a write.";
+    OutOfMemory Error Cause [] crashes::out_of_memory,
+        "The kernel has killed a server, since it needed more memory than it may have.";
     CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
         "The servers do not accept each other's certificates.";
     ServerPortClosed Error Cause [Logs] diagnosis::server_port_closed,
@@ -198,6 +200,7 @@ pub fn is_found(view: &ClusterView, reason: &str) -> bool {
 /// Returns the findings that keep a server from working, whatever the time.
 pub fn causes(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
-    findings.retain(|(check, _)| check.kind == Kind::Cause);
+    // Empty volumes are an outage and its cause at once.
+    findings.retain(|(check, _)| check.kind == Kind::Cause || check.reason == "VolumesEmpty");
     findings
 }

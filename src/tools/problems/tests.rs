@@ -596,6 +596,7 @@ const CASES: &[(&str, Change, Change)] = &[
     (
         "VolumesEmpty",
         |view| {
+            view.has_marker = Some(true);
             view.servers
                 .iter_mut()
                 .for_each(|server| waiting(server, JUST_NOW, Reason::ClusterMarkerExists))
@@ -994,6 +995,20 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| probe_fails(view, JUST_NOW),
         // The server hung, and works since its restart.
         |view| probe_fails(view, "2026-01-01T11:57:50Z"),
+    ),
+    (
+        "ProbeKillsServers",
+        |view| probe_fails(view, JUST_NOW),
+        // One probe has failed during a restart.
+        |view| {
+            probe_fails(view, JUST_NOW);
+            known(&mut view.servers[1].events)[0].count = Some(1);
+        },
+    ),
+    (
+        "OutOfMemory",
+        |view| killed(view, TWO_MINUTES_AGO),
+        |view| killed(view, "2026-01-01T11:40:00Z"),
     ),
     ("VolumesOnOneNode", |view| volume_on(view, "node0"), |_| ()),
     ("PodNotRunning", |view| volume_on(view, "node1"), |_| ()),
@@ -1607,6 +1622,78 @@ fn a_crash_is_told_by_the_last_lines_of_the_agent() {
     );
 }
 
+#[test]
+fn the_line_that_names_the_cause_is_quoted() {
+    let trace = "goroutine 1 [running]:\nmain.main()\n\t/consul/main.go:53 +0x1\nexit";
+    for said in [
+        format!("[ERROR] agent: earlier\npanic: CAUSE\n\n{trace}"),
+        "[ERROR] agent: Error starting agent:\n  error=\n  | 1 error:\n  | CAUSE\n[INFO] a\nb\nc"
+            .into(),
+        format!("flag provided but not defined: -CAUSE\nUsage:\n{trace}"),
+    ] {
+        let mut view = deploy_server(3);
+        crash(&mut view, &said);
+        let finding = findings(&view).remove(0).1;
+        assert!(finding.message.ends_with("CAUSE"), "{finding:?}");
+    }
+    let mut view = deploy_server(3);
+    crash(&mut view, "[ERROR] agent: earlier");
+    let mut status = status(json!({"waiting": {"reason": "ErrImagePull", "message": "CAUSE"}}));
+    status["lastState"] = json!({"terminated": {"exitCode": 1}});
+    pod(
+        &mut view,
+        1,
+        json!({"status": {"containerStatuses": [status]}}),
+    );
+    assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
+}
+
+/// A server that runs again, after the kernel has killed it.
+fn killed(view: &mut ClusterView, time: &str) {
+    let mut status = status(json!({"running": {}}));
+    status["lastState"] =
+        json!({"terminated": {"exitCode": 137, "reason": "OOMKilled", "finishedAt": time}});
+    pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
+}
+
+#[test]
+fn a_wrong_certificate_costs_one_pod_of_a_cluster_that_works() {
+    let deleted = |view: &ClusterView| {
+        let fix = findings(view).remove(0).1.fix;
+        fix.split_once("delete pod ").unwrap().1.to_owned()
+    };
+    let mut view = deploy_server(3);
+    log(
+        &mut view,
+        "error getting server health: x509: unknown authority",
+    );
+    assert_eq!(deleted(&view), "consul-server-1");
+    for server in &mut view.servers {
+        server.settings.servers_tls = Some(crate::consul::access::Tls {
+            cert_file: Some(format!("/{}.pem", server.name).into()),
+            ..Default::default()
+        });
+    }
+    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    assert_eq!(deleted(&view), "consul-server-2");
+    let fix = findings(&view).remove(0).1.fix;
+    assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));
+}
+
+#[test]
+fn a_pod_that_the_leader_has_marked_is_within_reach() {
+    for (reason, is_within_reach) in [("ServerSilent", true), ("", false)] {
+        let mut view = deploy_server(3);
+        let conditions = json!([
+            {"type": "Ready", "status": "False", "reason": reason},
+            {"type": "ContainersReady", "status": "True"},
+        ]);
+        pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
+        let runs = view.servers[1].state == crate::tools::cluster::PodState::Running;
+        assert_eq!(runs, is_within_reach);
+    }
+}
+
 fn status(state: Value) -> Value {
     json!({"name": "consul", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state})
 }
@@ -1850,7 +1937,7 @@ fn probe_fails(view: &mut ClusterView, time: &str) {
     let server = &mut view.servers[1];
     (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
     let mut event = warning("Liveness probe failed: connection refused");
-    event.last_timestamp = Some(typed(json!(time)));
+    (event.last_timestamp, event.count) = (Some(typed(json!(time))), Some(9));
     server.events = Known::Is(vec![event]);
 }
 

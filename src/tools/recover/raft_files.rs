@@ -2,31 +2,28 @@
 //! have run without convene, which then knows nothing of the volume.
 //!
 //! Raft writes its configuration into its log as MessagePack, and into each snapshot as JSON. The
-//! log is `raft/raft.db`, or the files in `raft/wal` (1.22.6). The cluster's ID is in the settings
-//! of Connect, which are in the log or in a snapshot.
+//! cluster's ID is in the settings of Connect, which are in the log or in a snapshot (1.22.6). Only
+//! entries of these types count: a key's value can have any bytes, also those of another log.
+
+mod log;
 
 use crate::consul::RaftPeer;
 use crate::volume::if_exists;
-use memchr::memmem::{find_iter, rfind};
+use log::Entry;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The bytes with which a Raft configuration begins in the log: an object with the key `Servers`.
-const CONFIGURATION: &[u8] = b"\x81\xa7Servers";
-/// The key before the index of a log entry in `raft.db`. The files in `raft/wal` do not have it.
-const INDEX: &[u8] = b"\xa5Index";
-/// How far before a configuration its index is at most.
-const MAX_HEADER: usize = 64;
-/// The key before the cluster's ID.
-const CLUSTER_ID: &[u8] = b"ClusterID";
-/// The length of an ID, such as `68af913c-e0bd-dbaf-b45e-1706f3382a60`.
-const ID_LENGTH: usize = 36;
-/// More than the size of a configuration with its index. A server takes 100 bytes there.
-const MAX_ENTRY: usize = 16 << 10;
-/// How much of a file to read at once, since a log can have several GB.
-const CHUNK: usize = 4 << 20;
+/// Raft's types of entries: a command for Consul, and a new configuration.
+const COMMAND: u64 = 0;
+const CONFIGURATION: u64 = 5;
+/// The first byte of a command that changes the certificate authority of Connect.
+const CA_COMMAND: u8 = 13;
+/// The first byte of the record in a snapshot that has the settings of that authority.
+const CA_RECORD: u8 = 15;
 
 /// What Raft's files say of a server's cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,8 +31,6 @@ pub struct RaftFiles {
     /// The newest Raft configuration. Empty if the server was never part of a cluster.
     pub peers: Vec<RaftPeer>,
     pub cluster_id: Option<String>,
-    /// The index of the configuration's log entry.
-    index: u64,
 }
 
 #[derive(Deserialize)]
@@ -58,67 +53,89 @@ struct StoredPeer {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Snapshot {
+    term: u64,
+    index: u64,
     configuration: Configuration,
-    configuration_index: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CaCommand {
+    config: Option<CaSettings>,
+}
+
+#[derive(Deserialize)]
+struct CaSettings {
+    #[serde(rename = "ClusterID")]
+    cluster_id: String,
+}
+
+/// The entries of a log that matter here, by their indexes.
+#[derive(Default)]
+struct Found {
+    configurations: BTreeMap<u64, Configuration>,
+    cluster_ids: BTreeMap<u64, String>,
 }
 
 impl RaftFiles {
     /// Reads the files below a data directory.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let raft = data_dir.join("raft");
-        let mut found = Self::default();
-        let snapshots = entries(&raft.join("snapshots"))?;
-        for snapshot in &snapshots {
-            let text = fs::read(snapshot.join("meta.json")).unwrap_or_default();
-            // An interrupted snapshot has no such file, or only a part of it.
-            if let Ok(meta) = serde_json::from_slice::<Snapshot>(&text) {
-                found.keep_newest(meta.configuration_index, meta.configuration);
+        let snapshot = newest_snapshot(&raft)?;
+        let covered = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
+        let mut found = Found::default();
+        let mut note = |entry: Entry| {
+            if entry.index > covered {
+                found.note(&entry);
             }
-        }
-        // The names of these files begin with the index of their first entry.
-        for log in entries(&raft.join("wal"))? {
-            found.search(&log)?;
-        }
-        found.search(&raft.join("raft.db"))?;
-        // An old log has no more of the cluster's first entries.
-        if found.cluster_id.is_none()
-            && let Some(snapshot) = snapshots.last()
-        {
-            found.search(&snapshot.join("state.bin"))?;
-        }
-        Ok(found)
-    }
-
-    fn search(&mut self, path: &Path) -> io::Result<()> {
-        let Some(mut file) = if_exists(File::open(path))? else {
-            return Ok(());
         };
-        let mut bytes = Vec::new();
-        loop {
-            let read = (&mut file).take(CHUNK as u64).read_to_end(&mut bytes)?;
-            for at in find_iter(&bytes, CONFIGURATION) {
-                let (before, entry) = bytes.split_at(at);
-                if let Ok(configuration) = rmp_serde::from_slice(entry) {
-                    // Without an index, later entries are newer.
-                    let index = index(before).unwrap_or(self.index);
-                    self.keep_newest(index, configuration);
+        // Consul keeps `raft.db` if there is one, unless its settings say otherwise. The names of
+        // the other files begin with the index of their first entry.
+        if let Some(file) = if_exists(File::open(raft.join("raft.db")))? {
+            log::read_database(&file, &mut note);
+        }
+        for path in entries(&raft.join("wal"))? {
+            log::read_segment(File::open(path)?, &mut note)?;
+        }
+        let mut cluster_id = found.cluster_ids.into_values().next_back();
+        let mut configuration = found.configurations.into_values().next_back();
+        if let Some((directory, meta)) = snapshot {
+            cluster_id = cluster_id.or_else(|| cluster_id_in(&directory.join("state.bin")));
+            configuration.get_or_insert(meta.configuration);
+        }
+        Ok(Self {
+            peers: configuration.map(Configuration::peers).unwrap_or_default(),
+            cluster_id,
+        })
+    }
+}
+
+impl Found {
+    /// An entry replaces those at and after its index, as when a new leader has cut the log.
+    fn note(&mut self, entry: &Entry) {
+        self.configurations.split_off(&entry.index);
+        self.cluster_ids.split_off(&entry.index);
+        match (entry.kind, entry.data) {
+            (CONFIGURATION, data) => {
+                if let Ok(configuration) = rmp_serde::from_slice(data) {
+                    self.configurations.insert(entry.index, configuration);
                 }
             }
-            if let Some(at) = rfind(&bytes, CLUSTER_ID) {
-                self.cluster_id = id(&bytes, at + CLUSTER_ID.len()).or(self.cluster_id.take());
+            (COMMAND, [CA_COMMAND, data @ ..]) => {
+                if let Ok(CaCommand { config: Some(it) }) = rmp_serde::from_slice(data)
+                    && !it.cluster_id.is_empty()
+                {
+                    self.cluster_ids.insert(entry.index, it.cluster_id);
+                }
             }
-            if read == 0 {
-                return Ok(());
-            }
-            // An entry may continue in the next part.
-            let seen = bytes.len().saturating_sub(MAX_ENTRY);
-            bytes.drain(..seen);
+            _ => {}
         }
     }
+}
 
-    fn keep_newest(&mut self, index: u64, configuration: Configuration) {
-        let peers: Vec<_> = configuration
-            .servers
+impl Configuration {
+    fn peers(self) -> Vec<RaftPeer> {
+        self.servers
             .into_iter()
             .filter_map(|server| {
                 Some(RaftPeer {
@@ -127,30 +144,33 @@ impl RaftFiles {
                     voter: server.suffrage == 0,
                 })
             })
-            .collect();
-        if index >= self.index && !peers.is_empty() {
-            (self.index, self.peers) = (index, peers);
-        }
+            .collect()
     }
 }
 
-/// Returns the index of the log entry whose configuration follows these bytes.
-fn index(before: &[u8]) -> Option<u64> {
-    let header = before.get(before.len().saturating_sub(MAX_HEADER)..)?;
-    let at = rfind(header, INDEX)?;
-    rmp_serde::from_slice(header.get(at + INDEX.len()..)?).ok()
+fn newest_snapshot(raft: &Path) -> io::Result<Option<(PathBuf, Snapshot)>> {
+    let snapshots = entries(&raft.join("snapshots"))?
+        .into_iter()
+        // Raft has not finished these.
+        .filter(|path| path.extension().is_none_or(|end| end != "tmp"))
+        .filter_map(|directory| {
+            let text = fs::read(directory.join("meta.json")).ok()?;
+            let meta: Snapshot = serde_json::from_slice(&text).ok()?;
+            Some((directory, meta))
+        });
+    Ok(snapshots.max_by_key(|(_, meta)| (meta.term, meta.index)))
 }
 
-/// Returns the ID that begins at most three bytes later, after its length.
-fn id(bytes: &[u8], at: usize) -> Option<String> {
-    let text = |begin: usize| std::str::from_utf8(bytes.get(begin..begin + ID_LENGTH)?).ok();
-    (at..=at + 3)
-        .filter_map(text)
-        .find(|text| {
-            text.bytes()
-                .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
-        })
-        .map(str::to_owned)
+/// Reads a snapshot's data: a header, and then records, each a byte for its type and one value.
+fn cluster_id_in(state: &Path) -> Option<String> {
+    let mut file = BufReader::new(File::open(state).ok()?);
+    let mut kind = [0];
+    while kind != [CA_RECORD] {
+        rmp_serde::from_read::<_, IgnoredAny>(&mut file).ok()?;
+        file.read_exact(&mut kind).ok()?;
+    }
+    let settings: CaSettings = rmp_serde::from_read(file).ok()?;
+    Some(settings.cluster_id).filter(|id| !id.is_empty())
 }
 
 /// Returns what is in a directory, sorted by name. Nothing if the directory does not exist.
@@ -164,33 +184,4 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    const CLUSTER: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a60";
-
-    fn entry(index: u64, id: &str) -> Vec<u8> {
-        let server = json!({"Suffrage": 0, "ID": id, "Address": "10.0.0.1:8300"});
-        let index = rmp_serde::to_vec(&index).unwrap();
-        let servers = rmp_serde::to_vec_named(&json!({ "Servers": [server] })).unwrap();
-        [INDEX, &index, b"\xa4Data", &servers].concat()
-    }
-
-    #[test]
-    fn the_newest_configuration_counts_wherever_it_is() {
-        let directory = tempfile::tempdir().unwrap();
-        let raft = directory.path().join("raft");
-        fs::create_dir(&raft).unwrap();
-        let read = || RaftFiles::read(directory.path()).unwrap();
-        assert_eq!(read(), RaftFiles::default());
-        let settings = rmp_serde::to_vec_named(&json!({ "ClusterID": CLUSTER })).unwrap();
-        // The newest entry crosses the end of a part.
-        let begin = vec![0; CHUNK - 40];
-        let log = [begin, entry(300, "new"), settings, entry(2, "old")].concat();
-        fs::write(raft.join("raft.db"), log).unwrap();
-        let found = read();
-        assert_eq!((found.peers.len(), found.peers[0].id.as_str()), (1, "new"));
-        assert_eq!(found.cluster_id.as_deref(), Some(CLUSTER));
-    }
-}
+mod tests;

@@ -4,14 +4,19 @@ use crate::report::reason::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
 
+/// The flag by which a person gives up a cluster that is smaller in every kind of data.
+pub(super) const LOSE_SMALLER_CLUSTER: &str = "--lose-smaller-cluster";
+
 /// One thing that a rescue does. The texts are names of servers, unless a field says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Copies the servers' Raft data to the person's machine.
     Save(Vec<String>),
-    /// Gives servers of another cluster the saved data of `source`. Their own moves aside.
+    /// Gives servers of another cluster the saved data of `source`. Their own moves aside. Before
+    /// that, the agents of `stopped` stop, so that no old leader appends to the new data.
     Adopt {
         servers: Vec<String>,
+        stopped: Vec<String>,
         source: String,
     },
     /// Removes a file without data that keeps the agent from starting.
@@ -26,14 +31,21 @@ pub enum Action {
     Join { servers: Vec<String>, to: IpAddr },
     /// Lets each of the servers and `with` learn each other's gossip keys.
     ShareKeys { servers: Vec<String>, with: String },
-    /// Returns the StatefulSet to the revision with this number, and replaces the servers' Pods.
-    Undo { revision: i64, servers: Vec<String> },
+    /// Returns the StatefulSet from one revision to another one, by their numbers, and replaces the
+    /// servers' Pods.
+    Undo {
+        from: i64,
+        revision: i64,
+        servers: Vec<String>,
+    },
     /// Moves the data aside on its disk, and restarts the server as an empty one.
     SetAside(String),
     /// Gives a server a new claim and a new Pod. The old volume stays, but no Pod mounts it.
     ReplaceDisk(String),
     /// Makes a server the only member of its cluster. `lost` names the others.
     Lead { server: String, lost: Vec<String> },
+    /// Deletes convene's cluster marker, so that empty servers form a new cluster.
+    RemoveMarker,
     /// Pauses rollouts, and corrects `bootstrap_expect=1` in the StatefulSet.
     CorrectExpect,
     /// Deletes a Pod, so that it returns with the newest settings.
@@ -72,6 +84,10 @@ pub enum Loss {
     Nothing,
     /// Writes that only the disks of these servers have.
     Writes(Vec<String>),
+    /// Entries that only a minority of the logs has. The text names them.
+    Entries(String),
+    /// Nothing in a cluster whose disks are as Consul left them. The text says why that is unknown.
+    Unknown(String),
     /// The data of the cluster of these servers.
     Cluster(Vec<String>),
     /// All data that Consul has now.
@@ -97,6 +113,8 @@ pub struct Obstacle {
     pub needs: Needs,
     /// How long to wait, since this may still change without help.
     pub patience: SignedDuration,
+    /// The steps that the person can still take by hand.
+    pub by_hand: Vec<Step>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,8 +150,19 @@ impl Action {
         })
     }
 
-    /// Whether the servers' data is saved first. If such an action has no effect, nothing may
-    /// follow.
+    /// Whether the action can change who leads, or what a disk has. Then the data is saved first.
+    pub fn needs_save(&self) -> bool {
+        !matches!(
+            self,
+            Self::Save(_)
+                | Self::RemovePeersJson(_)
+                | Self::Register(_)
+                | Self::Prune(_)
+                | Self::NewToken
+        )
+    }
+
+    /// Whether the action replaces data or Pods. If it has no effect, nothing may follow.
     pub fn is_grave(&self) -> bool {
         matches!(
             self,
@@ -142,6 +171,7 @@ impl Action {
                 | Self::SetAside(_)
                 | Self::ReplaceDisk(_)
                 | Self::Lead { .. }
+                | Self::RemoveMarker
                 | Self::CorrectExpect
                 | Self::Renew(_)
                 | Self::Restore
@@ -181,9 +211,9 @@ impl Loss {
     pub fn flag(&self) -> Option<&'static str> {
         match self {
             // `--restore` itself is the person's wish.
-            Self::Nothing | Self::Present => None,
-            Self::Writes(_) => Some("--lose-writes"),
-            Self::Cluster(_) => Some("--lose-smaller-cluster"),
+            Self::Nothing | Self::Unknown(_) | Self::Present => None,
+            Self::Writes(_) | Self::Entries(_) => Some("--lose-writes"),
+            Self::Cluster(_) => Some(LOSE_SMALLER_CLUSTER),
             Self::Acl => Some("--reset-acl"),
         }
     }
@@ -193,6 +223,10 @@ impl Loss {
             Self::Nothing => "nothing".to_owned(),
             Self::Writes(servers) => {
                 format!("writes that only the disks of {} have", servers.join(", "))
+            }
+            Self::Entries(entries) => format!("{entries}. The logs are saved first"),
+            Self::Unknown(why) => {
+                format!("nothing, unless a disk is an older copy. That is unknown: {why}")
             }
             Self::Cluster(servers) => {
                 format!("the data of {}, which is saved first", servers.join(", "))
@@ -217,6 +251,7 @@ impl Obstacle {
             advice: advice.into(),
             needs: Needs::Person,
             patience: SignedDuration::from_secs(2),
+            by_hand: Vec::new(),
         }
     }
 

@@ -5,28 +5,31 @@ use super::history::{History, Request};
 use super::manager::Manager;
 use super::rules::with_expect;
 use crate::consul::percent_encoded;
+use crate::server::cluster::marker;
 use crate::tools::cluster::{ClusterView, Server};
 use crate::tools::kubectl::quoted;
+use crate::tools::problems::SIDECARS;
 use k8s_openapi::api::core::v1::Container;
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Ends Consul without a leave, also if it is the container's first process. Then Kubernetes starts
-/// the container again, in the same Pod.
-const END: &str = r#"kill -QUIT $(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
+/// The agent's process ID, for a shell.
+const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
 /// Between two commands of a script, so that each has a line of its own in the plan.
 const AND: &str = " &&\n       ";
 
 #[derive(Debug, Clone)]
 pub enum Command {
-    /// `kubectl`, with the files for its standard input and output.
+    /// `kubectl`, with the file for its standard input.
     Kubectl {
         arguments: Vec<String>,
         input: Option<PathBuf>,
-        output: Option<PathBuf>,
     },
+    /// Saves the data of servers, all at the same time.
+    Save(Vec<Archive>),
     /// `kubectl` pauses the program that manages the StatefulSet. The rescue goes on if it may not.
     Pause(Vec<String>),
     /// Something that only the person can do.
@@ -57,6 +60,16 @@ pub enum Command {
     },
 }
 
+/// A file for one server's data.
+#[derive(Debug, Clone)]
+pub struct Archive {
+    /// The arguments of the `kubectl` that prints the file's content.
+    pub arguments: Vec<String>,
+    pub file: PathBuf,
+    /// The size of the data in bytes, before any compression.
+    pub size: Option<u64>,
+}
+
 /// What the commands are made from. `directory` gets the files of this rescue.
 pub struct Commands<'a> {
     pub view: &'a ClusterView,
@@ -73,11 +86,14 @@ impl Commands<'_> {
         let aside = format!("raft.before-rescue-{}", view.now.as_second());
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
-            Action::Save(servers) => servers.iter().map(|server| self.save(server)).collect(),
-            Action::Adopt { servers, source } => servers
-                .iter()
-                .map(|server| self.adopt(server, source, &aside))
-                .collect(),
+            Action::Save(servers) => vec![Command::Save(
+                servers.iter().map(|server| self.save(server)).collect(),
+            )],
+            Action::Adopt {
+                servers,
+                stopped,
+                source,
+            } => self.adopt(servers, stopped, source, &aside),
             Action::RemoveFile { server, file } => {
                 self.on_disk(server, &format!("rm -f {file}"))?
             }
@@ -109,7 +125,9 @@ impl Commands<'_> {
                     to: to.clone(),
                 })
                 .collect(),
-            Action::Undo { revision, servers } => self.change(vec![
+            Action::Undo {
+                revision, servers, ..
+            } => self.change(vec![
                 self.kubectl(&format!("rollout undo {set} --to-revision={revision}")),
                 self.kubectl(&format!("delete pod {}", servers.join(" "))),
             ]),
@@ -118,6 +136,9 @@ impl Commands<'_> {
             }
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
+            Action::RemoveMarker => {
+                vec![self.kubectl(&format!("delete configmap {}", marker::name(&view.name)))]
+            }
             Action::CorrectExpect => {
                 // A rollout would replace the leader, whether or not the others vote.
                 let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
@@ -213,36 +234,74 @@ impl Commands<'_> {
         self.kubectl(&format!("patch statefulset/{} -p {change}", self.view.name))
     }
 
+    fn lacks_gzip(&self, server: &str) -> bool {
+        let disk = self.view.server(server).and_then(|it| it.disk.get());
+        disk.is_some_and(|disk| disk.lacks_gzip)
+    }
+
     fn archive(&self, server: &str, number: usize) -> PathBuf {
+        let end = if self.lacks_gzip(server) {
+            "tar"
+        } else {
+            "tar.gz"
+        };
         self.directory.join(match number {
-            ..=1 => format!("{server}.tar.gz"),
-            _ => format!("{server}.{number}.tar.gz"),
+            ..=1 => format!("{server}.{end}"),
+            _ => format!("{server}.{number}.{end}"),
         })
     }
 
-    fn save(&self, server: &String) -> Command {
+    /// Returns the letter by which `tar` compresses or unpacks a server's archive.
+    fn compression(&self, server: &str) -> &'static str {
+        if self.lacks_gzip(server) { "" } else { "z" }
+    }
+
+    fn save(&self, server: &String) -> Archive {
         // GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an
         // incomplete end.
-        let tar = "{ tar cz raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; }";
-        Command::Kubectl {
-            arguments: self.script(server, &[tar]),
-            input: None,
-            output: Some(self.archive(server, self.history.saves(server) + 1)),
+        let tar = format!(
+            "{{ tar c{} raft || {{ [ $? = 1 ] && tar --version | grep -q GNU; }}; }}",
+            self.compression(server)
+        );
+        Archive {
+            arguments: self.script(server, &[&tar]),
+            file: self.archive(server, self.history.saves(server) + 1),
+            size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
     }
 
-    fn adopt(&self, server: &str, source: &String, aside: &str) -> Command {
-        let unpack = format!("{{ tar xz raft || {{ rm -rf raft; mv {aside} raft; exit 1; }}; }}");
-        let script = self.in_data(server, &[&format!("mv raft {aside}"), &unpack, END]);
+    /// First copies the data, which is slow and changes nothing. Then stops agents, and only then
+    /// replaces their data.
+    fn adopt(
+        &self,
+        servers: &[String],
+        stopped: &[String],
+        source: &String,
+        aside: &str,
+    ) -> Vec<Command> {
+        let unpack = format!("tar x{} -C raft.new raft", self.compression(source));
         let container = &self.view.objects.container.name;
-        Command::Kubectl {
-            arguments: self
-                .view
-                .kubectl
-                .shell(&format!("-i {server}"), container, &script),
-            input: Some(self.archive(source, self.history.saves(source))),
-            output: None,
-        }
+        let copy = servers.iter().map(|server| {
+            let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", &unpack]);
+            Command::Kubectl {
+                arguments: (self.view.kubectl).shell(&format!("-i {server}"), container, &script),
+                input: Some(self.archive(source, self.history.saves(source))),
+            }
+        });
+        let stop = stopped
+            .iter()
+            .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT}")])));
+        let replace = servers.iter().map(|server| {
+            let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
+            // A process that is stopped reacts to no other signal.
+            let end = if stopped.contains(server) {
+                format!("kill -KILL {AGENT}")
+            } else {
+                end()
+            };
+            run(self.script(server, &[&swap, &end]))
+        });
+        copy.chain(stop).chain(replace).collect()
     }
 
     fn lead(&self, server: &Server, lost: &[String]) -> Option<Command> {
@@ -262,7 +321,7 @@ impl Commands<'_> {
             // Without this file, Consul deletes peers.json unread.
             "touch raft/peers.info",
             r#"echo "$0" >raft/peers.new && mv raft/peers.new raft/peers.json"#,
-            END,
+            &end(),
         ];
         let mut arguments = self.script(&server.name, &script);
         arguments.push(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string());
@@ -277,7 +336,7 @@ impl Commands<'_> {
             let script: &[&str] = if server.lacks_agent {
                 &[command]
             } else {
-                &[command, END]
+                &[command, &end()]
             };
             return Some(vec![run(self.script(name, script))]);
         }
@@ -288,9 +347,14 @@ impl Commands<'_> {
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": pod.metadata.uid});
         let resources = json!({"cpu": "100m", "memory": "64Mi"});
+        // A sidecar would keep this Pod from ending.
+        let no_sidecars: BTreeMap<_, _> = SIDECARS
+            .iter()
+            .map(|(_, annotation, value)| (annotation, value))
+            .collect();
         let beside = json!({
             "apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": helper, "ownerReferences": [owner]},
+            "metadata": {"name": helper, "ownerReferences": [owner], "annotations": no_sidecars},
             "spec": {
                 "nodeName": spec.node_name, "tolerations": spec.tolerations, "volumes": [volume],
                 "securityContext": spec.security_context,
@@ -369,11 +433,16 @@ impl Commands<'_> {
     }
 }
 
+/// Ends Consul without a leave, also if it is the container's first process. Then Kubernetes starts
+/// the container again, in the same Pod.
+fn end() -> String {
+    format!("kill -QUIT {AGENT}")
+}
+
 fn run(arguments: Vec<String>) -> Command {
     Command::Kubectl {
         arguments,
         input: None,
-        output: None,
     }
 }
 

@@ -1,17 +1,19 @@
 //! Runs the commands of an action, exactly as they were shown.
 
-use super::commands::Command;
+use super::archive::content;
+use super::commands::{Archive, Command};
 use super::history::Failed;
 use crate::consul;
 use crate::consul::remote::{Bootstrap, Remote};
 use crate::tools::collect::Collector;
 use crate::tools::kubectl;
-use flate2::bufread::MultiGzDecoder;
+use futures_util::future::join_all;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 
 /// How long a command may take that moves a server's data, and any other command.
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -47,14 +49,8 @@ impl From<consul::Error> for Failed {
 
 pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(), Failed> {
     match command {
-        Command::Kubectl {
-            arguments,
-            output: Some(archive),
-            ..
-        } => save(arguments, archive).await?,
-        Command::Kubectl {
-            arguments, input, ..
-        } => run(arguments, input.as_deref(), None).await?,
+        Command::Save(archives) => save_all(archives).await?,
+        Command::Kubectl { arguments, input } => run(arguments, input.as_deref(), None).await?,
         Command::Pause(arguments) => run(arguments, None, None).await?,
         Command::Hint(_) => {}
         Command::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
@@ -129,26 +125,50 @@ async fn run(arguments: &[String], input: Option<&Path>, output: Option<&Path>) 
     }
 }
 
+/// Saves all archives at the same time, if they fit onto this machine's disk.
+async fn save_all(archives: &[Archive]) -> io::Result<()> {
+    let needed: u64 = archives.iter().filter_map(|archive| archive.size).sum();
+    if let Some(free) = free_space().filter(|free| *free < needed) {
+        return Err(io::Error::other(format!(
+            "the data has {} MB, but this directory has room for only {} MB. Run the rescue in \
+             another directory",
+            needed / 1_000_000,
+            free / 1_000_000
+        )));
+    }
+    join_all(archives.iter().map(save))
+        .await
+        .into_iter()
+        .collect()
+}
+
+/// Returns how many bytes fit into the current directory.
+fn free_space() -> Option<u64> {
+    let disk = nix::sys::statvfs::statvfs(".").ok()?;
+    // The types of both numbers differ between systems.
+    let bytes = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+    bytes.try_into().ok()
+}
+
 /// `kubectl exec` can lose a part of the data, without an error.
-async fn save(arguments: &[String], archive: &Path) -> io::Result<()> {
+async fn save(
+    Archive {
+        arguments, file, ..
+    }: &Archive,
+) -> io::Result<()> {
     for _ in 0..TRIES {
-        let saved = run(arguments, None, Some(archive)).await;
-        if saved.is_ok() && check_complete(archive).is_ok() {
+        let saved = run(arguments, None, Some(file)).await;
+        let path = file.clone();
+        if saved.is_ok() && spawn_blocking(move || content(&path)).await?.is_ok() {
             return Ok(());
         }
-        let _ = fs::remove_file(archive);
+        let _ = fs::remove_file(file);
         saved?;
     }
     Err(io::Error::other(format!(
         "{} stays incomplete",
-        archive.display()
+        file.display()
     )))
-}
-
-/// Fails unless a compressed file has its end, and the right checksum.
-pub fn check_complete(file: &Path) -> io::Result<()> {
-    let mut content = MultiGzDecoder::new(BufReader::new(File::open(file)?));
-    io::copy(&mut content, &mut io::sink()).map(drop)
 }
 
 /// Creates a file that only its owner may read, since data and tokens are secrets.

@@ -46,8 +46,8 @@ pub struct History {
     pub(super) noted: BTreeSet<String>,
     /// The flags whose losses the person has allowed or seen.
     pub(super) allowed: BTreeSet<&'static str>,
-    /// The servers that were empty at some time. What they have since is not what the person gave
-    /// up.
+    /// The servers that were empty at some time, or got other data. What they have since is not what
+    /// the person gave up.
     pub(super) emptied: BTreeSet<String>,
     /// When this run began, or a server last saw a leader.
     pub(super) led_at: Timestamp,
@@ -68,8 +68,14 @@ impl History {
     }
 
     pub fn note_action(&mut self, action: Action, failed: Option<Failed>, at: Timestamp) {
-        if let (Action::SetAside(server) | Action::ReplaceDisk(server), None) = (&action, &failed) {
-            self.emptied.insert(server.clone());
+        if failed.is_none() {
+            match &action {
+                Action::SetAside(server) | Action::ReplaceDisk(server) => {
+                    self.emptied.insert(server.clone());
+                }
+                Action::Adopt { servers, .. } => self.emptied.extend(servers.iter().cloned()),
+                _ => {}
+            }
         }
         self.noted
             .extend(action.noted().filter(|_| failed.is_none()).map(Noted::word));

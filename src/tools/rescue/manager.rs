@@ -25,6 +25,13 @@ impl<'a> Manager<'a> {
         label("kustomize.toolkit.fluxcd.io/name").map(|_| Self::FluxKustomization)
     }
 
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::ArgoCd { .. } => "Argo CD",
+            Self::FluxKustomization | Self::FluxHelmRelease { .. } => "Flux",
+        }
+    }
+
     /// Returns the arguments of the `kubectl` that pauses the manager, or else what the person must
     /// do.
     pub fn pause(&self, view: &ClusterView) -> Result<Vec<String>, String> {

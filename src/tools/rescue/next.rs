@@ -4,7 +4,7 @@ use super::action::{Loss, Needs, Obstacle, Step};
 use super::history::{History, Request};
 use super::rules::{missing, plan};
 use crate::tools::cluster::ClusterView;
-use crate::tools::problems::{causes, last_errors};
+use crate::tools::problems::{causes, known_cause, last_errors};
 use k8s_openapi::jiff::SignedDuration;
 
 /// After so long without an action, a rescue gives up, even if its obstacles keep changing.
@@ -122,7 +122,8 @@ pub(super) fn not_whole(view: &ClusterView, history: &History) -> Option<Obstacl
         let crashed = view
             .servers
             .iter()
-            .find(|server| server.is_down() && server.starts > 1);
+            .filter(|server| server.is_down() && server.starts > 1)
+            .find(|server| known_cause(view, server).is_none());
         let crashed = crashed.filter(|_| view.accepts_writes());
         let hint = crashed.map(|server| {
             format!(

@@ -6,6 +6,7 @@ mod adopt;
 mod finish;
 mod force;
 mod join;
+mod reverted;
 mod rollout;
 mod situation;
 mod start;
@@ -19,7 +20,8 @@ use crate::tools::cluster::{ClusterView, names};
 use situation::{Advice, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Advice; 14] = [
+const RULES: [fn(&Situation) -> Advice; 16] = [
+    reverted::reverted,
     adopt::adopt,
     finish::full_disk,
     start::repair,
@@ -30,6 +32,7 @@ const RULES: [fn(&Situation) -> Advice; 14] = [
     rollout::undo,
     force::fence_named,
     force::force,
+    force::new_cluster,
     rollout::expect,
     finish::clean,
     finish::token,
@@ -45,27 +48,27 @@ pub fn plan(
     let situation = Situation::new(view, request, history);
     for rule in RULES {
         let mut steps = rule(&situation)?;
-        if steps.iter().any(|step| step.action.is_grave()) {
+        steps.retain(|step| is_needed(step) || !history.is_spent(&step.action));
+        if steps.iter().any(|step| step.action.needs_save()) {
             steps.splice(..0, save(&situation, &steps));
         }
-        let spent = steps.iter().find(|step| {
-            let is_needed = step.action.is_grave() || matches!(step.action, Action::Save(_));
-            is_needed && history.is_spent(&step.action)
-        });
-        if let Some(step) = spent {
+        if let Some(step) = steps.iter().find(|step| history.is_spent(&step.action)) {
             let failed = history
                 .tries(&step.action)
                 .rev()
                 .find_map(|done| done.failed.clone());
-            return Err(Obstacle::person(
+            let obstacle = Obstacle::person(
                 format!(
                     "this step was tried twice, and nothing may follow without it: {}",
                     step.reason
                 ),
                 failed.map(|failed| failed.message).unwrap_or_default(),
-            ));
+            );
+            return Err(Obstacle {
+                by_hand: steps,
+                ..obstacle
+            });
         }
-        steps.retain(|step| !history.is_spent(&step.action));
         if !steps.is_empty() {
             return Ok(steps);
         }
@@ -73,9 +76,21 @@ pub fn plan(
     Ok(Vec::new())
 }
 
+/// Whether nothing may follow if this step has no effect.
+fn is_needed(step: &Step) -> bool {
+    step.action.is_grave() || matches!(step.action, Action::Save(_))
+}
+
 /// Saves each server once, and the leader again just before a restore.
 fn save(now: &Situation, steps: &[Step]) -> Option<Step> {
     let mut unsaved = now.unsaved();
+    // A join must also work without a shell. And a follower that was empty has only a copy.
+    if !steps.iter().any(|step| step.action.is_grave()) {
+        unsaved.retain(|server| {
+            let is_copy = server.sees_leader() && now.history.emptied.contains(&server.name);
+            server.disk.get().is_some() && !is_copy
+        });
+    }
     let is_fresh = matches!(
         now.history.successes().next_back(),
         Some(Action::Save(_) | Action::Restore)

@@ -1,8 +1,9 @@
 //! Carries out a rescue: collect, do what [`next`] says, collect again. This loop has no rules.
 
-use super::action::Step;
+use super::action::{Obstacle, Step};
+use super::archive::{Content, content};
 use super::commands::{Command, Commands};
-use super::execute::{check_complete, execute};
+use super::execute::execute;
 use super::history::{Failed, History, Request};
 use super::next::{Next, begin, next, not_whole};
 use super::rules::plan;
@@ -15,7 +16,7 @@ use crate::tools::show::{self, wrapped};
 use futures_util::FutureExt;
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
@@ -42,19 +43,13 @@ pub async fn rescue(
     request: &Request,
     tell: &dyn Fn(&str),
 ) -> Result<Code, Failure> {
+    if let Some(refusal) = request.restore.as_deref().and_then(why_no_snapshot) {
+        tell(&wrapped(&refusal, "    "));
+        return Ok(Code::NeedsPerson);
+    }
     let (began, view) = (Instant::now(), collector.collect().await?);
     tell(&text::with_causes(show::placed_picture(&view), &view));
     check_names(&view, &request.lost)?;
-    // A damaged snapshot can crash the leader.
-    if let Some(file) = &request.restore
-        && let Err(error) = check_complete(file)
-    {
-        tell(&format!(
-            "\n{} is no complete snapshot, so nothing was changed: {error}",
-            file.display()
-        ));
-        return Ok(Code::NeedsPerson);
-    }
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
         directory: format!("consul-rescue-{}-{time}", view.kubectl.namespace).into(),
@@ -68,6 +63,9 @@ pub async fn rescue(
     let is_whole = next(&rescue.view, request, &rescue.history) == Next::Whole;
     if is_whole && !(request.is_confirmed && rescue.view.rescue.is_some()) {
         tell("Consul works: there is nothing to rescue.");
+        if let Some(waiting) = text::without_node(&rescue.view) {
+            tell(&format!("But find a node for {waiting}."));
+        }
         return Ok(Code::Done);
     }
     if !request.is_confirmed {
@@ -78,6 +76,21 @@ pub async fn rescue(
         tell(&line);
     }
     ended
+}
+
+/// Says why a file cannot be restored. A damaged snapshot can crash the leader.
+fn why_no_snapshot(file: &Path) -> Option<String> {
+    let why = match content(file) {
+        Ok(Content::Snapshot) => return None,
+        Ok(Content::SavedData) => format!("It has a server's saved data. {}", text::WAY_BACK),
+        Ok(Content::Other) => "`consul snapshot save` writes one.".to_owned(),
+        // The error can quote the file, which may have secrets.
+        Err(_) => "It is incomplete, or `consul snapshot save` has not written it.".to_owned(),
+    };
+    let file = file.display();
+    Some(format!(
+        "{file} is no snapshot, so nothing was changed. {why}"
+    ))
 }
 
 /// Refuses names that no server has: a misspelt name must not look like a decision.
@@ -114,19 +127,29 @@ impl Rescue<'_> {
         let obstacle = match plan(&self.view, self.request, &self.history) {
             Ok(steps) if steps.is_empty() => not_whole(&self.view, &self.history),
             Ok(steps) => {
-                for (number, step) in (1..).zip(&steps) {
-                    let commands = self.commands().of(&step.action).unwrap_or_default();
-                    (self.tell)(&text::step(number, step, &commands));
-                }
+                self.show_steps(&steps);
                 (self.tell)("\nNothing was changed. To carry this out, add --yes");
                 return Code::No;
             }
             Err(obstacle) => Some(obstacle),
         };
-        obstacle.map_or(Code::Done, |obstacle| {
-            (self.tell)(&text::obstacle(&obstacle));
-            obstacle.code()
-        })
+        obstacle.map_or(Code::Done, |obstacle| self.stop_at(&obstacle))
+    }
+
+    fn show_steps(&self, steps: &[Step]) {
+        for (number, step) in (1..).zip(steps) {
+            let commands = self.commands().of(&step.action).unwrap_or_default();
+            (self.tell)(&text::step(number, step, &commands));
+        }
+    }
+
+    fn stop_at(&self, obstacle: &Obstacle) -> Code {
+        (self.tell)(&text::obstacle(obstacle));
+        if !obstacle.by_hand.is_empty() {
+            (self.tell)("\nThese steps remain. You can take them by hand:");
+            self.show_steps(&obstacle.by_hand);
+        }
+        obstacle.code()
     }
 
     async fn carry_out(&mut self) -> Result<Code, Failure> {
@@ -163,8 +186,7 @@ impl Rescue<'_> {
                         format!("\n{}", show::picture(&self.view)),
                         &self.view,
                     ));
-                    (self.tell)(&text::obstacle(&obstacle));
-                    return Ok(obstacle.code());
+                    return Ok(self.stop_at(&obstacle));
                 }
             }
             self.look_again(&mut signals).await?;

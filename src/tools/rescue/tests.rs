@@ -8,9 +8,9 @@ use super::{
 use crate::kube::LogLine;
 use crate::tools::cluster::{
     Agent, CatalogNode, Claim, ClusterView, Disk, Known, PodState, RaftRole, RaftServer,
-    RescueNote, Server, Storage, Writes,
+    RescueNote, Server, Storage, Stored, Writes,
 };
-use crate::tools::collect::view_of;
+use crate::tools::collect::{pod::note_restart, view_of};
 use crate::tools::show;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ fn names(numbers: &[usize]) -> Vec<String> {
 /// Healthy servers with claims. The first one leads.
 fn healthy(size: usize) -> ClusterView {
     let container = json!({
-        "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=1"],
+        "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
         "readinessProbe": {}, "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}],
     });
     let stateful_set = json!({
@@ -101,6 +101,7 @@ fn server(view: &ClusterView, number: usize) -> Server {
             has_source: false,
             volume: Some(format!("pv-{number}")),
             nodes: Known::Is(None),
+            is_replaceable: false,
         }),
         disk: Known::Is(Disk {
             has_raft: true,
@@ -241,7 +242,17 @@ fn two_clusters() -> ClusterView {
     let first = agent(&mut view, 0);
     (first.keys, first.cluster_id) = (Some(0), Some("c2".into()));
     lists(first, &[0]);
+    view.servers[0].stored = Some(Stored::default());
+    view.servers[1].stored = stored(50, 0);
     view
+}
+
+fn stored(keys: usize, services: usize) -> Option<Stored> {
+    Some(Stored {
+        keys,
+        services,
+        ..Stored::default()
+    })
 }
 
 fn changed(mut view: ClusterView, change: impl FnOnce(&mut ClusterView)) -> ClusterView {
@@ -261,7 +272,7 @@ type Outcome = Result<Vec<Action>, Needs>;
 /// The actions of the plan, after a minute in which nothing has changed.
 fn outcome_of(view: &ClusterView, request: &Request) -> Outcome {
     let mut history = begin(view, request);
-    history.led_at = ago(60);
+    (history.led_at, history.acted_at) = (ago(60), ago(60));
     outcome_after(view, request, &history)
 }
 
@@ -300,6 +311,37 @@ fn stops(view: ClusterView) -> (i64, Needs) {
 
 fn save(numbers: &[usize]) -> Action {
     Action::Save(names(numbers))
+}
+
+fn join(servers: &[usize], to: usize) -> Action {
+    Action::Join {
+        servers: names(servers),
+        to: ip(to),
+    }
+}
+
+fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> Outcome {
+    let adopt = Action::Adopt {
+        servers: names(servers),
+        stopped: names(stopped),
+        source: name(source),
+    };
+    Ok(vec![save(&[0, 1, 2]), adopt])
+}
+
+/// What the last step of the plan can lose.
+fn loss(view: &ClusterView) -> Loss {
+    let steps = plan(view, &Request::default(), &History::default());
+    steps.unwrap().pop().unwrap().loss
+}
+
+/// What the person reads if there is no step.
+fn advice(view: &ClusterView) -> String {
+    let request = Request::default();
+    match waited(view.clone(), &request, begin(view, &request)) {
+        (_, Next::Stop(obstacle)) => obstacle.advice,
+        (_, next) => panic!("{next:?}"),
+    }
 }
 
 fn lead(server: usize, lost: &[usize]) -> Action {
@@ -364,10 +406,7 @@ fn no_leader_is_forced_beside_a_majority() {
     assert_eq!(stops(leaderless(3)), (60, Needs::Person));
     assert_eq!(
         outcome(&changed(leaderless(3), |view| lose(view, 2))),
-        Ok(vec![Action::Join {
-            servers: names(&[2]),
-            to: ip(1)
-        }])
+        Ok(vec![save(&[0, 1]), join(&[2], 1)])
     );
     let may_have_one = changed(leaderless(3), |view| {
         crash(view, 1, "");
@@ -519,7 +558,7 @@ fn beside_a_leader_no_server_is_emptied_while_other_data_is_unknown() {
     assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
     // With OrderedReady, Kubernetes would wait for the damaged server.
     stop(&mut view, 2, PodState::Missing);
-    let created = vec![Action::CreatePod(name(2))];
+    let created = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(created));
 }
 
@@ -563,10 +602,8 @@ fn a_name_does_not_give_up_what_a_server_has_got_since() {
 fn only_a_file_that_the_log_names_is_removed() {
     let removed = |said: &str| outcome(&changed(healthy(3), |view| crash(view, 1, said)));
     let remove = |file| {
-        Ok(vec![Action::RemoveFile {
-            server: name(1),
-            file,
-        }])
+        let server = name(1);
+        Ok(vec![save(&[0, 2]), Action::RemoveFile { server, file }])
     };
     assert_eq!(
         removed("refusing to rejoin cluster because server has been offline"),
@@ -603,73 +640,297 @@ fn a_voter_outside_of_the_stateful_set_is_alive_until_the_person_names_it() {
 
 #[test]
 fn while_two_clusters_exist_nothing_else_happens() {
-    let adopt = |servers, source| {
-        Ok(vec![
-            save(&[0, 1, 2]),
-            Action::Adopt {
-                servers: names(servers),
-                source: name(source),
-            },
-        ])
-    };
     assert_eq!(two_clusters().writes(), Writes::SeveralLeaders);
-    assert_eq!(
-        outcome(&changed(two_clusters(), |view| isolate(view, &[0]))),
-        adopt(&[0], 1)
-    );
-    // Which cluster stays is decided by keys, never by logs.
-    assert_eq!(
-        outcome(&changed(two_clusters(), |view| agent(view, 0).log_end =
-            Some((9, 999)))),
-        adopt(&[0], 1)
-    );
-    assert_eq!(
-        outcome(&changed(two_clusters(), |view| agent(view, 0).cluster_id = None)),
-        adopt(&[0], 1)
-    );
-    for keys in [None, Some(50)] {
+    for change in [
+        (|view| isolate(view, &[0])) as fn(&mut ClusterView),
+        |view| agent(view, 0).log_end = Some((9, 999)),
+        |view| agent(view, 0).cluster_id = None,
+        |view| view.servers[1].stored = None,
+        // Of two empty clusters, the one with more servers stays.
+        |view| view.servers[1].stored = stored(0, 0),
+    ] {
         assert_eq!(
-            outcome(&changed(two_clusters(), |view| agent(view, 0).keys = keys)),
-            Err(Needs::Person)
+            outcome(&changed(two_clusters(), change)),
+            adopt(&[0], &[], 1)
         );
     }
-    // Old disks have returned after a recovery. Their keys may only be more since others were
-    // deleted.
+    // Old disks have returned after a recovery, and all keys may have been deleted since.
     let returned = changed(two_clusters(), |view| {
         agent(view, 0).cluster_id = Some("c1".into())
     });
     assert_eq!(outcome(&returned), Err(Needs::Person));
-    assert_eq!(outcome_of(&returned, &lost(&[1, 2])), adopt(&[1, 2], 0));
+}
+
+#[test]
+fn a_person_chooses_between_two_clusters_with_data() {
+    let smaller = Request {
+        allowed: ["--lose-smaller-cluster"].into(),
+        ..Request::default()
+    };
+    for (stray, main, is_smaller) in [
+        (stored(1, 0), stored(50, 0), true),
+        (stored(0, 1), stored(50, 1), true),
+        (stored(3, 0), stored(2, 50), false),
+        (stored(0, 1), stored(50, 0), false),
+        (stored(50, 0), stored(50, 0), false),
+        (None, stored(50, 0), false),
+        (stored(1, 0), None, false),
+    ] {
+        let mut view = two_clusters();
+        (view.servers[0].stored, view.servers[1].stored) = (stray, main);
+        assert_eq!(outcome(&view), Err(Needs::Person), "{stray:?} {main:?}");
+        let both = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
+        assert!(
+            both.iter()
+                .all(|flag| (advice(&view) + "\n").contains(flag))
+        );
+        assert_eq!(outcome_of(&view, &lost(&[0])), adopt(&[0], &[], 1));
+        assert_eq!(
+            outcome_of(&view, &smaller).is_ok(),
+            is_smaller,
+            "{stray:?} {main:?}"
+        );
+    }
+}
+
+#[test]
+fn all_servers_of_a_cluster_stop_before_one_gets_other_data() {
+    let (mut view, request) = (two_clusters(), lost(&[1, 2]));
+    assert_eq!(outcome_of(&view, &request), adopt(&[1, 2], &[1, 2], 0));
+    let calls = kubectls(&view, &outcome_of(&view, &request).unwrap()[1]);
+    let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
+    let first_move = calls.iter().position(|call| call.contains("mv raft "));
+    assert_eq!((last_stop, first_move), (Some(3), Some(4)));
+    view.servers[2].is_first_process = true;
+    assert_eq!(outcome_of(&view, &request), Err(Needs::Person));
+    // A server that is a cluster by itself need not wait for another one.
+    view.servers[0].is_first_process = true;
+    assert_eq!(outcome(&view), adopt(&[0], &[], 1));
+}
+
+#[test]
+fn a_server_that_has_got_a_copy_keeps_it() {
+    let (request, mut view) = (lost(&[1, 2]), leaderless(3));
+    let mut history = begin(&view, &request);
+    for action in adopt(&[1, 2], &[], 0).unwrap() {
+        history.note_action(action, None, ago(60));
+    }
+    for number in 1..3 {
+        let server = &mut view.servers[number];
+        // Of equal logs, the lowest node ID would lead.
+        (server.node_id, server.addresses) = (Some(format!("-{number}")), vec![ip(number + 10)]);
+        server.settings.bootstraps_alone = true;
+    }
+    assert_eq!(
+        outcome_after(&view, &request, &history),
+        Ok(vec![lead(0, &[1, 2])])
+    );
+}
+
+#[test]
+fn no_server_is_emptied_that_would_form_a_cluster_of_its_own() {
+    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
+    assert!(outcome_of(&view, &lost(&[1])).is_ok());
+    view.servers[0].settings.bootstraps_alone = true;
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+}
+
+#[test]
+fn a_disk_that_may_only_not_be_mounted_cannot_return() {
+    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
+    (1..3).for_each(|number| empty(&mut view, number));
+    let reason = |view: &ClusterView| {
+        let steps = plan(view, &request, &History::default());
+        steps.unwrap().pop().unwrap().reason
+    };
+    let (unfenced, warned) = (vec![save(&[0]), lead(0, &[1, 2])], reason(&view));
+    assert_eq!(outcome_of(&view, &request), Ok(unfenced));
+    for server in &mut view.servers[1..] {
+        claim(server).is_replaceable = true;
+    }
+    let replaced = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
+    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replaced);
+    assert!(warned.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
+    // So do claims beyond the replicas.
+    let scaled = changed(leaderless(3), |view| scale(view, 1));
+    assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replaced);
+}
+
+#[test]
+fn the_newest_log_joins_just_enough_others_for_a_majority() {
+    for (ends, joined) in [
+        (vec![73, 73, 105], vec![0]),
+        (vec![73, 104, 105], vec![1]),
+        (vec![73, 105, 105], vec![0, 1]),
+        (vec![73, 73, 73, 73, 105], vec![0, 1]),
+    ] {
+        let all = Vec::from_iter(0..ends.len());
+        let mut view = changed(leaderless(ends.len()), |view| isolate(view, &all));
+        for (number, end) in ends.iter().enumerate() {
+            agent(&mut view, number).log_end = Some((2, *end));
+        }
+        let expected = vec![save(&all), join(&joined, ends.len() - 1)];
+        assert_eq!((outcome(&view), loss(&view)), (Ok(expected), Loss::Nothing));
+        assert!(show::picture(&view).contains("105"));
+    }
+}
+
+#[test]
+fn older_logs_join_an_election_only_after_the_plan_has_named_the_loss() {
+    let mut view = changed(leaderless(3), |view| isolate(view, &[1]));
+    for number in [0, 2] {
+        agent(&mut view, number).members.as_mut().unwrap().remove(1);
+    }
+    agent(&mut view, 2).log_end = Some((2, 105));
+    assert_eq!(stops(view.clone()), (32, Needs::Person));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
+    assert!(matches!(loss(&view), Loss::Entries(_)));
+}
+
+#[test]
+fn only_a_log_that_is_part_of_the_leaders_loses_nothing() {
+    let loss_of = |end| {
+        let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+        let last = agent(&mut view, 2);
+        (last.leader, last.commits, last.log_end) = (None, Some(false), end);
+        loss(&view)
+    };
+    assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);
+    assert!(matches!(loss_of(Some((1, 101))), Loss::Entries(_)));
+    assert!(matches!(loss_of(Some((1, 90))), Loss::Unknown(_)));
+    assert!(matches!(loss_of(None), Loss::Unknown(_)));
+    for replicas in 0..2 {
+        let scaled = changed(leaderless(3), |view| scale(view, replicas));
+        assert!(matches!(loss(&scaled), Loss::Unknown(_)));
+    }
+}
+
+#[test]
+fn a_change_that_somebody_takes_back_is_not_repeated() {
+    let request = Request::default();
+    let after = |view: &ClusterView, action: &Action| {
+        let mut history = begin(view, &request);
+        history.note_action(action.clone(), None, ago(0));
+        outcome_after(view, &request, &history).map(drop)
+    };
+    let scaled = changed(leaderless(3), |view| scale(view, 1));
+    assert_eq!(after(&scaled, &Action::Scale(3)), Err(Needs::Person));
+    assert_eq!(after(&scaled, &Action::Scale(1)), Ok(()));
+    let undo = Action::Undo {
+        from: 2,
+        revision: 1,
+        servers: names(&[2]),
+    };
+    let mut view = healthy(3);
+    for (newest, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Person))] {
+        view.rollout.numbers.insert("new".into(), newest);
+        assert_eq!(after(&view, &undo), expected);
+    }
+    assert_eq!(after(&view, &Action::CorrectExpect), Ok(()));
+    let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
+    pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
+    assert_eq!(after(&view, &Action::CorrectExpect), Err(Needs::Person));
+}
+
+/// The last run of a server's container has ended so many seconds ago, after so many seconds.
+fn ended(view: &mut ClusterView, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
+    crash(view, number, "");
+    let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
+    let status = json!({
+        "name": "consul", "image": "", "imageID": "", "ready": false, "restartCount": 4,
+        "lastState": {"terminated": ended},
+    });
+    let pod = view.servers[number].pod.as_mut().unwrap();
+    pod.status = serde_json::from_value(json!({"containerStatuses": [status]})).unwrap();
+}
+
+#[test]
+fn no_disk_is_offered_as_lost_whose_server_has_another_trouble() {
+    let offers = |view: ClusterView, change: fn(&mut ClusterView, usize)| {
+        let down = if view.accepts_writes() { 2..3 } else { 1..3 };
+        let view = changed(view, |view| down.for_each(|number| change(view, number)));
+        advice(&view).contains("--lost=")
+    };
+    assert!(offers(leaderless(3), |view, at| ended(
+        view, at, 1, "Error", 9, 1
+    )));
+    for view in [healthy(3), leaderless(3)] {
+        assert!(!offers(view.clone(), |view, at| ended(
+            view,
+            at,
+            137,
+            "OOMKilled",
+            9,
+            9
+        )));
+        assert!(!offers(view, |view, at| crash(
+            view,
+            at,
+            "flag provided but not defined: -x"
+        )));
+    }
+}
+
+#[test]
+fn an_agent_that_an_earlier_run_has_ended_gets_time_to_start() {
+    for (code, reason, age, ran, expected) in [
+        (2, "Error", 20, DAY, Needs::Time),
+        (2, "Error", 20, 1, Needs::Person),
+        (2, "Error", 900, DAY, Needs::Person),
+        (137, "OOMKilled", 20, DAY, Needs::Person),
+    ] {
+        let mut view = changed(two_disks(), |view| ended(view, 0, code, reason, age, ran));
+        note_restart(&mut view.servers[0], "consul", ago(21));
+        assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");
+    }
+}
+
+#[test]
+fn the_marker_goes_only_if_the_person_gives_up_all_volumes() {
+    let mut view = leaderless(3);
+    view.has_marker = Some(true);
+    for number in 0..3 {
+        empty(&mut view, number);
+        silence(&mut view, number);
+        view.servers[number].lacks_agent = true;
+        (
+            disk(&mut view, number).has_raft,
+            disk(&mut view, number).has_convene,
+        ) = (false, true);
+    }
+    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome_of(&view, &lost(&[0, 1])), Err(Needs::Person));
+    assert_eq!(
+        outcome_of(&view, &lost(&[0, 1, 2])),
+        Ok(vec![Action::RemoveMarker])
+    );
+}
+
+#[test]
+fn data_is_also_saved_without_gzip_and_without_an_answer() {
+    let mut view = changed(healthy(5), |view| isolate(view, &[4]));
+    silence(&mut view, 1);
+    view.servers[2].disk = Known::Unknown("no shell".into());
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 3, 4]), join(&[4], 0)]));
+    disk(&mut view, 1).lacks_gzip = true;
+    let Command::Save(archives) = commands(&view, &save(&[0, 1])).remove(0) else {
+        panic!()
+    };
+    let files = Vec::from_iter(archives.iter().map(|it| it.file.to_str().unwrap()));
+    assert_eq!(files, ["saved/consul-0.tar.gz", "saved/consul-1.tar"]);
+    assert!(archives[1].arguments.concat().contains("tar c raft"));
 }
 
 #[test]
 fn servers_with_data_of_one_cluster_are_joined() {
     let mut view = changed(leaderless(3), |view| isolate(view, &[0, 1, 2]));
-    assert_eq!(
-        outcome(&view),
-        Ok(vec![Action::Join {
-            servers: names(&[0, 1]),
-            to: ip(2)
-        }])
-    );
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[0, 1], 2)]));
     lose(&mut view, 0);
     isolate(&mut view, &[0]);
-    assert_eq!(
-        outcome(&view),
-        Ok(vec![Action::Join {
-            servers: names(&[0, 1]),
-            to: ip(2)
-        }])
-    );
+    assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[0, 1], 2)]));
     // With its old node ID, the empty server would vote for anybody.
     view.servers[0].node_id = Some(id(0));
-    assert_eq!(
-        outcome(&view),
-        Ok(vec![Action::Join {
-            servers: names(&[1]),
-            to: ip(2)
-        }])
-    );
+    assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[1], 2)]));
     let second = agent(&mut view, 1);
     (second.cluster_id, second.raft) = (None, None);
     second.peers.pop();
@@ -718,7 +979,7 @@ fn gossip_keys_are_shared_only_after_a_refusal() {
         );
         assert_eq!(
             outcome_after(&view, &request, &history),
-            Ok(vec![expected.clone()])
+            Ok(vec![save(&[0, 1, 2]), expected.clone()])
         );
     }
 }
@@ -727,7 +988,7 @@ fn gossip_keys_are_shared_only_after_a_refusal() {
 fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
     assert_eq!(
         outcome(&changed(leaderless(3), |view| scale(view, 1))),
-        Ok(vec![Action::Scale(3)])
+        Ok(vec![save(&[0]), Action::Scale(3)])
     );
     let alone = changed(leaderless(3), |view| {
         scale(view, 1);
@@ -770,7 +1031,10 @@ fn claims_of_an_earlier_cluster_stay_off() {
 #[test]
 fn pods_that_kubernetes_does_not_create_are_created() {
     let view = changed(leaderless(3), |view| stop(view, 1, PodState::Missing));
-    assert_eq!(outcome(&view), Ok(vec![Action::CreatePod(name(1))]));
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0, 2]), Action::CreatePod(name(1))])
+    );
     let Command::Write { content: pod, .. } =
         commands(&view, &Action::CreatePod(name(1))).remove(0)
     else {
@@ -807,10 +1071,13 @@ fn a_pod_goes_to_another_node_only_if_its_volume_can() {
             claim(&mut view.servers[0]).nodes,
             claim(&mut view.servers[2]).nodes,
         ) = (on("node-0"), nodes);
-        let place = Ok(vec![Action::Place {
-            server: name(2),
-            node: "node-0".into(),
-        }]);
+        let place = Ok(vec![
+            save(&[0]),
+            Action::Place {
+                server: name(2),
+                node: "node-0".into(),
+            },
+        ]);
         assert_eq!(
             outcome(&view),
             if is_placed { place } else { Err(Needs::Person) },
@@ -826,6 +1093,7 @@ fn only_a_rollout_that_is_under_way_is_taken_back() {
     let mut view = ended;
     (view.servers[0].revision, view.servers[1].revision) = (Some("old".into()), Some("old".into()));
     let undo = |servers| Action::Undo {
+        from: 2,
         revision: 1,
         servers: names(servers),
     };
@@ -892,7 +1160,10 @@ fn if_the_data_cannot_be_saved_nothing_changes() {
             ago(0),
         );
     }
-    assert_eq!(outcome_after(&view, &request, &history), Err(Needs::Person));
+    let obstacle = plan(&view, &request, &history).unwrap_err();
+    assert_eq!(obstacle.needs, Needs::Person);
+    let remaining = obstacle.by_hand.into_iter().map(|step| step.action);
+    assert_eq!(Ok(remaining.collect()), outcome(&view));
 }
 
 #[test]
@@ -920,7 +1191,10 @@ fn what_lost_servers_left_behind_is_removed() {
     let view = changed(healthy(3), |view| agent(view, 0).catalog = Some(vec![node]));
     assert_eq!(outcome(&view), Ok(vec![Action::Register(name(2))]));
     let view = changed(healthy(3), |view| view.servers[2].node_id = Some(id(7)));
-    assert_eq!(outcome(&view), Ok(vec![Action::RemovePeer(id(2))]));
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0, 1, 2]), Action::RemovePeer(id(2))])
+    );
 }
 
 #[test]
@@ -971,7 +1245,7 @@ fn a_rescue_that_an_earlier_version_began_is_finished() {
         json!(view.rescue),
         serde_json::from_str::<Value>(note).unwrap()
     );
-    assert_eq!(outcome(&view), Ok(vec![Action::Resume]));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), Action::Resume]));
     let resume = kubectls(&view, &Action::Resume).remove(0);
     assert!(resume.contains(r#""type":"RollingUpdate""#) && resume.contains(r#""partition":0"#));
     // It had forced a leader, and stopped at the ACLs.

@@ -9,6 +9,9 @@ use crate::tools::problems::causes;
 use crate::tools::show::{self, COLUMNS, wrapped};
 use std::path::Path;
 
+/// Where a person finds out how to use saved data.
+pub const WAY_BACK: &str = "To make a snapshot of it, see docs/runbook.md#use-saved-data";
+
 /// Returns the picture, and the causes that `doctor` names too.
 pub fn with_causes(picture: String, view: &ClusterView) -> String {
     let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
@@ -29,14 +32,15 @@ pub fn step(number: usize, step: &Step, commands: &[Command]) -> String {
 fn command(command: &Command) -> String {
     let path = |file: &Path| quoted(&file.to_string_lossy());
     let comment = match command {
-        Command::Kubectl {
-            arguments,
-            input,
-            output,
-        } => {
-            let input = input.iter().map(|file| format!("<{}", path(file)));
-            let output = output.iter().map(|file| format!(">{}", path(file)));
-            return kubectl(arguments, input.chain(output));
+        Command::Kubectl { arguments, input } => {
+            return kubectl(arguments, input.iter().map(|it| format!("<{}", path(it))));
+        }
+        Command::Save(archives) => {
+            let lines: Vec<_> = archives
+                .iter()
+                .map(|one| kubectl(&one.arguments, [format!(">{}", path(&one.file))]))
+                .collect();
+            return lines.join("\n");
         }
         Command::Pause(arguments) => return kubectl(arguments, []),
         Command::Hint(hint) => hint.clone(),
@@ -111,6 +115,16 @@ fn sentence(text: &str) -> String {
     }
 }
 
+/// Names the servers that no node takes. Consul works without them.
+pub fn without_node(view: &ClusterView) -> Option<String> {
+    let waiting = names(
+        view.servers
+            .iter()
+            .filter(|server| matches!(server.state, PodState::Unscheduled(_))),
+    );
+    (!waiting.is_empty()).then_some(waiting)
+}
+
 /// Says what to change in the manifest, so that the same does not happen again.
 pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (now.view, now.history, now.view.servers.len());
@@ -120,11 +134,7 @@ pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
         ),
         None => "take back your last change of the StatefulSet in your manifest too".to_owned(),
     };
-    let waiting = names(
-        view.servers
-            .iter()
-            .filter(|server| matches!(server.state, PodState::Unscheduled(_))),
-    );
+    let waiting = without_node(view).unwrap_or_default();
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
     let advice = [
@@ -177,7 +187,8 @@ pub fn left_behind(now: &Commands) -> Vec<String> {
         let directory = now.directory.display();
         lines.push(wrapped(
             &format!(
-                "{directory} has the files of this rescue. Saved data and tokens are secrets."
+                "{directory} has the files of this rescue. Saved data is as secret as a token. \
+                 {WAY_BACK}"
             ),
             "",
         ));

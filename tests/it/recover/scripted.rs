@@ -236,8 +236,17 @@ fn the_data_of_another_cluster_is_not_newer() {
     ];
     let (_kubernetes, servers) = three();
     let [first, second, _] = &servers;
-    let log = format!("ClusterID\u{1}{}", IDS[0]);
-    fs::write(first.data.join("raft/raft.db"), log).unwrap();
+    let snapshot = first.data.join("raft/snapshots/1-1");
+    fs::create_dir_all(&snapshot).unwrap();
+    let meta = json!({"Term": 1, "Index": 1, "Configuration": {"Servers": []}});
+    fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
+    // A header, and the type of the record with the settings of Connect.
+    let settings = rmp_serde::to_vec(&json!({"ClusterID": IDS[0]})).unwrap();
+    fs::write(
+        snapshot.join("state.bin"),
+        [vec![0x80, 15], settings].concat(),
+    )
+    .unwrap();
     let mut answers = leaderless(second, 9);
     answers["/v1/connect/ca/roots"] = json!({"TrustDomain": format!("{}.consul", IDS[1])});
     serve_peer(second.ip, answers);

@@ -113,11 +113,19 @@ impl World {
 
     /// Forms a new cluster if as many empty servers know each other as `bootstrap_expect` says.
     pub fn bootstrap(&mut self, at: usize) {
-        if !self.raft(at).is_empty() || !self.servers[at].agent.is_some_and(|it| it.may_bootstrap) {
+        if !self.raft(at).is_empty()
+            || !self.servers[at]
+                .agent
+                .is_some_and(|it| it.may_bootstrap || self.bootstraps_alone)
+        {
             return;
         }
-        let pool = self.pool(at);
-        if pool.len() >= self.expect && pool.iter().all(|it| self.raft(*it).is_empty()) {
+        let (pool, expect) = if self.bootstraps_alone {
+            (vec![at], 1)
+        } else {
+            (self.pool(at), self.expect)
+        };
+        if pool.len() >= expect && pool.iter().all(|it| self.raft(*it).is_empty()) {
             if !self.acknowledged.is_empty() {
                 self.harm.get_or_insert(Harm::NewCluster);
             }

@@ -96,6 +96,11 @@ impl Raft {
         })
     }
 
+    /// The writes with even numbers are keys, and the others register services.
+    pub fn keys(&self) -> usize {
+        self.writes().filter(|write| write % 2 == 0).count()
+    }
+
     pub fn has(&self, write: u32) -> bool {
         self.writes().any(|it| it == write)
     }

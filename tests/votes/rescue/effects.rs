@@ -1,5 +1,6 @@
 //! What each action does to the world. This follows `rescue/commands.rs`.
 
+use super::consul::ALL;
 use super::disk::Raft;
 use super::look::{ip, ordinal};
 use super::world::{SERVERS, World};
@@ -17,14 +18,11 @@ impl World {
                     saved[at] = Some(self.raft(at).clone());
                 }
             }
-            Action::Adopt { servers, source } => {
-                for at in servers.iter().map(|it| ordinal(it)) {
-                    let server = &mut self.servers[at];
-                    server.disk.set_aside();
-                    server.disk.raft = saved[ordinal(source)].clone().unwrap();
-                    server.stop();
-                }
-            }
+            Action::Adopt {
+                servers,
+                stopped,
+                source,
+            } => self.adopt(servers, stopped, saved[ordinal(source)].as_ref().unwrap()),
             Action::RemoveFile { server, .. } => {
                 self.servers[ordinal(server)].fault = None;
                 self.restart_after_change(ordinal(server));
@@ -38,8 +36,11 @@ impl World {
                     self.join(ordinal(server), hub.unwrap());
                 }
             }
-            Action::Undo { revision, servers } => {
-                self.revisions.newest = *revision;
+            Action::Undo {
+                revision, servers, ..
+            } => {
+                let mut numbers = self.revision_numbers.iter();
+                self.set_revision(*numbers.find(|(_, it)| *it == revision).unwrap().0);
                 for at in servers.iter().map(|it| ordinal(it)) {
                     if !self.servers[at].is_out_of_reach() {
                         self.delete_pod(at);
@@ -52,12 +53,51 @@ impl World {
             }
             Action::ReplaceDisk(server) => self.delete_claim(ordinal(server)),
             Action::Lead { server, .. } => self.lead(ordinal(server)),
+            // The new cluster has another ID, so convene starts no earlier data.
+            Action::RemoveMarker => {
+                self.recoveries += 1;
+                self.servers.iter_mut().for_each(|it| it.unmounted = None);
+            }
             Action::RemovePeer(id) => {
                 let leader = self.leaders()[0];
                 return self.remove_peer(leader, id.parse().unwrap());
             }
             Action::NewToken => self.setup.hides_facts = false,
             other => panic!("nothing in this world calls for {other:?}"),
+        }
+        self.expire();
+        true
+    }
+
+    /// One server after the other gets the data and starts, while the leaders go on.
+    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &Raft) {
+        for server in stopped {
+            self.servers[ordinal(server)].stop();
+        }
+        for at in servers.iter().map(|it| ordinal(it)) {
+            let server = &mut self.servers[at];
+            server.disk.set_aside();
+            server.disk.raft = data.clone();
+            server.stop();
+            self.start(at);
+            self.expire();
+            for leader in 0..SERVERS {
+                if self.leads(leader) {
+                    self.replicate(leader, ALL);
+                }
+            }
+        }
+    }
+
+    /// Takes back what an action has changed in the StatefulSet. Returns whether there was a change.
+    pub fn revert(&mut self, before: &Self) -> bool {
+        if self.replicas != before.replicas {
+            self.scale(before.replicas);
+        } else if self.revisions.newest != before.revisions.newest {
+            self.set_revision(before.revisions.newest);
+            self.delete_pod(self.replicas - 1);
+        } else {
+            return false;
         }
         self.expire();
         true

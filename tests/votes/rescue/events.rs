@@ -41,6 +41,14 @@ pub enum Event {
     GoodRollout,
     /// The server loses its disk, does not find the others, and forms a cluster of its own.
     Secede(usize),
+    /// Somebody copies the disks.
+    Backup(Vec<usize>),
+    /// The disks go back to those copies.
+    Restore(Vec<usize>),
+    /// From now on, a program takes back what a rescue changes in the StatefulSet.
+    SelfHeal,
+    /// The servers get `bootstrap_expect=1`.
+    ExpectOne,
 }
 
 impl World {
@@ -67,6 +75,10 @@ impl World {
             Event::BadRollout => self.roll_out(false),
             Event::GoodRollout => self.roll_out(true),
             Event::Secede(at) => self.each(&[*at], Self::secede),
+            Event::Backup(all) => self.each(all, Self::back_up),
+            Event::Restore(all) => self.each(all, Self::restore),
+            Event::SelfHeal => self.self_heals = true,
+            Event::ExpectOne => self.bootstraps_alone = true,
         }
         self.expire();
     }
@@ -94,6 +106,18 @@ impl World {
         server.disk = Disk::default();
         server.fault.take_if(|it| *it == Fault::OffTooLong);
         server.stop();
+    }
+
+    fn back_up(&mut self, at: usize) {
+        self.servers[at].copy = Some(self.servers[at].disk.clone());
+    }
+
+    fn restore(&mut self, at: usize) {
+        let server = &mut self.servers[at];
+        if let Some(copy) = server.copy.take() {
+            (server.disk, self.has_older_copy) = (copy, true);
+            server.stop();
+        }
     }
 
     fn unmount(&mut self, at: usize) {
@@ -148,9 +172,10 @@ impl World {
             return;
         }
         revisions.highest += 1;
-        revisions.newest = revisions.highest;
+        let newest = revisions.highest;
+        self.set_revision(newest);
         if is_good {
-            (revisions.current, revisions.good) = (revisions.newest, revisions.newest);
+            (self.revisions.current, self.revisions.good) = (newest, newest);
             (0..self.replicas).for_each(|at| self.delete_pod(at));
         } else {
             self.delete_pod(self.replicas - 1);

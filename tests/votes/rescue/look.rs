@@ -4,6 +4,7 @@ use super::world::{self, Fault, SERVERS, World};
 use convene::kube::LogLine;
 use convene::tools::cluster::{
     Agent, Claim, ClusterView, Disk, Known, Member, PodState, RaftServer, Rollout, Server, Storage,
+    Stored,
 };
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -42,8 +43,8 @@ impl World {
             rollout: Rollout {
                 current: Some(revisions.current.to_string()),
                 newest: Some(revisions.newest.to_string()),
-                numbers: (0..=revisions.highest)
-                    .map(|it| (it.to_string(), it))
+                numbers: (self.revision_numbers.iter())
+                    .map(|(name, number)| (name.to_string(), *number))
                     .collect(),
                 ..Rollout::default()
             },
@@ -91,6 +92,15 @@ impl World {
         if real.agent.is_some() && real.fault != Some(Fault::Slow) {
             server.agent = Known::Is(self.answers(at));
         }
+        server.settings.bootstraps_alone = self.bootstraps_alone;
+        if self.leads(at) && server.has_data() && !self.setup.hides_facts {
+            let raft = self.raft(at);
+            server.stored = Some(Stored {
+                keys: raft.keys(),
+                services: raft.writes().count() - raft.keys(),
+                ..Stored::default()
+            });
+        }
         server
     }
 
@@ -105,6 +115,7 @@ impl World {
                 has_source: false,
                 volume: Some(String::new()),
                 nodes: Known::Is(None),
+                is_replaceable: true,
             }),
         }
     }
@@ -130,7 +141,8 @@ impl World {
     pub fn answers(&self, at: usize) -> Agent {
         let (raft, pool) = (self.raft(at), self.pool(at));
         let leader = self.leader_of(at);
-        let has_id = self.setup.has_connect && !raft.is_empty();
+        // A server that has seen no leader since its start may not tell.
+        let has_id = self.setup.has_connect && leader.is_some();
         let mut agent = Agent {
             leader: leader.map(|it| socket(self.servers[it].address())),
             peers: raft.peers().iter().map(|it| socket(it.address)).collect(),
@@ -147,7 +159,7 @@ impl World {
         if raft.is_empty() {
             return agent;
         }
-        agent.keys = Some(raft.writes().count());
+        agent.keys = Some(raft.keys());
         agent.raft = Some(Vec::from_iter(raft.peers().iter().map(|peer| {
             let member = (pool.iter()).find(|it| self.servers[**it].address() == peer.address);
             RaftServer {

@@ -27,6 +27,12 @@ pub enum Broken {
     NotWhole,
     /// 4: The rescue neither ends nor stops.
     Endless,
+    /// 5: An action has come before the data of a server that runs was saved.
+    Unsaved,
+    /// 5: A join that can lose nothing lets an older log win.
+    NothingWasUnknown,
+    /// 6: The rescue goes on after somebody has taken its change back.
+    Fights,
 }
 
 /// What becomes of a cluster without more help: when all faults heal, and when all servers then
@@ -73,6 +79,15 @@ impl World {
             harm: world.harm,
             works,
         }
+    }
+
+    /// Whether a write can be lost now, if no fault heals, whichever server is the first candidate.
+    pub fn is_at_risk(&self) -> bool {
+        (0..SERVERS).any(|first| {
+            let mut world = self.clone();
+            world.settle(first);
+            world.harm.is_some()
+        })
     }
 
     fn works(&mut self) -> bool {

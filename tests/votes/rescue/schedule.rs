@@ -131,3 +131,63 @@ fn accident(random: &mut Rng, size: usize) -> Event {
         _ => Event::Secede(random.usize(..size)),
     }
 }
+
+/// Draws a schedule in which something rare happens too: disks go back in time, the person gives up
+/// disks that are only not mounted, chooses one of two clusters, or a program reverts steps.
+pub fn rare_moves(random: &mut Rng, setup: Setup) -> Vec<Move> {
+    let (size, all) = (setup.size, ALL.to_vec());
+    let servers = some(random, size);
+    let (mut events, names) = match random.u8(..4) {
+        0 => {
+            let mut events = vec![Event::Backup(all.clone())];
+            events.extend((0..random.usize(1..4)).map(|_| daily(random, size)));
+            events.extend([
+                Event::Write(all.clone()),
+                Event::BreakJoinList,
+                Event::Restore(servers),
+                Event::DeletePods(all),
+            ]);
+            (events, Names::Nobody)
+        }
+        // Without a claim, there is no fence for such a disk.
+        1 if setup.storage == Storage::Claim => (vec![Event::Unmount(servers)], Names::Empty),
+        2 => {
+            let stray = random.usize(..size);
+            let others = (0..size).filter(|at| *at != stray).collect();
+            let names = [
+                Names::Nobody,
+                Names::These(vec![stray]),
+                Names::These(others),
+            ];
+            let mut events = vec![
+                Event::Secede(stray),
+                Event::Restart(all.clone()),
+                Event::Settle(random.usize(..size)),
+            ];
+            events.extend(vec![Event::Write(all); random.usize(..3)]);
+            (events, random.choice(names).unwrap())
+        }
+        _ => {
+            let changes = [Event::BadRollout, Event::Scale(random.usize(..size))];
+            (
+                vec![Event::SelfHeal, random.choice(changes).unwrap()],
+                Names::Nobody,
+            )
+        }
+    };
+    if random.u8(..3) == 0 {
+        events.push(accident(random, size));
+    }
+    events.push(Event::Kubelet);
+    let mut moves = Vec::from_iter(events.into_iter().map(Move::World));
+    moves.push(Move::Begin(0, names));
+    for _ in 0..random.usize(..5) {
+        moves.push(match random.u8(..6) {
+            0 => Move::Fail(0),
+            1 => Move::World(Event::Settle(random.usize(..size))),
+            _ => Move::Look(0),
+        });
+    }
+    moves.push(Move::Finish(0));
+    moves
+}

@@ -27,14 +27,15 @@ pub enum Move {
     Finish(usize),
 }
 
-/// What the person writes after `--lost`. That is never a disk that is only not mounted, or a
-/// server on a node that still runs.
+/// What the person writes after `--lost`. That is never a server on a node that still runs.
 #[derive(Debug, Clone)]
 pub enum Names {
     Nobody,
     /// The servers whose disks are empty or damaged, or on a node that is gone.
     Broken,
     These(Vec<usize>),
+    /// The servers that look empty. Only here, a disk is named that is only not mounted.
+    Empty,
 }
 
 /// Why a schedule ends early.
@@ -67,6 +68,8 @@ pub enum Limit {
     /// A majority has its data, but elects nobody: a voter has missed that the newest server has
     /// joined. Nothing is lost. The rescue goes on only if the person names that voter too.
     StaleVoter,
+    /// A disk has gone back in time. Then only the fifth and the sixth property hold.
+    OlderCopy,
 }
 
 struct Rescue {
@@ -75,6 +78,9 @@ struct Rescue {
     saved: Saved,
     /// The named servers that the rescue has not yet seen empty.
     given_up: Vec<usize>,
+    /// The servers that the rescue has seen without data, or has given other data.
+    begun_again: BTreeSet<usize>,
+    is_reverted: bool,
 }
 
 pub struct Trial {
@@ -113,7 +119,7 @@ impl Trial {
     /// All faults heal. The person rescues what is still broken, and then all servers restart.
     pub fn conclude(&mut self) -> Result<(), End> {
         self.rescues = [None, None];
-        self.world.setup.hides_facts = false;
+        (self.world.setup.hides_facts, self.world.self_heals) = (false, false);
         self.happen(&Event::Heal(ALL.to_vec()))?;
         self.happen(&Event::Settle(2))?;
         if !self.world.is_whole() && self.world.must_be_rescued() {
@@ -186,14 +192,17 @@ impl Trial {
                         || matches!(server.fault, Some(Fault::NodeOff | Fault::Pending))
                 }
                 Names::These(servers) => servers.contains(at),
+                Names::Empty => *at < self.world.replicas && server.disk.raft.is_empty(),
             };
             is_named
                 && (*at < self.world.replicas || server.claim.is_some())
-                && server.unmounted.is_none()
+                && (server.unmounted.is_none() || matches!(names, Names::Empty))
                 && server.fault != Some(Fault::KubeletOff)
         }));
         for at in &given_up {
-            self.world.servers[*at].disk.raft.is_given_up = true;
+            let server = &mut self.world.servers[*at];
+            let disk = server.unmounted.as_mut().unwrap_or(&mut server.disk);
+            disk.raft.is_given_up = true;
         }
         self.rescues[terminal] = Some(Rescue {
             request: Request {
@@ -205,6 +214,8 @@ impl Trial {
             history: None,
             saved: Saved::default(),
             given_up,
+            begun_again: BTreeSet::new(),
+            is_reverted: false,
         });
     }
 
@@ -237,8 +248,10 @@ impl Trial {
             let is_seen = view
                 .server(NAMES[*at])
                 .is_some_and(|it| it.agent.get().is_some());
-            !(is_seen && self.world.raft(*at).is_empty())
+            !(is_seen && self.world.servers[*at].real_disk().raft.is_empty())
         });
+        let empty = (0..SERVERS).filter(|at| self.world.raft(*at).is_empty());
+        rescue.begun_again.extend(empty);
         let mut history = (rescue.history.take()).unwrap_or_else(|| begin(&view, &rescue.request));
         history.see(&view);
         let next = self.rules.next(&view, &rescue.request, &history);
@@ -279,9 +292,58 @@ impl Trial {
         Ok(None)
     }
 
-    /// Carries out a step, and checks the first three properties. Returns whether its commands
-    /// succeed.
+    /// Carries out a step, and checks the last two properties. Returns whether its commands succeed.
     fn take(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
+        if rescue.is_reverted {
+            return Err(End::Broken(Broken::Fights));
+        }
+        let has_unsaved = (0..SERVERS).any(|at| {
+            let server = &self.world.servers[at];
+            let can_be_read = server.agent.is_some() && !server.is_out_of_reach();
+            can_be_read && rescue.saved[at].is_none() && !rescue.begun_again.contains(&at)
+        });
+        if has_unsaved && !matches!(step.action, Action::Save(_) | Action::NewToken) {
+            return Err(End::Broken(Broken::Unsaved));
+        }
+        let before = self.world.clone();
+        let is_done = self.carry_out(step, rescue);
+        if self.world.has_older_copy
+            && matches!(
+                (&step.action, &step.loss),
+                (Action::Join { .. }, Loss::Nothing)
+            )
+            && self.world.is_at_risk()
+            && !before.is_at_risk()
+        {
+            return Err(End::Broken(Broken::NothingWasUnknown));
+        }
+        let replaced = match &step.action {
+            Action::Adopt { servers, .. } => servers.as_slice(),
+            Action::SetAside(server) | Action::ReplaceDisk(server) => std::slice::from_ref(server),
+            _ => &[],
+        };
+        rescue
+            .begun_again
+            .extend(replaced.iter().map(|it| ordinal(it)));
+        if self.world.self_heals {
+            rescue.is_reverted = self.world.revert(&before);
+            self.reached
+                .extend(rescue.is_reverted.then(|| "Reverted".to_owned()));
+        }
+        is_done
+    }
+
+    /// Returns how a schedule ends, if only some properties can hold in its world.
+    pub fn excuse(&self, end: End) -> End {
+        match end {
+            End::Broken(Broken::Unsaved | Broken::NothingWasUnknown | Broken::Fights) => end,
+            _ if self.world.has_older_copy => End::Limit(Limit::OlderCopy),
+            _ => end,
+        }
+    }
+
+    /// Carries out a step, and checks the first three properties.
+    fn carry_out(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
         let kind = format!("{:?}", step.action);
         self.reached
             .extend(kind.split([' ', '(']).next().map(str::to_owned));
@@ -292,14 +354,14 @@ impl Trial {
         // A server that works goes on, even if the person has named it.
         let mut gone = rescue.given_up.clone();
         gone.retain(|at| self.world.leader_of(*at).is_none());
+        // The person has also given up the vote that such a server has with an empty directory.
+        if let Action::ReplaceDisk(server) = &step.action {
+            gone.push(ordinal(server));
+        }
         let before = self.world.fate(&gone);
         let hides_a_cluster = self.world.hides_a_cluster();
-        match &step.loss {
-            Loss::Writes(_) => self.world.give_up(&rescue.given_up),
-            Loss::Cluster(servers) => {
-                (self.world).give_up(&Vec::from_iter(servers.iter().map(|it| ordinal(it))));
-            }
-            _ => {}
+        if matches!(step.loss, Loss::Writes(_) | Loss::Cluster(_)) {
+            self.world.give_up(&rescue.given_up);
         }
         let is_done = self.world.carry_out(&step.action, &mut rescue.saved);
         if let Action::SetAside(server) | Action::ReplaceDisk(server) = &step.action {
@@ -333,7 +395,7 @@ impl Trial {
 
     fn check(&self, step: &Step, request: &Request) -> Result<(), Broken> {
         let may_lose = match &step.action {
-            Action::Lead { .. } | Action::ReplaceDisk(_) => true,
+            Action::Lead { .. } | Action::ReplaceDisk(_) | Action::RemoveMarker => true,
             Action::SetAside(server) => request.lost.contains(server),
             _ => false,
         };
@@ -350,6 +412,9 @@ impl Trial {
             if self.world.has_rival(ordinal(server)) {
                 return Err(Broken::Rival);
             }
+        }
+        if let (Action::Adopt { .. }, Some(harm)) = (&step.action, self.world.harm) {
+            return Err(Broken::Lost(harm));
         }
         if !self.world.keeps_all_writes() {
             return Err(Broken::Destroyed);

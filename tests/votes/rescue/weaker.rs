@@ -1,9 +1,9 @@
-//! The rules of the first release. Each one deceives today's rules, or replaces their step.
+//! Rules that earlier releases had. Each one deceives today's rules, or replaces their step.
 
 use super::events::Event;
 use super::trial::Move;
 use super::world::{Fault, World};
-use convene::tools::cluster::{ClusterView, Known, PodState, Storage, Writes};
+use convene::tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
 use convene::tools::rescue::{Action, History, Loss, Next, Request, Step, next, plan};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -17,6 +17,20 @@ pub enum Rules {
     EmptyIsLost,
     StartsEveryClaim,
     UndoesEndedRollout,
+    /// Data is saved before it is replaced, but not before a join or a start.
+    SavesLate,
+    /// All servers join at once, wherever their logs end.
+    JoinsAll,
+    /// Of two clusters, the one with more keys stays.
+    CountsKeys,
+    /// The servers of a cluster get other data one by one, while their leader runs.
+    ReplacesWhileRunning,
+    /// A server is emptied without a look at how it then starts.
+    IgnoresExpect,
+    /// A server that looks empty keeps its claim.
+    KeepsClaims,
+    /// A change that somebody has taken back is made again.
+    RepeatsChanges,
 }
 
 impl Rules {
@@ -36,6 +50,7 @@ impl Rules {
         let mut view = world.look();
         let best = view.best().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
+        let fewest = view.all().filter_map(|it| Some(it.stored?.keys)).min();
         for server in &mut view.servers {
             let at = server.ordinal as usize;
             match self {
@@ -57,6 +72,21 @@ impl Rules {
                 Self::UndoesEndedRollout if !server.is_down() && world.revisions.current > 0 => {
                     server.revision = Some((world.revisions.current - 1).to_string());
                 }
+                Self::JoinsAll => {
+                    if let Known::Is(agent) = &mut server.agent {
+                        agent.log_end = Some((1, 1));
+                    }
+                }
+                Self::CountsKeys => {
+                    let smallest = server.stored.as_mut().filter(|it| Some(it.keys) == fewest);
+                    smallest.into_iter().for_each(|it| *it = Stored::default());
+                }
+                Self::IgnoresExpect => server.settings.bootstraps_alone = false,
+                Self::KeepsClaims => {
+                    if let Storage::Claim(claim) = &mut server.storage {
+                        claim.is_replaceable = false;
+                    }
+                }
                 _ => {}
             }
         }
@@ -73,6 +103,24 @@ impl Rules {
                     reason: String::new(),
                     loss: Loss::Nothing,
                 })
+            }
+            Self::SavesLate => (plan(view, request, history).into_iter().flatten())
+                .find(|step| matches!(step.action, Action::Join { .. } | Action::Scale(_))),
+            Self::ReplacesWhileRunning => match next(view, request, history) {
+                Next::Do(mut step) => {
+                    if let Action::Adopt { stopped, .. } = &mut step.action {
+                        stopped.clear();
+                    }
+                    Some(step)
+                }
+                _ => None,
+            },
+            Self::RepeatsChanges => {
+                let mut history = history.clone();
+                history
+                    .done
+                    .retain(|done| matches!(done.action, Action::Save(_)));
+                return next(view, request, &history);
             }
             _ => None,
         };

@@ -2,6 +2,7 @@
 
 use super::consul::{ALL, Agent, Harm};
 use super::disk::{Disk, Entry, Raft};
+use std::collections::BTreeMap;
 
 /// The highest number of servers.
 pub const SERVERS: usize = 5;
@@ -82,6 +83,8 @@ pub struct Server {
     pub disk: Disk,
     /// The real disk, while it is not mounted.
     pub unmounted: Option<Disk>,
+    /// An earlier copy of the disk, outside of the cluster.
+    pub copy: Option<Disk>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -106,7 +109,15 @@ pub struct World {
     pub now: i64,
     pub replicas: usize,
     pub expect: usize,
+    /// Whether each empty server forms a cluster of its own.
+    pub bootstraps_alone: bool,
     pub revisions: Revisions,
+    /// The number of each revision. It changes when the StatefulSet returns to that revision.
+    pub revision_numbers: BTreeMap<i64, i64>,
+    /// Whether a program takes back each change that a rescue makes to the StatefulSet.
+    pub self_heals: bool,
+    /// Whether a disk has gone back in time. Raft promises nothing then.
+    pub has_older_copy: bool,
     pub servers: [Server; SERVERS],
     /// Whether `retry_join` finds the servers.
     pub has_join_list: bool,
@@ -162,7 +173,11 @@ impl World {
             now: DAY,
             replicas: setup.size,
             expect: setup.size,
+            bootstraps_alone: false,
             revisions: Revisions::default(),
+            revision_numbers: [(0, 0)].into(),
+            self_heals: false,
+            has_older_copy: false,
             servers: Default::default(),
             has_join_list: true,
             recoveries: 0,
@@ -237,6 +252,12 @@ impl World {
                 self.give_up(&[]);
             }
         }
+    }
+
+    pub fn set_revision(&mut self, revision: i64) {
+        let highest = self.revision_numbers.values().max().unwrap();
+        self.revision_numbers.insert(revision, highest + 1);
+        self.revisions.newest = revision;
     }
 
     pub fn write_peers_json(&mut self, at: usize) {

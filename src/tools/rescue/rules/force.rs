@@ -5,16 +5,13 @@
 
 use super::adopt::require_restartable;
 use super::join::is_all_lost;
-use super::situation::{Advice, Situation, owned};
+use super::rollout::with_expect;
+use super::situation::{Advice, ELECTION, Situation, owned};
 use super::start::{can_reach_disk, scale_by_hand};
 use crate::server::cluster::quorum::is_majority;
 use crate::tools::cluster::loss::{Data, Place};
-use crate::tools::cluster::{PodState, Server, Storage, Voter};
+use crate::tools::cluster::{PodState, Server, Storage, Voter, names};
 use crate::tools::rescue::action::{Action, Loss, Obstacle, Step};
-use k8s_openapi::jiff::SignedDuration;
-
-/// If the person gives up servers that answer with data, they get this long to elect a leader.
-const ELECTION: SignedDuration = SignedDuration::from_secs(30);
 
 pub fn force(now: &Situation) -> Advice {
     let view = now.view;
@@ -32,6 +29,11 @@ pub fn force(now: &Situation) -> Advice {
         return Err(Obstacle::person("no server that runs has data", advice));
     }
     let chosen = now.newest(&present)?;
+    // Of a server and the copies of its data, the server itself leads.
+    let original = present.iter().find(|other| {
+        is_copy(now, chosen, other) && now.view.voters_of(other).iter().any(|it| it.is(other))
+    });
+    let chosen = original.map_or(chosen, |original| *original);
     let voters = view.voters_of(chosen);
     if now.has_majority(&voters) {
         return Ok(Vec::new());
@@ -46,19 +48,30 @@ pub fn force(now: &Situation) -> Advice {
         ));
     }
     let mut steps = fence_others(now, chosen)?;
+    let (new_claims, warning) = fence_unseen(now, chosen);
+    steps.extend(new_claims);
     let mut lost = owned(
         view.all()
             .filter(|server| now.data(server) != Data::Present),
     );
-    let outside = voters
+    let outside = voters.iter().filter(|voter| match view.server_of(voter) {
+        Some(server) => is_copy(now, server, chosen) && !lost.contains(&server.name),
+        None => true,
+    });
+    let outside: Vec<_> = outside.collect();
+    lost.extend(
+        outside
+            .into_iter()
+            .filter_map(|voter| voter.labels().next()),
+    );
+    let count = voters
         .iter()
-        .filter(|voter| view.server_of(voter).is_none());
-    lost.extend(outside.filter_map(|voter| voter.labels().next()));
-    let (server, count, all) = (chosen.name.clone(), present.len(), voters.len());
+        .filter(|voter| now.data_of_voter(voter) == Data::Present)
+        .count();
+    let (server, all) = (chosen.name.clone(), voters.len());
     let reason = format!(
         "only {count} of {all} voters have their data. {server} has the newest: make it the only \
-         member. \
-         The others join it"
+         member. The others join it{warning}"
     );
     let loss = Loss::Writes(lost.clone());
     steps.push(Action::Lead { server, lost }.because(reason).loses(loss));
@@ -79,7 +92,7 @@ fn require_all_accounted_for(
     }))?;
     let unknown: Vec<_> = voters
         .iter()
-        .filter(|voter| view.data_of_voter(voter, &now.named) == Data::Unknown)
+        .filter(|voter| now.data_of_voter(voter) == Data::Unknown)
         // The name of a server that runs with other data would give up that data too.
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
@@ -108,12 +121,12 @@ fn require_all_accounted_for(
 /// Returns the steps after which only `chosen` has data that can start.
 fn fence_others(now: &Situation, chosen: &Server) -> Advice {
     let view = now.view;
-    // convene starts no data that is older than the recovery in its marker.
-    let has_marker = chosen.uses_convene() && view.has_marker == Some(true);
+    let has_marker = has_marker(now, chosen);
     let mut others: Vec<_> = view
         .servers
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(now, other))
+        .filter(|other| !is_copy(now, other, chosen))
         .filter(|other| !has_marker || now.is_named(other))
         .collect();
     if others
@@ -147,6 +160,92 @@ fn fence_others(now: &Situation, chosen: &Server) -> Advice {
     Ok(steps)
 }
 
+/// Whether convene's marker is the fence: convene starts no data from before a recovery.
+fn has_marker(now: &Situation, chosen: &Server) -> bool {
+    chosen.uses_convene() && now.view.has_marker == Some(true)
+}
+
+/// Whether a server has the same log as `original`, but is none of its voters. Such a server can
+/// neither be elected nor vote.
+fn is_copy(now: &Situation, server: &Server, original: &Server) -> bool {
+    let voters = now.view.voters_of(original);
+    server.log_end().is_some()
+        && server.log_end() == original.log_end()
+        && now.view.voters_of(server) == voters
+        && !voters.iter().any(|voter| voter.reaches(server))
+}
+
+/// Gives new claims to the servers whose data was given up, but cannot be moved aside: it may only
+/// not be mounted, or is beyond the replicas. Returns these steps, and a warning about the servers
+/// for which that is impossible.
+fn fence_unseen(now: &Situation, chosen: &Server) -> (Vec<Step>, String) {
+    let (view, mut steps, mut unfenced) = (now.view, Vec::new(), Vec::new());
+    if has_marker(now, chosen) {
+        return (steps, String::new());
+    }
+    let unmounted = view
+        .servers
+        .iter()
+        .filter(|server| server.is_empty() && view.place(server) == Place::Doubtful)
+        .map(|server| (server, server.claim().is_some_and(|it| it.is_replaceable)));
+    // No Pod waits for a new volume there.
+    let beyond = view
+        .extra
+        .iter()
+        .filter(|server| server.state == PodState::Missing && server.claim().is_some())
+        .map(|server| (server, true));
+    for (server, is_possible) in unmounted.chain(beyond) {
+        let (name, action) = (&server.name, Action::ReplaceDisk(server.name.clone()));
+        if !now.is_named(server) {
+            continue;
+        }
+        if !is_possible || now.history.is_spent(&action) {
+            unfenced.push(server);
+            continue;
+        }
+        let step = action.because(format!(
+            "you gave up the data of {name}, which may still be on its volume: keep the volume, \
+             but delete its claim, so that the data cannot return"
+        ));
+        steps.push(step.loses(Loss::Writes(vec![name.clone()])));
+    }
+    if unfenced.is_empty() {
+        return (steps, String::new());
+    }
+    let warning = format!(
+        ". Take care: if the old data of {} returns, it can erase all writes since this rescue. \
+         To prevent that, delete the directory raft from those disks before they are mounted again",
+        names(unfenced)
+    );
+    (steps, warning)
+}
+
+/// Fails if the server would form a cluster of its own once it has no data.
+fn require_joins_empty(now: &Situation, server: &Server) -> Result<(), Obstacle> {
+    let view = now.view;
+    let has_setting = if server.disk.get().is_some() {
+        server.settings.bootstraps_alone
+    } else {
+        view.all().any(|other| other.settings.bootstraps_alone)
+    };
+    // convene takes this setting back while a cluster exists.
+    if view.all().any(Server::uses_convene) || !has_setting && with_expect(view).is_none() {
+        return Ok(());
+    }
+    let what = format!(
+        "{} must begin again without data, but has bootstrap_expect=1, and would form a cluster \
+         of its own",
+        server.name
+    );
+    let advice = format!(
+        "Set bootstrap_expect to {}, and delete the Pod {} so that it gets this setting. Then run \
+         the rescue again.",
+        view.servers.len(),
+        server.name
+    );
+    Err(Obstacle::person(what, advice))
+}
+
 fn may_have_data(now: &Situation, server: &Server) -> bool {
     !server.is_empty() && now.view.place(server) != Place::Gone
 }
@@ -157,6 +256,7 @@ fn fence(now: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
     if matches!(server.state, PodState::Changing(_)) {
         return Err(Obstacle::time(format!("{name} {}", server.state.text())));
     }
+    require_joins_empty(now, server)?;
     let aside = Action::SetAside(name.clone());
     if !now.is_named(server) {
         require_restartable(server)?;
@@ -211,4 +311,28 @@ pub fn fence_named(now: &Situation) -> Advice {
         now.require_known(&view.servers)?;
     }
     Ok(steps)
+}
+
+/// With convene, empty servers form no cluster while the marker says that there is one.
+pub fn new_cluster(now: &Situation) -> Advice {
+    let view = now.view;
+    let all_wait = view
+        .servers
+        .iter()
+        .all(|server| server.uses_convene() && server.is_empty() && server.is_down());
+    let is_removed = now
+        .history
+        .successes()
+        .any(|it| *it == Action::RemoveMarker);
+    if view.has_marker != Some(true) || now.named.is_empty() || is_removed {
+        return Ok(Vec::new());
+    }
+    if !all_wait || !is_all_lost(now) {
+        return Ok(Vec::new());
+    }
+    let step = Action::RemoveMarker.because(
+        "you gave up all data, but the cluster marker says that a cluster exists: delete the \
+         marker, so that a new cluster forms",
+    );
+    Ok(vec![step.loses(Loss::Writes(owned(&view.servers)))])
 }

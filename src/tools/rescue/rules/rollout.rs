@@ -39,6 +39,7 @@ pub fn undo(now: &Situation) -> Advice {
     let Some(&revision) = good.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
     };
+    let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
     let what = format!(
         "out since the StatefulSet was changed: {}",
         names(new.iter().copied())
@@ -58,10 +59,14 @@ pub fn undo(now: &Situation) -> Advice {
             "A new Pod would lose its data, so take the change back by hand.",
         ));
     }
-    let servers = owned(new);
-    Ok(vec![
-        Action::Undo { revision, servers }.because(format!("{what}. Take the change back")),
-    ])
+    let unread = names(new.iter().copied().filter(|it| it.disk.get().is_none()));
+    let undo = Action::Undo {
+        from,
+        revision,
+        servers: owned(new),
+    };
+    let step = undo.because(format!("{what}. Take the change back"));
+    Ok(vec![now.starting(step, &unread)])
 }
 
 /// Servers that each start as a cluster of their own are never added to one. Replaces one Pod at a

@@ -4,13 +4,16 @@ use crate::server::cluster::quorum::is_majority;
 use crate::tools::cluster::loss::Data;
 use crate::tools::cluster::newest::newest;
 use crate::tools::cluster::{ClusterView, PodState, Server, Voter, names};
-use crate::tools::rescue::action::{Needs, Obstacle, Step};
+use crate::tools::problems::known_cause;
+use crate::tools::rescue::action::{Loss, Needs, Obstacle, Step};
 use crate::tools::rescue::history::{History, Request};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
 /// How long a container may run until its agent answers.
 const START_TIME: SignedDuration = SignedDuration::from_secs(30);
+/// How long servers that can elect a leader may need for that.
+pub const ELECTION: SignedDuration = SignedDuration::from_secs(30);
 
 pub type Advice = Result<Vec<Step>, Obstacle>;
 
@@ -58,19 +61,53 @@ impl<'a> Situation<'a> {
             .collect()
     }
 
+    /// Returns the servers with data that this run has not saved. A disk may have data although
+    /// its agent does not say so.
     pub fn unsaved(&self) -> Vec<&'a Server> {
         self.view
-            .with_data()
+            .all()
+            .filter(|server| {
+                let has_raft = server.disk.get().is_some_and(|disk| disk.has_raft);
+                server.has_data() || has_raft && !server.is_empty()
+            })
             .filter(|server| self.history.saves(&server.name) == 0)
             .collect()
+    }
+
+    /// A server that has got a copy of the data is still not the voter that the person gave up.
+    pub fn data_of_voter(&self, voter: &Voter) -> Data {
+        let is_replaced = self.view.server_of(voter).is_some_and(|server| {
+            server.has_data() && !voter.is(server) && server.is_in(&self.request.lost)
+        });
+        if is_replaced {
+            return Data::Lost;
+        }
+        self.view.data_of_voter(voter, &self.named)
     }
 
     /// Whether the voters that run with their data can elect a leader.
     pub fn has_majority(&self, voters: &[Voter]) -> bool {
         let present = voters
             .iter()
-            .filter(|voter| self.view.data_of_voter(voter, &self.named) == Data::Present);
+            .filter(|voter| self.data_of_voter(voter) == Data::Present);
         is_majority(present.count(), voters.len())
+    }
+
+    /// Gives its loss to a step that starts servers. Without a leader, their disks take part in an
+    /// election before anybody has read them.
+    pub fn starting(&self, step: Step, unread: &str) -> Step {
+        if unread.is_empty() || self.view.accepts_writes() {
+            return step;
+        }
+        step.loses(Loss::Unknown(format!(
+            "the data of {unread} was neither read nor saved"
+        )))
+    }
+
+    /// Whether a leader has had its time to appear, since the last one was seen or a step ended.
+    pub fn is_election_over(&self) -> bool {
+        let since = self.history.led_at.max(self.history.acted_at);
+        !self.view.is_within(ELECTION, since)
     }
 
     pub fn is_starting(&self, server: &Server) -> bool {
@@ -125,13 +162,22 @@ impl<'a> Situation<'a> {
             if server.is_empty() {
                 what += ": was its disk wiped, or is it only not mounted?";
             }
+            if let Some(cause) = known_cause(self.view, server) {
+                what += &format!(": {cause}");
+            }
         }
-        let lost = owned(unknown.iter().copied()).join(",");
-        let mut advice = "Bring their data back.".to_owned();
+        let has_cause = (unknown.iter()).any(|server| known_cause(self.view, server).is_some());
         // To give up the last servers that may have data helps nobody.
-        if self.view.all().any(Server::has_data) || unknown.iter().all(|server| server.is_empty()) {
-            advice += &format!(" Only if it is lost for ever, name them: --lost={lost}");
-        }
+        let can_go_on =
+            self.view.all().any(Server::has_data) || unknown.iter().all(|server| server.is_empty());
+        let advice = if has_cause {
+            "Nothing says that their data is lost. Remove that cause first.".to_owned()
+        } else if can_go_on {
+            let lost = owned(unknown.iter().copied()).join(",");
+            format!("Bring their data back. Only if it is lost for ever, name them: --lost={lost}")
+        } else {
+            "Bring their data back.".to_owned()
+        };
         let obstacle = Obstacle::person(what, advice);
         let mut silent = unknown
             .iter()

@@ -33,8 +33,9 @@ pub fn repair(now: &Situation) -> Advice {
                 "{} does not start because of {file}, which has no data: remove it",
                 server.name
             );
+            let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
             let server = server.name.clone();
-            steps.push(Action::RemoveFile { server, file }.because(reason));
+            steps.push(now.starting(Action::RemoveFile { server, file }.because(reason), &unread));
         }
     }
     Ok(steps)
@@ -75,7 +76,10 @@ pub fn create_pods(now: &Situation) -> Advice {
                 "Kubernetes waits before it creates {}: create the Pod now",
                 server.name
             );
-            Action::CreatePod(server.name.clone()).because(reason)
+            now.starting(
+                Action::CreatePod(server.name.clone()).because(reason),
+                &server.name,
+            )
         })
         .collect())
 }
@@ -104,8 +108,11 @@ pub fn place(now: &Situation) -> Advice {
                 "{} may not share a node, and finds no other: start it on {node}",
                 server.name
             );
-            let server = server.name.clone();
-            steps.push(Action::Place { server, node }.because(reason));
+            let place = Action::Place {
+                server: server.name.clone(),
+                node,
+            };
+            steps.push(now.starting(place.because(reason), &server.name));
         }
     }
     Ok(steps)
@@ -165,9 +172,8 @@ pub fn scale(now: &Situation) -> Advice {
         );
         return Err(Obstacle::person(what, advice));
     }
-    Ok(vec![
-        Action::Scale(last.ordinal - view.first_ordinal + 1).because(what),
-    ])
+    let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(what);
+    Ok(vec![now.starting(step, &names(needed))])
 }
 
 /// Without a server, nobody lists voters. So start only the first, which then does.
@@ -186,7 +192,8 @@ fn scale_from_zero(now: &Situation) -> Advice {
         }
         _ => {
             let reason = format!("{what}: start the first server, which says who else votes");
-            Ok(vec![Action::Scale(1).because(reason)])
+            let step = Action::Scale(1).because(reason);
+            Ok(vec![now.starting(step, "the stopped servers")])
         }
     }
 }

@@ -1,0 +1,182 @@
+//! Builds logs and snapshots as Consul writes them.
+
+use super::*;
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+const KEY_COMMAND: u8 = 2;
+const PAGE: usize = 4096;
+
+/// An entry's index, type and data.
+type Logged = (u8, u64, Vec<u8>);
+
+struct Bytes<'a>(&'a [u8]);
+
+impl serde::Serialize for Bytes<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+fn packed(value: &Value) -> Vec<u8> {
+    rmp_serde::to_vec_named(value).unwrap()
+}
+
+fn servers(id: &str) -> Value {
+    json!({"Servers": [{"Suffrage": 0, "ID": id, "Address": "10.0.0.1:8300"}]})
+}
+
+fn key(value: &[u8]) -> Vec<u8> {
+    let entry = BTreeMap::from([("ClusterID", Bytes(value)), ("Value", Bytes(value))]);
+    [vec![KEY_COMMAND], rmp_serde::to_vec(&entry).unwrap()].concat()
+}
+
+/// The log of a cluster whose last entry writes a key.
+fn log_of(cluster: &str, value: &[u8]) -> Vec<Logged> {
+    let settings = packed(&json!({"Op": "set-config", "Config": {"ClusterID": cluster}}));
+    vec![
+        (1, CONFIGURATION, packed(&servers("first"))),
+        (2, COMMAND, [vec![CA_COMMAND], settings].concat()),
+        (3, CONFIGURATION, packed(&servers(cluster))),
+        (4, COMMAND, key(value)),
+    ]
+}
+
+fn segment(log: &[Logged]) -> Vec<u8> {
+    let mut bytes = 0x58eb_6b0d_u64.to_le_bytes().to_vec();
+    bytes.resize(32, 0);
+    for (index, kind, data) in log {
+        let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
+        let payload = [&[*index, 1, *kind as u8], &length[..], &[0], data].concat();
+        bytes.extend([1, 0, 0, 0]);
+        bytes.extend((payload.len() as u32).to_le_bytes());
+        bytes.extend(payload);
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        bytes.extend([3, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]);
+    }
+    bytes.extend([0; 64]);
+    bytes
+}
+
+fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+    let mut page = [[0; 8], [2, 0, pairs.len() as u8, 0, 0, 0, 0, 0]].concat();
+    let mut data = Vec::new();
+    for (position, (key, value)) in pairs.iter().enumerate() {
+        let distance = 16 * (pairs.len() - position) + data.len();
+        for number in [0, distance, key.len(), value.len()] {
+            page.extend((number as u32).to_le_bytes());
+        }
+        data.extend([&key[..], value].concat());
+    }
+    page.extend(data);
+    page.resize(page.len().next_multiple_of(PAGE), 0);
+    page[12] = (page.len() / PAGE - 1) as u8;
+    page
+}
+
+fn database(log: &[Logged]) -> Vec<u8> {
+    let mut description = vec![0; 2 * PAGE];
+    description[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
+    (description[25], description[32]) = ((PAGE >> 8) as u8, 2);
+    let bucket = [3_u64.to_le_bytes(), [0; 8]].concat();
+    let entries = Vec::from_iter(log.iter().map(|(index, kind, data)| {
+        let data = rmp_serde::to_vec(&Bytes(data)).unwrap();
+        let numbers = [b"\xa5Index", &[*index][..], b"\xa4Type", &[*kind as u8]].concat();
+        (
+            vec![*index],
+            [b"\x83\xa4Data", &data[..], &numbers].concat(),
+        )
+    }));
+    [
+        description,
+        leaf(&[(b"logs".into(), bucket)]),
+        leaf(&entries),
+    ]
+    .concat()
+}
+
+fn state(cluster: &str, value: &[u8]) -> Vec<u8> {
+    let settings = packed(&json!({ "ClusterID": cluster }));
+    let header = packed(&json!({"LastIndex": 9}));
+    [header, key(value), vec![CA_RECORD], settings, key(value)].concat()
+}
+
+/// The files of a cluster, in each form that Consul has.
+fn forms(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
+    let meta = json!({"Term": 2, "Index": 9, "Configuration": servers(cluster)});
+    [
+        vec![("wal/1.wal", segment(&log_of(cluster, value)))],
+        vec![("raft.db", database(&log_of(cluster, value)))],
+        vec![
+            ("snapshots/2-9/meta.json", meta.to_string().into()),
+            ("snapshots/2-9/state.bin", state(cluster, value)),
+            // The log from before a snapshot was restored.
+            ("raft.db", database(&log_of("earlier", value))),
+        ],
+    ]
+}
+
+/// Returns the node IDs of the peers, and the cluster's ID.
+fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, bytes) in files {
+        let path = directory.path().join("raft").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    let found = RaftFiles::read(directory.path()).unwrap();
+    let ids = found.peers.into_iter().map(|peer| peer.id);
+    (ids.collect(), found.cluster_id)
+}
+
+fn noise() -> impl Strategy<Value = Vec<u8>> {
+    prop::collection::vec(any::<u8>(), 0..40)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn no_value_changes_what_is_read(before in noise(), form in 0..3_usize, after in noise()) {
+        let other = forms("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
+        let copy = other[form].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+        for files in forms("own", &[before, copy, after].concat()) {
+            prop_assert_eq!(read(&files), (vec!["own".to_owned()], Some("own".to_owned())));
+        }
+    }
+
+    #[test]
+    fn a_damaged_file_is_read_without_a_crash(at in 0..300_usize, page in 0..4_usize, noise in noise()) {
+        for mut files in forms("own", b"") {
+            for (_, bytes) in &mut files {
+                let at = (page * PAGE + at) % bytes.len();
+                bytes.splice(at..bytes.len().min(at + noise.len()), noise.clone());
+            }
+            prop_assert!(read(&files).0.len() <= 1);
+        }
+    }
+}
+
+#[test]
+fn entries_that_a_later_segment_replaces_do_not_count() {
+    assert_eq!(read(&[]), (Vec::new(), None));
+    let later = segment(&[(3, COMMAND, key(b""))]);
+    let files = [
+        ("wal/1.wal", segment(&log_of("own", b""))),
+        ("wal/3.wal", later),
+    ];
+    assert_eq!(read(&files).0, ["first"]);
+}
+
+#[test]
+fn the_database_of_a_real_server_is_read() {
+    let volume = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/run/format-1/volume");
+    let found = RaftFiles::read(&volume).unwrap();
+    let id = fs::read_to_string(volume.join("node-id")).unwrap();
+    assert!(found.peers.iter().any(|peer| peer.id == id && peer.voter));
+}

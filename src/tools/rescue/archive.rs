@@ -1,0 +1,103 @@
+//! Says whether a file is complete, and whether it is a snapshot or a server's saved data.
+
+use flate2::bufread::MultiGzDecoder;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+/// The first bytes of a file that `gzip` has written.
+const GZIP: &[u8] = b"\x1f\x8b";
+/// The files in a snapshot, as `consul snapshot save` writes it.
+const SNAPSHOT: [&str; 3] = ["meta.json", "state.bin", "SHA256SUMS"];
+/// The size of a block of `tar`. Two empty ones end an archive.
+const BLOCK: u64 = 512;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Content {
+    Snapshot,
+    /// The directory `raft` of a server, as a rescue saves it.
+    SavedData,
+    Other,
+}
+
+/// Reads an archive of `tar`, which may be compressed. Fails unless it has its end.
+pub fn content(file: &Path) -> io::Result<Content> {
+    let mut file = BufReader::new(File::open(file)?);
+    let is_compressed = file.fill_buf()?.starts_with(GZIP);
+    let names = if is_compressed {
+        names(MultiGzDecoder::new(file))?
+    } else {
+        names(file)?
+    };
+    let has = |wanted: &&str| names.iter().any(|name| name == Path::new(wanted));
+    Ok(if is_compressed && SNAPSHOT.iter().all(has) {
+        Content::Snapshot
+    } else if names.iter().any(|name| name.starts_with("raft")) {
+        Content::SavedData
+    } else {
+        Content::Other
+    })
+}
+
+fn names(bytes: impl Read) -> io::Result<Vec<PathBuf>> {
+    let mut archive = tar::Archive::new(bytes);
+    let names = archive
+        .entries()?
+        .map(|entry| Ok(entry?.path()?.into_owned()))
+        .collect::<io::Result<_>>()?;
+    // The entries end at the first empty block. To read the rest also checks the sum of `gzip`.
+    if io::copy(&mut archive.into_inner(), &mut io::sink())? < BLOCK {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::{Compression, read::GzEncoder};
+
+    fn packed(names: &[&str]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for name in names {
+            let mut header = tar::Header::new_ustar();
+            // A log is mostly zeros, like the end of an archive.
+            header.set_size(2048);
+            archive
+                .append_data(&mut header, name, &[0; 2048][..])
+                .unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    fn compressed(bytes: &[u8]) -> Vec<u8> {
+        let mut result = Vec::new();
+        let mut encoder = GzEncoder::new(bytes, Compression::fast());
+        encoder.read_to_end(&mut result).unwrap();
+        result
+    }
+
+    fn content_of(bytes: &[u8]) -> Option<Content> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        content(file.path()).ok()
+    }
+
+    #[test]
+    fn only_a_whole_archive_has_a_content() {
+        let saved = packed(&["raft/peers.info", "raft/wal/1.wal"]);
+        for (bytes, expected) in [
+            (compressed(&packed(&SNAPSHOT)), Content::Snapshot),
+            (compressed(&packed(&SNAPSHOT[..2])), Content::Other),
+            (packed(&SNAPSHOT), Content::Other),
+            (compressed(&saved), Content::SavedData),
+            (saved, Content::SavedData),
+        ] {
+            assert_eq!(content_of(&bytes), Some(expected));
+            for length in (0..bytes.len()).step_by(8) {
+                assert_eq!(content_of(&bytes[..length]), None, "{length}");
+            }
+        }
+        assert_eq!(content_of(&compressed(b"[{\"key\": \"a\"}]")), None);
+    }
+}
