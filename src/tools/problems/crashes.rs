@@ -1,6 +1,8 @@
 //! Why a container has ended: for want of memory, or for a reason that its last lines name.
 
 use super::check::Finding;
+use super::diagnosis::probe_kills_servers;
+use super::fixes::doubled;
 use crate::consul::log::Logged;
 use crate::tools::cluster::{ClusterView, PodState, Server};
 use crate::tools::collect::pod::{is_out_of_memory, last_end};
@@ -41,13 +43,6 @@ pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// Returns twice a quantity of Kubernetes, such as `1.5Gi`.
-pub(super) fn doubled(quantity: &str) -> Option<String> {
-    let unit = quantity.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
-    let number: f64 = quantity.strip_suffix(unit)?.parse().ok()?;
-    Some(format!("{}{unit}", 2.0 * number))
-}
-
 /// Whether the kernel has ended the server's container for want of memory, and that is not over.
 pub(super) fn lacks_memory(view: &ClusterView, server: &Server) -> bool {
     last_end(server, &view.objects.container.name).is_some_and(|ended| {
@@ -71,8 +66,12 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
         return Some("its container cannot be created");
     }
     let mut harmless = HARMLESS.into_iter();
-    let (_, cause) = harmless.find(|(logged, _)| server.has_logged(*logged))?;
-    Some(cause)
+    if let Some((_, cause)) = harmless.find(|(logged, _)| server.has_logged(*logged)) {
+        return Some(cause);
+    }
+    let mut events = server.events.seen().iter();
+    let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
+    (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe ends it")
 }
 
 /// Returns the lines of a container's log that say why it has ended, as one line.

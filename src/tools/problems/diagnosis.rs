@@ -1,8 +1,7 @@
 //! Why servers that have their data do not work. Each check shows its evidence, and needs no token.
 
 use super::check::Finding;
-use super::crashes::doubled;
-use super::fixes::commented_out;
+use super::fixes::{commented_out, doubled};
 use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
 use crate::consul::log::Logged;

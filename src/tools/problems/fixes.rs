@@ -25,6 +25,13 @@ pub fn commented_out(commands: &str) -> String {
         .join("\n")
 }
 
+/// Returns twice a quantity of Kubernetes, such as `1.5Gi`.
+pub fn doubled(quantity: &str) -> Option<String> {
+    let unit = quantity.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
+    let number: f64 = quantity.strip_suffix(unit)?.parse().ok()?;
+    Some(format!("{}{unit}", 2.0 * number))
+}
+
 /// Returns the command by which the user calls this program. A server's container has no `kubectl`,
 /// so its program is needed on the user's machine.
 fn program() -> String {
