@@ -2,8 +2,8 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods, services, setup,
-    zones,
+    agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods, services,
+    setup, zones,
 };
 use crate::tools::cluster::ClusterView;
 
