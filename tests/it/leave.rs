@@ -158,6 +158,7 @@ fn leadership_avoids_a_server_that_has_just_returned() {
     for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let mut server = Server::new("consul-server-0");
+        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
         for (number, year) in [(0, 2000), (1, second), (2, third)] {
             let state = json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
             let status = json!({"containerStatuses": [{"name": "consul", "state": state}]});
@@ -166,7 +167,6 @@ fn leadership_avoids_a_server_that_has_just_returned() {
                 json!({"status": status}),
             );
         }
-        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
         kubernetes.terminate(&server.name);
         std::fs::create_dir(server.data.join("convene")).unwrap();
         let state = json!({"server": true, "outlives_pod": true}).to_string();
