@@ -37,7 +37,7 @@ pub struct Followers {
     pub healthy: BTreeSet<SocketAddr>,
     /// While a server receives the end of the log or applies it, nobody can write.
     pub behind: BTreeSet<SocketAddr>,
-    /// See [`RETURN_TIME`].
+    /// Connections to the Services of these servers can still hang.
     pub just_returned: BTreeSet<SocketAddr>,
 }
 
