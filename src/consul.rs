@@ -10,12 +10,14 @@ mod answers;
 mod client;
 pub mod gossip;
 pub mod log;
+pub mod quorum;
 pub mod remote;
 pub mod rpc;
 mod server_tls;
 mod services;
 pub mod sockets;
 pub mod stored;
+pub mod survivors;
 
 pub use access::Access;
 pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
@@ -390,6 +392,13 @@ impl Access {
             }
         }
     }
+}
+
+/// An environment variable. An empty one is treated as not set.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name)
+        .ok()
+        .filter(|value| !value.trim().is_empty())
 }
 
 /// Sends a request, and returns the body of the answer. `url` names the request in errors.

@@ -7,6 +7,8 @@ pub mod events;
 mod person;
 pub mod pod;
 pub mod restart_lock;
+pub mod stateful_set;
+pub mod this_pod;
 
 use crate::report::failure::{Failure, chain};
 use crate::report::reason::Reason;

@@ -34,6 +34,8 @@ pub mod volume;
 #[doc(hidden)]
 pub mod server;
 
+mod recover;
+
 pub mod controllers;
 pub mod tools;
 

@@ -16,16 +16,19 @@ pub mod source;
 
 use crate::consul::access::{Access, Tls};
 use crate::consul::sockets::Listeners;
+use crate::consul::variable;
 use crate::dns::Dns;
+use crate::kube::stateful_set::Ordinal;
+use crate::kube::this_pod::is_on_host_network;
 use crate::volume::{SavedDiscovery, State};
 use access::{access, http_addr, is_on_this_host, with_variables};
 use address::{address, host_ips, pod_ips, route_ip};
 use agent_command::AgentCommand;
-use agent_config::AgentConfig;
+use agent_config::{AgentConfig, DEFAULT_DATA_DIR, SERF_PORT, SERVER_PORT};
 use args::{AdoptVolume, DiscoveryArgs, StartArgs};
 use nix::sys::signal::Signal;
 use nix::unistd::gethostname;
-use pod::{is_on_host_network, namespace};
+use pod::namespace;
 use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value};
 use source::{Selector, Source};
@@ -33,13 +36,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-
-pub use pod::{Ordinal, is_in_pod};
-
-const SERVER_PORT: u16 = 8300;
-const SERF_PORT: u16 = 8301;
-/// The default data directory, which is that of Consul's image.
-pub const DEFAULT_DATA_DIR: &str = "/consul/data";
 
 /// A server votes and keeps the data; a client forwards requests to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,13 +111,6 @@ pub struct Config {
     pub adopt_volume: Option<AdoptVolume>,
     /// What could not be read or found out: one line each.
     pub warnings: Vec<String>,
-}
-
-/// An environment variable. An empty one is treated as not set.
-pub fn variable(name: &str) -> Option<String> {
-    std::env::var(name)
-        .ok()
-        .filter(|value| !value.trim().is_empty())
 }
 
 impl Config {
@@ -306,8 +295,8 @@ impl Config {
             expect: expect(&agent),
             access: access(&agent),
             pod_ips,
-            server_port: port(&agent, "ports.server").unwrap_or(SERVER_PORT),
-            serf_port: port(&agent, "ports.serf_lan").unwrap_or(SERF_PORT),
+            server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
+            serf_port: agent.port("ports.serf_lan").unwrap_or(SERF_PORT),
             nameservers: args.nameserver.clone(),
             dns,
             data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
@@ -452,10 +441,6 @@ impl Config {
             .map(|ip| SocketAddr::new(ip, self.server_port))
             .collect()
     }
-}
-
-fn port(agent: &AgentConfig, key: &str) -> Option<u16> {
-    agent.number(key)?.try_into().ok().filter(|port| *port > 0)
 }
 
 /// Whether a path is on a mounted volume, and not on the container's own file system. The path need

@@ -8,7 +8,7 @@ pub mod collect;
 pub mod inject;
 pub mod kubectl;
 pub mod problems;
-pub mod recover;
+
 pub mod rescue;
 pub mod show;
 mod zones;

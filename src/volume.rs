@@ -8,6 +8,7 @@ use crate::consul::Access;
 pub use crate::consul::RaftPeer;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
+use crate::settings::agent_command;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ const DIRECTORY: &str = "convene";
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](../how-it-works.md#the-agents-configuration).
-pub const RENDERED_CONFIG: &str = "convene/agent.json";
+pub const RENDERED_CONFIG: &str = agent_command::RENDERED_CONFIG;
 /// What convene remembers between two starts.
 pub const STATE: &str = "convene/state.json";
 /// A state file that was damaged, and that convene has replaced: see [a damaged state

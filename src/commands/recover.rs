@@ -4,11 +4,11 @@
 
 use super::started;
 use crate::cli::RecoverArgs;
+use crate::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::report::failure::Failure;
 use crate::report::reason::Code;
 use crate::server::context::Context;
 use crate::settings::Config;
-use crate::tools::recover::{accept_move, adopt, recover as recover_cluster};
 use crate::volume::State;
 use std::process::ExitCode;
 

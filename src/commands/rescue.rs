@@ -3,9 +3,9 @@
 
 use super::doctor::collector;
 use crate::cli::RescueArgs;
+use crate::consul::variable;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
-use crate::settings::variable;
 use crate::tools::rescue::{Request, rescue as rescue_cluster};
 use std::process::ExitCode;
 

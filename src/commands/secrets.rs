@@ -3,6 +3,7 @@
 
 use crate::cli::SecretsArgs;
 use crate::consul::access::Endpoint;
+use crate::consul::variable;
 use crate::controllers::secrets::{Secrets, SecretsConfig};
 use crate::dns::Host;
 use crate::kube::Kube;
@@ -10,7 +11,6 @@ use crate::report::failure::Failure;
 use crate::report::reason::Reason;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
-use crate::settings::variable;
 use std::process::ExitCode;
 
 /// The Service that selects all servers.

@@ -13,7 +13,7 @@ pub mod claims;
 pub mod ledger;
 pub mod marker;
 pub mod peers_json;
-pub mod quorum;
+
 pub mod ready;
 pub mod record;
 pub mod recovery;

@@ -7,7 +7,7 @@
 mod candidates;
 mod probe;
 
-pub use candidates::{OwnService, ordinals, pod_names, service_addresses, service_by_api};
+pub use candidates::{OwnService, service_addresses, service_by_api};
 pub use probe::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
 use crate::kube::Kube;

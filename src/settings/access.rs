@@ -2,9 +2,9 @@
 //! of Consul's CLI, which override it.
 
 use super::address::{address, interfaces};
-use super::agent_config::{AgentConfig, parse_bool};
-use super::{DEFAULT_DATA_DIR, port, variable};
-use crate::consul::access::{Access, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Tls, Token};
+use super::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
+use crate::consul::access::{Access, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
+use crate::consul::variable;
 use crate::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -30,7 +30,9 @@ pub(super) fn access(agent: &AgentConfig) -> Access {
                 listener_of = Some(agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into());
             }
             let name = ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string();
-            let port = port(agent, &format!("ports.{protocol}")).or(Some(default_port));
+            let port = agent
+                .port(&format!("ports.{protocol}"))
+                .or(Some(default_port));
             Endpoint::tcp(!has_http, Host { name, port }, "")
         }
     };
@@ -38,55 +40,13 @@ pub(super) fn access(agent: &AgentConfig) -> Access {
         local,
         listener_of,
         is_remote: false,
-        tls: tls(agent, "https"),
+        tls: agent.tls("https"),
         token: None,
         basic_auth: None,
         servers_name: agent.servers_name(),
-        servers_tls: servers_tls(agent),
+        servers_tls: agent.servers_tls(),
     };
     with_variables(access)
-}
-
-/// A TLS setting may be in the protocol's own section, in `tls.defaults`, or at the top level. The
-/// first one counts.
-fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
-    [
-        format!("tls.{protocol}.{key}"),
-        format!("tls.defaults.{key}"),
-        key.to_owned(),
-    ]
-}
-
-/// Returns the certificates of a protocol: `https` or `internal_rpc`.
-pub(super) fn tls(agent: &AgentConfig, protocol: &str) -> Tls {
-    let file = |key: &str| {
-        tls_keys(protocol, key)
-            .iter()
-            .find_map(|key| agent.text(key))
-            .map(PathBuf::from)
-    };
-    Tls {
-        ca_file: file("ca_file"),
-        ca_path: file("ca_path"),
-        cert_file: file("cert_file"),
-        key_file: file("key_file"),
-        ..Tls::default()
-    }
-}
-
-/// Returns the certificates for calls to other servers, if Consul itself calls them over TLS.
-pub(super) fn servers_tls(agent: &AgentConfig) -> Option<Tls> {
-    let is_set = |key: &str| {
-        tls_keys("internal_rpc", key)
-            .iter()
-            .find_map(|key| agent.boolean(key))
-            == Some(true)
-    };
-    let verify_name = is_set("verify_server_hostname");
-    (verify_name || is_set("verify_outgoing")).then(|| Tls {
-        unverified: !verify_name,
-        ..tls(agent, "internal_rpc")
-    })
 }
 
 pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {

@@ -5,17 +5,19 @@ mod running;
 
 pub use running::{RunningAgent, running_agent};
 
-use super::agent_config::{AgentConfig, Format, absolute, parse_bool};
+use super::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute, parse_bool};
 use super::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
-use super::{DEFAULT_DATA_DIR, variable};
+use crate::consul::variable;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
-use crate::volume::RENDERED_CONFIG;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
+
+/// The file below the data directory with the settings that convene adds.
+pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
 #[derive(Clone, Default)]
 pub struct AgentCommand {

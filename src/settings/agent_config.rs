@@ -4,12 +4,18 @@
 //! concatenated.
 
 use super::hcl;
+use crate::consul::access::Tls;
 use crate::uuid;
 use clap::ValueEnum;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
 use std::fmt;
 use std::path::{Path, PathBuf};
+
+pub const SERVER_PORT: u16 = 8300;
+pub const SERF_PORT: u16 = 8301;
+/// The default data directory, which is that of Consul's image.
+pub const DEFAULT_DATA_DIR: &str = "/consul/data";
 
 /// The language of a configuration file. The file's name ends with it, unless `-config-format` is
 /// set.
@@ -137,6 +143,43 @@ impl AgentConfig {
         }
     }
 
+    /// The port at `path`, unless it is turned off.
+    pub fn port(&self, path: &str) -> Option<u16> {
+        self.number(path)?.try_into().ok().filter(|port| *port > 0)
+    }
+
+    /// Returns the certificates of a protocol: `https` or `internal_rpc`.
+    pub fn tls(&self, protocol: &str) -> Tls {
+        let file = |key: &str| {
+            tls_keys(protocol, key)
+                .iter()
+                .find_map(|key| self.text(key))
+                .map(PathBuf::from)
+        };
+        Tls {
+            ca_file: file("ca_file"),
+            ca_path: file("ca_path"),
+            cert_file: file("cert_file"),
+            key_file: file("key_file"),
+            ..Tls::default()
+        }
+    }
+
+    /// Returns the certificates for calls to other servers, if Consul itself calls them over TLS.
+    pub fn servers_tls(&self) -> Option<Tls> {
+        let is_set = |key: &str| {
+            tls_keys("internal_rpc", key)
+                .iter()
+                .find_map(|key| self.boolean(key))
+                == Some(true)
+        };
+        let verify_name = is_set("verify_server_hostname");
+        (verify_name || is_set("verify_outgoing")).then(|| Tls {
+            unverified: !verify_name,
+            ..self.tls("internal_rpc")
+        })
+    }
+
     /// The servers that Consul joins: those of `retry_join` and of the older `start_join`.
     pub fn joins(&self) -> Vec<&str> {
         let lists = ["retry_join", "start_join"]
@@ -223,6 +266,16 @@ impl AgentConfig {
         }
         Ok(())
     }
+}
+
+/// A TLS setting may be in the protocol's own section, in `tls.defaults`, or at the top level. The
+/// first one counts.
+fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
+    [
+        format!("tls.{protocol}.{key}"),
+        format!("tls.defaults.{key}"),
+        key.to_owned(),
+    ]
 }
 
 fn is_needed(key: &str) -> bool {

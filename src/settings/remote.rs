@@ -1,9 +1,7 @@
 //! The settings of an agent in another container, as `convene doctor` and `convene rescue` need
 //! them.
 
-use super::access::{servers_tls, tls};
-use super::agent_config::{AgentConfig, Format};
-use super::{DEFAULT_DATA_DIR, SERVER_PORT, port};
+use super::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT};
 use crate::consul::access::{HTTP_PORT, HTTPS_PORT, Tls};
 use std::net::IpAddr;
 
@@ -42,9 +40,9 @@ impl Settings {
         let agent = super::agent_command::with_flags(config, flags.skip(1));
         let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
         let api_port = if has_http {
-            port(&agent, "ports.http").unwrap_or(HTTP_PORT)
+            agent.port("ports.http").unwrap_or(HTTP_PORT)
         } else {
-            port(&agent, "ports.https").unwrap_or(HTTPS_PORT)
+            agent.port("ports.https").unwrap_or(HTTPS_PORT)
         };
         Self {
             data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
@@ -54,9 +52,9 @@ impl Settings {
             bootstraps_alone: agent.bootstraps_alone(),
             has_default_token: agent.text("acl.tokens.default").is_some(),
             api_port,
-            api_tls: (!has_http).then(|| tls(&agent, "https")),
-            server_port: port(&agent, "ports.server").unwrap_or(SERVER_PORT),
-            servers_tls: servers_tls(&agent),
+            api_tls: (!has_http).then(|| agent.tls("https")),
+            server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
+            servers_tls: agent.servers_tls(),
         }
     }
 }

@@ -5,12 +5,11 @@
 //! |---|---|
 //! | who leads, and who votes? | `raft.rs` |
 //! | when is a disk lost? | `loss.rs` |
-//! | which server is the newest? | `newest.rs` |
 //! | are these two clusters? | `split.rs` |
 
 mod known;
 pub mod loss;
-pub mod newest;
+
 pub mod objects;
 mod raft;
 mod server;

@@ -7,6 +7,7 @@ use convene::cli::{Cli, example};
 use convene::report::metrics::Metrics;
 use convene::report::reason::Reason;
 use convene::tools::problems::CHECKS;
+use convene::volume::RENDERED_CONFIG;
 use serde::Deserialize;
 use std::fmt::Write;
 use std::fs;
@@ -265,9 +266,13 @@ fn files() -> String {
         "const DIRECTORY: &str = \"convene\";\n",
         "\n\n",
     );
-    let files = constants
-        .into_iter()
-        .map(|(item, comment)| vec![code(item.split('"').nth(1).unwrap()), comment]);
+    let files = constants.into_iter().map(|(item, comment)| {
+        let item = item.replace(
+            "agent_command::RENDERED_CONFIG",
+            &format!("{RENDERED_CONFIG:?}"),
+        );
+        vec![code(item.split('"').nth(1).unwrap()), comment]
+    });
     format!(
         "convene writes these files below the agent's data directory. Only `convene/archive` holds secrets, because Consul's data has tokens and gossip keys. So does the snapshot `recovery-*.snap`, which `convene recover` saves.\n\n{}",
         table(&["file", "content"], files)

@@ -7,6 +7,7 @@
 //! [`super::ledger`] decides what the marker says, and [`super::record`] writes it.
 
 use crate::consul::{RaftPeer, RaftServer};
+use crate::kube::stateful_set::marker_name;
 use crate::kube::{Error, Kube};
 use crate::uuid;
 use crate::volume::State;
@@ -91,10 +92,6 @@ pub struct Marker {
     pub object: Box<ConfigMap>,
 }
 
-pub fn name(stateful_set: &str) -> String {
-    format!("{stateful_set}-cluster")
-}
-
 /// Returns a new ID for a cluster or a node.
 pub fn new_id() -> String {
     uuid::random().unwrap_or_default()
@@ -114,7 +111,7 @@ impl Marker {
     /// unknown whether a cluster exists.
     pub async fn read(kube: &Kube, stateful_set: &str) -> Result<Option<Self>, Error> {
         Ok(kube
-            .get::<ConfigMap>(&name(stateful_set))
+            .get::<ConfigMap>(&marker_name(stateful_set))
             .await?
             .map(Self::from))
     }
@@ -134,7 +131,7 @@ impl Marker {
         ] {
             data.insert(key.to_owned(), value);
         }
-        object.metadata.name = Some(name(stateful_set));
+        object.metadata.name = Some(marker_name(stateful_set));
         object.metadata.namespace = Some(kube.namespace.clone());
         object.metadata.owner_references = Some(self.owners.clone());
         kube.write(&object).await

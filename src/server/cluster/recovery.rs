@@ -10,8 +10,8 @@
 
 use super::marker::Marker;
 use super::peers_json;
-use super::quorum::is_majority;
 use super::record::remember;
+use crate::consul::quorum::is_majority;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
 use crate::server::context::Context;

@@ -7,16 +7,15 @@
 
 use super::if_allowed;
 use super::marker::Marker;
-use super::quorum::needed;
 use super::record::record;
+use crate::consul::quorum::needed;
 use crate::consul::rpc::Connection;
 use crate::consul::{Access, AgentSelf, Error, RaftServer};
 use crate::kube;
+use crate::kube::stateful_set::{Ordinal, ordinals};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
 use crate::server::context::Context;
-use crate::server::peers::ordinals;
-use crate::settings::Ordinal;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -3,11 +3,12 @@
 use super::{Discovery, Peer};
 use crate::dns;
 use crate::kube::pod::{addresses, annotation, is_over, is_terminating};
+use crate::kube::stateful_set::{Ordinal, ordinals};
 use crate::kube::{self, Kube};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
+use crate::settings::Config;
 use crate::settings::source::{Host, Selector, Source};
-use crate::settings::{Config, Ordinal};
 use ::kube::ResourceExt;
 use futures_util::future::{OptionFuture, join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -144,26 +145,6 @@ async fn siblings(config: &Config, kube: Option<&Kube>) -> Result<Discovery, Any
         }
     }
     Ok(found)
-}
-
-/// A StatefulSet's first ordinal and its replicas.
-pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
-    let spec = stateful_set.spec.as_ref();
-    let start = spec
-        .and_then(|spec| spec.ordinals.as_ref()?.start)
-        .and_then(|start| start.try_into().ok());
-    let replicas = spec
-        .and_then(|spec| spec.replicas)
-        .and_then(|count| count.try_into().ok());
-    (start.unwrap_or(0), replicas.unwrap_or(1))
-}
-
-/// The names of the Pods that the StatefulSet `name` should have.
-pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
-    let (start, replicas) = ordinals(stateful_set);
-    (start..start.saturating_add(replicas))
-        .map(|ordinal| format!("{name}-{ordinal}"))
-        .collect()
 }
 
 /// Finds a Pod of the StatefulSet. Uses the Kubernetes API if possible, since a new Pod appears

@@ -11,14 +11,14 @@
 #[cfg(test)]
 mod tests;
 
+use crate::consul::quorum::is_majority;
 use crate::kube::events::Events;
+use crate::kube::stateful_set::{Ordinal, ordinals, pod_names};
 use crate::kube::{Error, Kube, pod};
 use crate::report::reason::Reason;
-use crate::server::cluster::quorum::is_majority;
 use crate::server::cluster::ready::leads;
 use crate::server::context::Context;
-use crate::server::peers::{ordinals, pod_names};
-use crate::settings::{Ordinal, Role};
+use crate::settings::Role;
 use ::kube::ResourceExt;
 use futures_util::future::{join_all, try_join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;

@@ -26,15 +26,16 @@
 
 mod join;
 
+use crate::consul::quorum::bootstrap_expect;
+use crate::kube::stateful_set::{Ordinal, marker_name};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
 use crate::server::cluster::ledger::Volume;
-use crate::server::cluster::marker::{self, MarkerStatus};
-use crate::server::cluster::quorum::bootstrap_expect;
+use crate::server::cluster::marker::MarkerStatus;
 use crate::server::peers::{Discovery, Peer, Status, View};
+use crate::settings::Config;
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
-use crate::settings::{Config, Ordinal};
 use crate::volume::{STATE, State};
 use join::join;
 pub use join::servers_with_data;
@@ -215,7 +216,7 @@ fn by_rules(facts: &Facts<'_>) -> Decision {
                 "waiting for another server to start with the cluster's data. This volume is \
                  empty, but the cluster marker says that a cluster exists. If the data of all \
                  servers is permanently lost, delete the marker: kubectl delete configmap {}",
-                marker::name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
+                marker_name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
             ),
         ),
         (false, false) => bootstrap(facts),

@@ -1,8 +1,8 @@
 //! Finds out why this server stops, and decides what the server does before it stops.
 
+use crate::kube::stateful_set::ordinals;
 use crate::kube::{self, Kube, pod};
 use crate::server::context::Context;
-use crate::server::peers::ordinals;
 use crate::settings::args::Leave;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;

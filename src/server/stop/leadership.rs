@@ -4,8 +4,8 @@
 use super::preconditions::other_voters;
 use crate::consul::rpc::{Connection, DataEnd, LogEnd};
 use crate::consul::{Access, Error, RaftServer};
+use crate::kube::stateful_set::Ordinal;
 use crate::kube::{Kube, pod};
-use crate::settings::Ordinal;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeSet;

@@ -1,8 +1,7 @@
 //! Finds the agents that run in this container or on this machine, and reads their commands.
 
-use super::{AgentCommand, Rendered};
-use crate::settings::DEFAULT_DATA_DIR;
-use crate::volume::RENDERED_CONFIG;
+use super::{AgentCommand, RENDERED_CONFIG, Rendered};
+use crate::settings::agent_config::DEFAULT_DATA_DIR;
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};

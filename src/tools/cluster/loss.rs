@@ -6,6 +6,7 @@
 use super::raft::Voter;
 use super::server::{Claim, PodState, Server, Storage};
 use super::view::ClusterView;
+use crate::consul::survivors::{Place, is_lost};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -22,22 +23,6 @@ pub enum Data {
     Lost,
     /// Neither: no data may be overruled.
     Unknown,
-}
-
-/// What is known of the place where a server's data was.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
-    /// It was deleted, and no agent has used its replacement.
-    Gone,
-    /// It has nothing but what the server shows.
-    Visible,
-    /// It may have data that the server does not show.
-    Doubtful,
-}
-
-/// `is_named`: a person says that the data is lost for ever.
-pub fn is_lost(place: Place, is_empty: bool, is_named: bool) -> bool {
-    is_named || place == Place::Gone || place == Place::Visible && is_empty
 }
 
 impl ClusterView {

@@ -3,7 +3,7 @@
 
 use super::known::Known;
 use crate::kube::pod::TEMPORARY_VOLUMES;
-use crate::settings::DEFAULT_DATA_DIR;
+use crate::settings::agent_config::DEFAULT_DATA_DIR;
 use crate::settings::remote::data_dir_of_hcl;
 use ::kube::ResourceExt;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};

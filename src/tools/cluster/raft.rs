@@ -4,7 +4,7 @@ use super::known::Known;
 use super::server::{PodState, Server};
 use super::view::ClusterView;
 use crate::consul::agent::Agent;
-use crate::server::cluster::quorum::{is_majority, needed};
+use crate::consul::quorum::{is_majority, needed};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 

@@ -2,27 +2,8 @@
 
 use super::server::Server;
 use super::view::ClusterView;
-use crate::server::cluster::quorum::is_majority;
-use std::collections::BTreeSet;
-
-/// What shows to which cluster a server's data belongs.
-pub struct Membership<'a> {
-    /// Clusters without Connect have no ID.
-    pub cluster_id: Option<&'a str>,
-    /// The node IDs in the server's Raft configuration. Empty if they are unknown.
-    pub node_ids: BTreeSet<&'a str>,
-}
-
-impl Membership<'_> {
-    /// Whether both have data of the same cluster. `None` if that is unknown.
-    pub fn is_same(&self, other: &Self) -> Option<bool> {
-        if let Some((own, others)) = self.cluster_id.zip(other.cluster_id) {
-            return Some(own == others);
-        }
-        let are_known = !self.node_ids.is_empty() && !other.node_ids.is_empty();
-        are_known.then(|| !self.node_ids.is_disjoint(&other.node_ids))
-    }
-}
+use crate::consul::quorum::is_majority;
+use crate::consul::survivors::Membership;
 
 impl ClusterView {
     /// Returns the servers with data, by cluster. Fails with a server whose cluster is unknown.

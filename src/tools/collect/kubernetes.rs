@@ -3,9 +3,8 @@
 //! What can make a disk count as lost is read by its name, since a list can be cut off.
 
 use super::pod;
+use crate::kube::stateful_set::{marker_name, ordinals};
 use crate::kube::{Error, Kube};
-use crate::server::cluster::marker;
-use crate::server::peers::ordinals;
 use crate::tools::cluster::objects::{Objects, is_temporary, own_claim};
 use crate::tools::cluster::{Claim, ClusterView, Known, RescueNote, Rollout, Server, Storage};
 use ::kube::ResourceExt;
@@ -70,7 +69,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
     let (name, objects) = (&view.name, &mut view.objects);
     let (selector, marker, of_name) = (
         objects.selector(),
-        marker::name(name),
+        marker_name(name),
         format!("name={name}"),
     );
     let (pods, claims, revisions, marker, secure, events, headless, policies, classes) = tokio::join!(

@@ -11,9 +11,9 @@ use super::start::{PROBE_PORT, Placement};
 use super::values::{add, contains, is_same, items_mut, name, put, remove, strings, within};
 use super::version;
 use crate::kube::pod::REACHABLE;
+use crate::kube::stateful_set::marker_name;
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
-use crate::server::cluster::marker;
 use role::AgentRole;
 use serde_json::{Map, Value, json};
 use zones::spread_over_zones;
@@ -349,7 +349,7 @@ impl<'a> Servers<'a> {
             let rules = object["rules"].as_array().into_iter().flatten();
             let mut objects = rules.flat_map(|rule| strings(&rule["resourceNames"]));
             name(object) != shared_name(set_name)
-                && objects.any(|name| name == marker::name(set_name))
+                && objects.any(|name| name == marker_name(set_name))
         });
         let mut objects = names.access();
         objects.retain(|object| {

@@ -6,7 +6,7 @@ use super::pods::volumes_empty;
 use super::services::keep_addresses;
 use super::setup;
 use crate::consul::log::Logged;
-use crate::server::cluster::quorum::{is_majority, needed};
+use crate::consul::quorum::{is_majority, needed};
 use crate::tools::cluster::{ClusterView, Server, Voter, Writes, names};
 
 /// These versions of Consul end a connection between two agents after a few seconds without a

@@ -4,7 +4,7 @@
 //! by default, would take its words for arguments of the command.
 
 use super::check::Finding;
-use crate::settings::is_in_pod;
+use crate::kube::this_pod::is_in_pod;
 use crate::tools::cluster::objects::own_claim;
 use crate::tools::cluster::{ClusterView, Server, Writes};
 use crate::tools::kubectl::quoted;

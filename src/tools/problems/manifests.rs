@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::fixes::{IN_MANIFEST, commented_out};
 use super::setup::Setup;
-use crate::server::cluster::quorum::is_majority;
+use crate::consul::quorum::is_majority;
 use crate::tools::cluster::ClusterView;
 use crate::tools::cluster::objects::{is_temporary, words};
 use crate::tools::kubectl::quoted;

@@ -8,8 +8,8 @@ use super::logged::{LASTING, not_ready_since};
 use super::zones;
 use crate::consul::log::without_secrets;
 use crate::kube::pod;
+use crate::kube::stateful_set::marker_name;
 use crate::report::reason::Reason;
-use crate::server::cluster::marker;
 use crate::tools::cluster::{ClusterView, PodState, RaftRole, Server};
 use ::kube::ResourceExt;
 use k8s_openapi::api::core::v1::ContainerStatus;
@@ -362,7 +362,7 @@ pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
     if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
     }
-    let marker = marker::name(&view.name);
+    let marker = marker_name(&view.name);
     let fix = format!(
         "# bring back the volumes that have the data of the cluster\n\
          # only if the data is permanently lost. This ConfigMap says that a cluster exists. \

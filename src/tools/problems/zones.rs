@@ -1,7 +1,7 @@
 //! Checks whether the loss of one zone would cost the quorum, and which rules spread the servers.
 
 use super::check::Finding;
-use crate::server::cluster::quorum::is_majority;
+use crate::consul::quorum::is_majority;
 use crate::tools::cluster::{ClusterView, Server};
 use crate::tools::zones::{ZONE, constraint};
 use ::kube::ResourceExt;

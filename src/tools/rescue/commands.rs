@@ -5,7 +5,7 @@ use super::history::{History, Request};
 use super::manager::Manager;
 use super::rules::with_expect;
 use crate::consul::percent_encoded;
-use crate::server::cluster::marker;
+use crate::kube::stateful_set::marker_name;
 use crate::tools::cluster::{ClusterView, Server};
 use crate::tools::kubectl::quoted;
 use crate::tools::problems::SIDECARS;
@@ -137,7 +137,7 @@ impl Commands<'_> {
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
             Action::RemoveMarker => {
-                vec![self.kubectl(&format!("delete configmap {}", marker::name(&view.name)))]
+                vec![self.kubectl(&format!("delete configmap {}", marker_name(&view.name)))]
             }
             Action::CorrectExpect => {
                 // A rollout would replace the leader, whether or not the others vote.

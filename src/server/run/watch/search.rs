@@ -1,13 +1,14 @@
 //! The search for servers, while the agent sees no leader.
 
 use super::REJOIN_AFTER;
+use crate::consul::quorum::bootstrap_expect;
+use crate::kube::stateful_set::ordinals;
 use crate::report::failure::{Failure, chain};
 use crate::report::metrics::METRICS;
 use crate::report::reason::Reason;
 use crate::server::cluster::marker::Marker;
-use crate::server::cluster::quorum::bootstrap_expect;
 use crate::server::context::Context;
-use crate::server::peers::{discover, ordinals};
+use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
 use crate::settings::Role;
 use crate::volume::State;

@@ -1,8 +1,8 @@
 //! What remains to be done once Consul accepts writes, and when a cluster is whole.
 
 use super::situation::{Advice, Situation, owned};
-use crate::server::cluster::quorum::is_majority;
-use crate::tools::cluster::loss::Place;
+use crate::consul::quorum::is_majority;
+use crate::consul::survivors::Place;
 use crate::tools::cluster::{Agent, ClusterView, PodState, Server, Voter, Writes};
 use crate::tools::problems::is_found;
 use crate::tools::rescue::action::{Action, Loss, Noted, Obstacle};

@@ -8,8 +8,9 @@ use super::join::is_all_lost;
 use super::rollout::with_expect;
 use super::situation::{Advice, ELECTION, Situation, owned};
 use super::start::{can_reach_disk, scale_by_hand};
-use crate::server::cluster::quorum::is_majority;
-use crate::tools::cluster::loss::{Data, Place};
+use crate::consul::quorum::is_majority;
+use crate::consul::survivors::Place;
+use crate::tools::cluster::loss::Data;
 use crate::tools::cluster::{PodState, Server, Storage, Voter, names};
 use crate::tools::rescue::action::{Action, Loss, Obstacle, Step};
 

@@ -1,7 +1,7 @@
 //! Servers that do not know each other learn an address, and each other's gossip keys.
 
 use super::situation::{Advice, Situation, owned};
-use crate::server::cluster::quorum::is_majority;
+use crate::consul::quorum::is_majority;
 use crate::tools::cluster::loss::Data;
 use crate::tools::cluster::{ClusterView, Server, names};
 use crate::tools::rescue::action::{Action, Loss, Obstacle};

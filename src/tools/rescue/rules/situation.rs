@@ -1,8 +1,8 @@
 //! What all rules look at.
 
-use crate::server::cluster::quorum::is_majority;
+use crate::consul::quorum::is_majority;
+use crate::consul::survivors::newest;
 use crate::tools::cluster::loss::Data;
-use crate::tools::cluster::newest::newest;
 use crate::tools::cluster::{ClusterView, PodState, Server, Voter, names};
 use crate::tools::problems::known_cause;
 use crate::tools::rescue::action::{Loss, Needs, Obstacle, Step};

@@ -2,13 +2,13 @@
 
 use super::raft_files::RaftFiles;
 use crate::consul::rpc::{Connection, LogEnd};
+use crate::consul::survivors::Membership;
 use crate::consul::{Access, AgentSelf, Error, RaftPeer};
 use crate::report::failure::Failure;
 use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::peers::View;
 use crate::server::ready::check_name;
-use crate::tools::cluster::split::Membership;
 use std::net::SocketAddr;
 
 /// How often to query this server's agent, up to 2 s each. Without a leader, `/v1/agent/self` can

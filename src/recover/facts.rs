@@ -5,10 +5,10 @@ use super::others::{Other, Others};
 use super::this_server::{ThisServer, this_server};
 use crate::consul::rpc::Connection;
 use crate::consul::{Access, RaftPeer};
+use crate::kube::this_pod::is_in_pod;
 use crate::report::failure::Failure;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
-use crate::settings::is_in_pod;
 use crate::settings::source::{Host, Source};
 use std::net::SocketAddr;
 

@@ -2,6 +2,7 @@
 
 use super::this_server::ThisServer;
 use crate::consul::rpc::{Connection, LogEnd, connect};
+use crate::consul::survivors::{Place, is_lost};
 use crate::consul::{Member, RaftPeer};
 use crate::kube::{self, pod};
 use crate::report::failure::Failure;
@@ -9,7 +10,6 @@ use crate::report::reason::Reason;
 use crate::server::cluster::if_allowed;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
-use crate::tools::cluster::loss::{Place, is_lost};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::net::{IpAddr, SocketAddr};

@@ -1,0 +1,82 @@
+//! What follows from a StatefulSet: the numbers and names of its Pods, and the name of its marker.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+/// The highest number at the end of a Pod's name that counts as its number in a StatefulSet. The
+/// end of another Pod's name is random, and may consist of digits too, but always has five
+/// characters.
+const MAX_ORDINAL: u32 = 9999;
+
+/// The place of a Pod in its StatefulSet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ordinal {
+    pub stateful_set: String,
+    pub number: u32,
+}
+
+impl Ordinal {
+    /// Reads a Pod's name, `<statefulset>-<ordinal>`.
+    pub fn of_pod(name: &str) -> Option<Self> {
+        let (stateful_set, digits) = name
+            .rsplit_once('-')
+            .filter(|(stateful_set, _)| !stateful_set.is_empty())?;
+        let number = digits
+            .parse()
+            .ok()
+            .filter(|number: &u32| *number <= MAX_ORDINAL && number.to_string() == digits)?;
+        Some(Self {
+            stateful_set: stateful_set.to_owned(),
+            number,
+        })
+    }
+}
+
+/// A StatefulSet's first ordinal and its replicas.
+pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
+    let spec = stateful_set.spec.as_ref();
+    let start = spec
+        .and_then(|spec| spec.ordinals.as_ref()?.start)
+        .and_then(|start| start.try_into().ok());
+    let replicas = spec
+        .and_then(|spec| spec.replicas)
+        .and_then(|count| count.try_into().ok());
+    (start.unwrap_or(0), replicas.unwrap_or(1))
+}
+
+/// The names of the Pods that the StatefulSet `name` should have.
+pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
+    let (start, replicas) = ordinals(stateful_set);
+    (start..start.saturating_add(replicas))
+        .map(|ordinal| format!("{name}-{ordinal}"))
+        .collect()
+}
+
+/// Returns the name of the cluster marker, the ConfigMap that says that a cluster exists.
+pub fn marker_name(stateful_set: &str) -> String {
+    format!("{stateful_set}-cluster")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pods_name_tells_its_place_in_the_stateful_set() {
+        let place = |name: &str| {
+            Ordinal::of_pod(name).map(|ordinal| (ordinal.stateful_set, ordinal.number))
+        };
+        assert_eq!(
+            place("consul-server-12"),
+            Some(("consul-server".to_owned(), 12))
+        );
+        for name in [
+            "consul",
+            "consul-01",
+            "-1",
+            "consul-x",
+            "consul-1-5d8f9c7b6d-24567",
+        ] {
+            assert_eq!(place(name), None, "{name}");
+        }
+    }
+}
