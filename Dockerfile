@@ -13,10 +13,10 @@ FROM rust:1.95-slim-bookworm AS build
 RUN cargo install --locked cargo-auditable
 WORKDIR /build
 COPY . .
-# The two caches keep the compiled dependencies for the next build. `touch` makes cargo compile convene itself each time. Without it, cargo
+# The two caches keep the compiled dependencies for the next build. `touch` makes cargo compile our own crates each time. Without it, cargo
 # could keep an old build, since the copied files can be older than the cached build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/build/target \
-    target=$(rustc -vV | sed -n 's/^host: //p') && touch src/lib.rs src/main.rs && \
+    target=$(rustc -vV | sed -n 's/^host: //p') && touch src/lib.rs src/main.rs crates/*/src/lib.rs && \
     RUSTFLAGS="-C target-feature=+crt-static" cargo auditable build --release --locked --bin convene --target "$target" && \
     mkdir -p /consul/usr/local/bin && cp "target/$target/release/convene" /convene && cp /convene /consul/usr/local/bin/ && \
     ln -s convene /consul/usr/local/bin/docker-entrypoint.sh

@@ -22,7 +22,7 @@ demo: ## restart Consul servers on this machine, with and without convene, while
 test: ## run all tests that need no Kubernetes, and list those that this machine cannot run
 	@tests/support/find-consul >/dev/null || echo "Tests that need Consul are skipped."
 	@mkdir -p $(TARGET) && : >$(TARGET)/skipped
-	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --no-fail-fast | tee $(TARGET)/test.log
+	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --workspace --no-fail-fast | tee $(TARGET)/test.log
 	@sort -u $(TARGET)/skipped | sed 's/^/skipped: /'
 	@grep '^test result: ' $(TARGET)/test.log
 
@@ -72,12 +72,12 @@ chaos: ## disturb SETUP=fast-failover, or an example, for SECONDS=600; fails if 
 	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) cargo bench --profile dev --locked --features e2e --bench chaos
 
 reference: ## generate docs/reference from the source code
-	UPDATE=1 cargo test --locked --quiet --lib --test it -- --test-threads=1 up_to_date
+	UPDATE=1 cargo test --locked --workspace --quiet --lib --test it -- --test-threads=1 up_to_date
 
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
-	cargo fmt --check
-	cargo clippy --locked --all-targets --test e2e --all-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps
+	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets --test e2e --all-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny)"; fi
 

@@ -7,13 +7,13 @@ mod mistake;
 pub use help::example;
 pub use mistake::Mistake;
 
-use crate::report::log::LogFormat;
 use crate::server::ready::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
 use clap::builder::{NonEmptyStringValueParser, Resettable};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use convene_report::log::LogFormat;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -28,12 +28,11 @@ mod variables;
 mod version;
 
 use crate::cli::{Command, DataDirArg, InitArgs, RunArgs};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::settings::Config;
-use crate::settings::agent_command::{AgentCommand, running_agent};
-use crate::settings::agent_config::DEFAULT_DATA_DIR;
 use crate::volume::{self, DataDir, State};
+use convene_consul::agent_command::{AgentCommand, running_agent};
+use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_report::{Failure, Reason};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tracing::warn;

@@ -18,15 +18,6 @@
 //! The modules below are in groups. A module imports only from its own group and from the groups
 //! above that group. Hidden modules are public only for tests.
 
-pub mod report;
-pub mod tls;
-mod uuid;
-
-mod consul;
-mod dns;
-#[doc(hidden)]
-pub mod kube;
-
 mod settings;
 #[doc(hidden)]
 pub mod volume;
@@ -35,9 +26,6 @@ pub mod volume;
 pub mod server;
 
 mod recover;
-
-pub mod controllers;
-pub mod tools;
 
 pub mod cli;
 pub mod commands;

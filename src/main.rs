@@ -2,11 +2,10 @@
 
 use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
-use convene::cli::Mistake;
-use convene::report::failure::Failure;
-use convene::report::log::{self, LogFormat};
-use convene::report::reason::{Code, Reason};
-use convene::{cli, commands};
+use convene::cli::{self, Mistake};
+use convene::commands;
+use convene_report::log::{self, LogFormat};
+use convene_report::{Code, Failure, Reason};
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;

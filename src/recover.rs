@@ -12,11 +12,12 @@ mod this_server;
 
 pub use adopt::adopt;
 
-use crate::consul::{self, rpc::LogEnd};
-use crate::report::failure::{Failure, chain};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{read_marker, read_volume, record_on, remember};
 use crate::server::context::Context;
+use convene_consul as consul;
+use convene_consul::rpc::LogEnd;
+use convene_report::{Failure, chain};
 use facts::{RecoveryFacts, ask};
 use preconditions::{all_hold, preconditions, tell_all};
 use restart::{end_agent, survives_restart};

@@ -4,11 +4,9 @@
 //! another user than convene. So all users can read the files, and the owner of the data directory
 //! owns them. `docs/reference/files.md` is made of the comments on the constants.
 
-use crate::consul::Access;
-pub use crate::consul::RaftPeer;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
-use crate::settings::agent_command;
+pub use convene_consul::RaftPeer;
+use convene_consul::{Access, agent_command};
+use convene_report::{Failure, Reason};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;

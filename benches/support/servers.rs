@@ -1,7 +1,7 @@
 //! Consul servers in their own namespace.
 
 use super::{Result, cluster, run};
-use convene::kube::pod;
+use convene_kubernetes::pod;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
@@ -108,7 +108,7 @@ impl Servers {
 
     /// Does the same for a StatefulSet with any name.
     pub async fn of(namespace: &str, name: &str, selector: &str, manifest: String) -> Result<Self> {
-        convene::tls::choose_provider();
+        convene_network::tls::choose_provider();
         let consul = reqwest::Client::builder()
             .no_proxy()
             .tls_certs_only([])

@@ -8,15 +8,14 @@
 
 use super::started;
 use crate::cli::CheckArgs;
-use crate::kube::pod;
-use crate::report::failure::Failure;
-use crate::report::reason::{Code, Reason};
 use crate::server::cluster::ready::confirm_ready;
 use crate::server::context::Context;
 use crate::server::ready::{self, Probe};
 use crate::server::rejoin::join_running_servers;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
+use convene_kubernetes::pod;
+use convene_report::{Code, Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
 use std::time::Duration;

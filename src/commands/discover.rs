@@ -3,12 +3,11 @@
 
 use super::{find_agent, warn_of};
 use crate::cli::{DiscoverArgs, Output};
-use crate::kube::Kube;
-use crate::report::failure::Failure;
-use crate::report::reason::Code;
 use crate::server::peers::{self, Peer};
 use crate::settings::Config;
 use crate::volume::DataDir;
+use convene_kubernetes::Kube;
+use convene_report::{Code, Failure};
 use serde_json::json;
 use std::process::ExitCode;
 

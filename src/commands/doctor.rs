@@ -2,11 +2,10 @@
 //! 69 without the Kubernetes API.
 
 use crate::cli::{ClusterArgs, DoctorArgs, Output};
-use crate::report::failure::Failure;
-use crate::report::reason::Code;
-use crate::tools::collect::{Collector, Target};
-use crate::tools::problems::examine;
-use crate::tools::show;
+use convene_report::{Code, Failure};
+use convene_tools::collect::{Collector, Target};
+use convene_tools::problems::examine;
+use convene_tools::show;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -9,11 +9,11 @@
 //!
 //! [`Process::start`]: crate::server::run::process::Process::start
 
-use crate::consul::variable;
-use crate::report::failure::Failure;
 use crate::server::run::process::{AGENT, PREPARED, become_agent, exec};
-use crate::settings::agent_command::AgentCommand;
-use crate::settings::entrypoint::ENTRYPOINT;
+use convene_consul::agent_command::AgentCommand;
+use convene_consul::entrypoint::ENTRYPOINT;
+use convene_consul::variable;
+use convene_report::Failure;
 use std::ffi::OsString;
 use std::path::Path;
 

@@ -3,15 +3,14 @@
 
 use super::{install, variables, warn_of};
 use crate::cli::InitArgs;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
 use crate::settings::Config;
-use crate::settings::agent_command::AgentCommand;
+use convene_consul::agent_command::AgentCommand;
+use convene_report::{Failure, Reason};
 use std::process::ExitCode;
 
 pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {

@@ -3,9 +3,8 @@
 //! cannot be read.
 
 use crate::cli::InjectArgs;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
-use crate::tools::inject;
+use convene_report::{Failure, Reason};
+use convene_tools::inject;
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;

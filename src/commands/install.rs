@@ -1,7 +1,6 @@
 //! `convene install DIR`: copies this program into a volume that the agent's container mounts.
 
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
+use convene_report::{Failure, Reason};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

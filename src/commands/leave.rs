@@ -3,9 +3,9 @@
 
 use super::started;
 use crate::cli::LeaveArgs;
-use crate::report::failure::Failure;
 use crate::server::context::Context;
 use crate::server::stop::{Trigger, shut_down};
+use convene_report::Failure;
 use std::process::ExitCode;
 use tokio::time::Instant;
 

@@ -5,11 +5,10 @@
 use super::started;
 use crate::cli::RecoverArgs;
 use crate::recover::{accept_move, adopt, recover as recover_cluster};
-use crate::report::failure::Failure;
-use crate::report::reason::Code;
 use crate::server::context::Context;
 use crate::settings::Config;
 use crate::volume::State;
+use convene_report::{Code, Failure};
 use std::process::ExitCode;
 
 pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {

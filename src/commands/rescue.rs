@@ -3,10 +3,9 @@
 
 use super::doctor::collector;
 use crate::cli::RescueArgs;
-use crate::consul::variable;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
-use crate::tools::rescue::{Request, rescue as rescue_cluster};
+use convene_consul::variable;
+use convene_report::{Failure, Reason};
+use convene_tools::rescue::{Request, rescue as rescue_cluster};
 use std::process::ExitCode;
 
 pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {

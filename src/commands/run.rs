@@ -3,20 +3,19 @@
 
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
-use crate::kube::Kube;
-use crate::kube::events::Events;
-use crate::report::failure::Failure;
-use crate::report::metrics::METRICS;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::run::probes::{ProbePort, serve};
 use crate::server::run::process::{Signals, exec, find};
 use crate::server::run::{run as run_agent, run_as_it_is, until_stopped};
 use crate::server::start::prepare;
 use crate::settings::Config;
-use crate::settings::agent_command::AgentCommand;
-use crate::settings::agent_config::DEFAULT_DATA_DIR;
 use crate::settings::args::StartArgs;
+use convene_consul::agent_command::AgentCommand;
+use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_kubernetes::Kube;
+use convene_kubernetes::events::Events;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -2,15 +2,14 @@
 //! be read, 69 without the right for an object in Kubernetes, 78 if an object needs a person.
 
 use crate::cli::SecretsArgs;
-use crate::consul::access::Endpoint;
-use crate::consul::variable;
-use crate::controllers::secrets::{Secrets, SecretsConfig};
-use crate::dns::Host;
-use crate::kube::Kube;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
+use convene_consul::access::Endpoint;
+use convene_consul::variable;
+use convene_controllers::secrets::{Secrets, SecretsConfig};
+use convene_kubernetes::Kube;
+use convene_network::dns::Host;
+use convene_report::{Failure, Reason};
 use std::process::ExitCode;
 
 /// The Service that selects all servers.

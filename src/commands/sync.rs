@@ -2,15 +2,14 @@
 //! without the Kubernetes API.
 
 use crate::cli::DataDirArg;
-use crate::controllers::sync::Sync;
-use crate::kube::Kube;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use crate::settings::Config;
-use crate::settings::agent_config::DEFAULT_DATA_DIR;
 use crate::volume::DataDir;
+use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_controllers::sync::Sync;
+use convene_kubernetes::Kube;
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::path::Path;
 use std::process::ExitCode;

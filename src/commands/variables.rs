@@ -1,9 +1,9 @@
 //! Warns of variables that only the entrypoint of Consul's image reads, if they have no effect.
 
-use crate::report::reason::Reason;
 use crate::server::context::Context;
-use crate::settings::agent_command::AgentCommand;
-use crate::settings::entrypoint::ignored_in;
+use convene_consul::agent_command::AgentCommand;
+use convene_consul::entrypoint::ignored_in;
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -3,13 +3,12 @@
 
 use super::facts::find;
 use super::preconditions::{others_found, tell_all};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{Recorded, Records, read_marker};
 use crate::server::context::Context;
 use crate::server::start::decide::is_another_server;
 use crate::volume::State;
+use convene_report::{Failure, Reason};
 
 /// Prepares the copied volume for a new cluster, if all preconditions are met and `yes` is set.
 /// Returns false if a precondition is not met.

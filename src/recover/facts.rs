@@ -3,13 +3,13 @@
 
 use super::others::{Other, Others};
 use super::this_server::{ThisServer, this_server};
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, RaftPeer};
-use crate::kube::this_pod::is_in_pod;
-use crate::report::failure::Failure;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
-use crate::settings::source::{Host, Source};
+use convene_consul::rpc::Connection;
+use convene_consul::source::{Host, Source};
+use convene_consul::{Access, RaftPeer};
+use convene_kubernetes::this_pod::is_in_pod;
+use convene_report::Failure;
 use std::net::SocketAddr;
 
 #[derive(Debug, Default)]

@@ -1,15 +1,14 @@
 //! What happened to each of the other servers.
 
 use super::this_server::ThisServer;
-use crate::consul::rpc::{Connection, LogEnd, connect};
-use crate::consul::survivors::{Place, is_lost};
-use crate::consul::{Member, RaftPeer};
-use crate::kube::{self, pod};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::if_allowed;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
+use convene_consul::rpc::{Connection, LogEnd, connect};
+use convene_consul::survivors::{Place, is_lost};
+use convene_consul::{Member, RaftPeer};
+use convene_kubernetes::{self as kubernetes, pod};
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::net::{IpAddr, SocketAddr};
@@ -305,7 +304,7 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
 
 /// Whether Kubernetes reports a server as ready. A ready server sees a leader, even if this server
 /// cannot reach it. Without any rights in Kubernetes, the user's word counts.
-async fn is_ready(context: &Context, server: &str) -> Result<bool, kube::Error> {
+async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
     let Some((kube, stateful_set)) = context.stateful_set_api() else {
         return Ok(false);
     };

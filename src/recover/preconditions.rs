@@ -2,9 +2,9 @@
 
 use super::facts::{OtherLeader, RecoveryFacts};
 use super::others::{Fate, Other};
-use crate::consul::quorum::is_majority;
-use crate::consul::survivors::newest;
 use crate::server::peers::Discovery;
+use convene_consul::quorum::is_majority;
+use convene_consul::survivors::newest;
 
 /// A precondition's stable name, with the facts that show that it holds, or with what is wrong and
 /// how to fix it.

@@ -7,8 +7,8 @@
 
 mod log;
 
-use crate::consul::RaftPeer;
 use crate::volume::if_exists;
+use convene_consul::RaftPeer;
 use log::Entry;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -1,8 +1,8 @@
 //! Restarts this server's agent, so that it reads `peers.json`.
 
-use crate::kube::this_pod::is_in_pod;
-use crate::settings::agent_command::RunningAgent;
 use crate::settings::{Config, is_on_volume};
+use convene_consul::agent_command::RunningAgent;
+use convene_kubernetes::this_pod::is_in_pod;
 use nix::sys::signal::{Signal, kill};
 
 /// Whether the data survives a restart of the container. Any volume does, also an emptyDir. The

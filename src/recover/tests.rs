@@ -1,8 +1,8 @@
 use super::others::{Fate, Other};
 use super::this_server::ThisServer;
 use super::*;
-use crate::consul::RaftPeer;
 use crate::server::peers::{Discovery, Peer, Status, View};
+use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,14 +1,13 @@
 //! What the server knows in whose container the recovery runs.
 
 use super::raft_files::RaftFiles;
-use crate::consul::rpc::{Connection, LogEnd};
-use crate::consul::survivors::Membership;
-use crate::consul::{Access, AgentSelf, Error, RaftPeer};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::peers::View;
 use crate::server::ready::check_name;
+use convene_consul::rpc::{Connection, LogEnd};
+use convene_consul::survivors::Membership;
+use convene_consul::{Access, AgentSelf, Error, RaftPeer};
+use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
 /// How often to query this server's agent, up to 2 s each. Without a leader, `/v1/agent/self` can

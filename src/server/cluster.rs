@@ -19,9 +19,9 @@ pub mod record;
 pub mod recovery;
 pub mod remove;
 
-use crate::kube::restart_lock::RestartLock;
-use crate::kube::{Error, Kube};
 use crate::server::context::Context;
+use convene_kubernetes::restart_lock::RestartLock;
+use convene_kubernetes::{Error, Kube};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use marker::Marker;
 

@@ -3,19 +3,18 @@
 //! If the Kubernetes API does not answer at the start, convene queries it again when it needs the
 //! answer.
 
-use crate::consul::access::{self, Access, Token};
-use crate::kube::events::Events;
-use crate::kube::{Error, Kube, pod};
-use crate::report::failure::{Failure, chain};
-use crate::report::log::Limit;
-use crate::report::reason::Reason;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State, create};
-use ::kube::Resource as _;
+use convene_consul::access::{self, Access, Token};
+use convene_kubernetes::events::Events;
+use convene_kubernetes::{Error, Kube, pod};
+use convene_report::log::Limit;
+use convene_report::{Failure, Reason, chain};
 use futures_util::future::OptionFuture;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::Resource as _;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

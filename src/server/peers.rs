@@ -10,9 +10,9 @@ mod probe;
 pub use candidates::{OwnService, service_addresses, service_by_api};
 pub use probe::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
-use crate::kube::Kube;
 use crate::settings::Config;
-use crate::settings::source::Source;
+use convene_consul::source::Source;
+use convene_kubernetes::Kube;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -4,12 +4,11 @@
 mod log;
 pub mod patience;
 
-use crate::consul::{Access, AgentSelf, Error, RaftServer};
-use crate::report::failure::{Failure, chain};
-use crate::report::reason::Reason;
 use crate::settings::Config;
 use crate::volume::{DataDir, State};
 use clap::ValueEnum;
+use convene_consul::{Access, AgentSelf, Error, RaftServer};
+use convene_report::{Failure, Reason, chain};
 use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -202,7 +201,7 @@ pub async fn joined(agent: &Access) -> Result<String, Failure> {
     let leader = leader(agent).await?;
     // If the token lacks node:read, the list is empty. That is not a failure.
     let servers = agent.servers().await.unwrap_or_default();
-    if !servers.is_empty() && !servers.iter().any(crate::consul::Member::is_alive) {
+    if !servers.is_empty() && !servers.iter().any(convene_consul::Member::is_alive) {
         return Err(Failure::new(
             Reason::NoServerAlive,
             "the agent's member list has no live server",

@@ -4,11 +4,10 @@
 //! only among themselves. `convene run` notices that itself; after `init` or `run --exec`, the
 //! readiness probe does.
 
-use crate::consul::Access;
-use crate::report::failure::chain;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::peers::discover_within;
+use convene_consul::Access;
+use convene_report::{Reason, chain};
 use futures_util::future::join_all;
 use std::time::Duration;
 use tracing::{info, warn};

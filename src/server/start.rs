@@ -13,8 +13,6 @@ pub mod progress;
 mod render;
 mod state_file;
 
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::claims::deleted_claim;
 use crate::server::cluster::ledger::{NodeId, Starting};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
@@ -26,6 +24,7 @@ use crate::server::peers::{Discovery, find_for_client};
 use crate::settings::{Config, Role};
 use crate::volume::{RENDERED_CONFIG, START_NOW, State};
 use advertise::Address;
+use convene_report::{Failure, Reason};
 use decide::{Decision, Rule, Start, decide, obstacle, servers_with_data, start_now};
 use found::{Found, Stored, find_out, read_stored};
 use progress::{Progress, set_obstacle};

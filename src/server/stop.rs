@@ -9,9 +9,6 @@ pub mod preconditions;
 mod restart;
 mod steps;
 
-use crate::consul::{Access, Error, RaftServer};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::record::remember;
 use crate::server::cluster::remove::voters_elsewhere;
 use crate::server::context::Context;
@@ -19,6 +16,8 @@ use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use crate::volume::State;
 use cause::{Cause, Plan, how_to_leave, plan, why_stay};
+use convene_consul::{Access, Error, RaftServer};
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use leadership::Successor;
 use leave::Left;

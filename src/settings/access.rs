@@ -2,10 +2,10 @@
 //! of Consul's CLI, which override it.
 
 use super::address::{address, interfaces};
-use super::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
-use crate::consul::access::{Access, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
-use crate::consul::variable;
-use crate::dns::Host;
+use convene_consul::access::{Access, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
+use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
+use convene_consul::variable;
+use convene_network::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
@@ -102,9 +102,9 @@ fn is_own_address(ip: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::agent_command::AgentCommand;
     use super::super::tests::agent;
     use super::*;
+    use convene_consul::agent_command::AgentCommand;
     use std::ffi::OsString;
 
     #[test]

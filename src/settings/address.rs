@@ -1,6 +1,6 @@
 //! Reads the addresses in the agent's configuration, and finds those of this Pod.
 
-use crate::consul::variable;
+use convene_consul::variable;
 use std::net::{IpAddr, UdpSocket};
 
 /// Parses an IP address, optionally in brackets, or a go-sockaddr template. Returns the first of

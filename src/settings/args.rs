@@ -1,7 +1,7 @@
 //! The flags that several commands share, and their values.
 
-use super::source::Source;
 use clap::{Args, ValueEnum};
+use convene_consul::source::Source;
 use std::net::SocketAddr;
 use std::time::Duration;
 

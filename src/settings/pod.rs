@@ -1,8 +1,8 @@
 //! The namespace of the Pod in which convene runs.
 
-use crate::consul::variable;
-use crate::dns::Dns;
-use crate::kube::this_pod::is_in_pod;
+use convene_consul::variable;
+use convene_kubernetes::this_pod::is_in_pod;
+use convene_network::dns::Dns;
 
 /// The file with the Pod's namespace. Kubernetes mounts it together with the service account's
 /// token.

@@ -3,7 +3,7 @@
 
 use crate::existing::{MANIFEST, allow_root};
 use crate::support::{Servers, run};
-use convene::tools::inject::inject;
+use convene_tools::inject::inject;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;

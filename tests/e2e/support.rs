@@ -4,7 +4,7 @@
 //! Every namespace enforces the Pod Security level `restricted`. If a test fails, the servers' logs
 //! stay in `target/tmp`.
 
-use convene::kube::Kube;
+use convene_kubernetes::Kube;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
@@ -83,7 +83,7 @@ impl Servers {
     pub fn new(components: &'static [&'static str]) -> Self {
         static NUMBER: AtomicUsize = AtomicUsize::new(1);
         offer_volumes();
-        convene::tls::choose_provider();
+        convene_network::tls::choose_provider();
         let namespace = format!(
             "e2e-{}-{}",
             std::process::id(),

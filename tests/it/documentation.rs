@@ -190,7 +190,7 @@ fn every_command_is_one_that_convene_takes() {
 #[test]
 fn every_file_reason_and_target_that_is_named_exists() {
     let mut sources = Vec::new();
-    for directory in ["src", "deploy"] {
+    for directory in ["src", "crates", "deploy"] {
         find(
             &Path::new(ROOT).join(directory),
             &[".rs", ".yaml", ".hcl"],

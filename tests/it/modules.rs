@@ -1,5 +1,4 @@
-//! Checks that the modules of `src/` have layers: no two modules import each other, and a server
-//! needs none of the tools.
+//! Checks that the modules of `src/` have layers: no two modules import each other.
 
 use super::documentation::find;
 use std::collections::BTreeSet;
@@ -15,17 +14,6 @@ fn no_two_modules_import_each_other() {
         .filter(|(a, b)| a < b && imports.contains(&(b.clone(), a.clone())))
         .collect();
     assert!(mutual.is_empty(), "{mutual:?}");
-}
-
-#[test]
-fn only_the_commands_import_the_tools() {
-    let imports = imports(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
-    let importers: Vec<_> = imports
-        .iter()
-        .filter(|(importer, module)| module == "tools" && importer != "tools")
-        .map(|(importer, _)| importer.as_str())
-        .collect();
-    assert_eq!(importers, ["commands"]);
 }
 
 /// Returns which modules import each other: those at the top level, and those in `server`. Tests do

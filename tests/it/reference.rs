@@ -4,10 +4,10 @@
 
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
-use convene::report::metrics::Metrics;
-use convene::report::reason::Reason;
-use convene::tools::problems::CHECKS;
 use convene::volume::RENDERED_CONFIG;
+use convene_report::Reason;
+use convene_report::metrics::Metrics;
+use convene_tools::problems::CHECKS;
 use serde::Deserialize;
 use std::fmt::Write;
 use std::fs;
@@ -150,7 +150,7 @@ fn checks() -> String {
 }
 
 fn reasons() -> String {
-    let codes = documented("src/report/reason.rs", "pub enum Code {\n", "\n}");
+    let codes = documented("crates/report/src/reason.rs", "pub enum Code {\n", "\n}");
     let codes: Vec<(&str, &str, &str)> = codes
         .iter()
         .map(|(item, meaning)| {
@@ -159,22 +159,23 @@ fn reasons() -> String {
                 .unwrap()
         })
         .collect();
-    let mut reasons: Vec<Vec<String>> = documented("src/report/reason.rs", "\nreasons! {\n", "\n}")
-        .into_iter()
-        .map(|(item, comment)| {
-            let (reason, name) = item.split_once(" => ").unwrap();
-            let (_, number, _) = codes.iter().find(|(code, ..)| *code == name).unwrap();
-            let (meaning, fix) = comment
-                .split_once(" To do: ")
-                .unwrap_or((&comment, "Nothing."));
-            vec![
-                code(reason),
-                meaning.to_owned(),
-                fix.to_owned(),
-                number.to_string(),
-            ]
-        })
-        .collect();
+    let mut reasons: Vec<Vec<String>> =
+        documented("crates/report/src/reason.rs", "\nreasons! {\n", "\n}")
+            .into_iter()
+            .map(|(item, comment)| {
+                let (reason, name) = item.split_once(" => ").unwrap();
+                let (_, number, _) = codes.iter().find(|(code, ..)| *code == name).unwrap();
+                let (meaning, fix) = comment
+                    .split_once(" To do: ")
+                    .unwrap_or((&comment, "Nothing."));
+                vec![
+                    code(reason),
+                    meaning.to_owned(),
+                    fix.to_owned(),
+                    number.to_string(),
+                ]
+            })
+            .collect();
     reasons.sort();
     let codes = codes
         .into_iter()

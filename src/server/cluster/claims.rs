@@ -3,10 +3,10 @@
 
 use super::marker::{ClaimId, Marker};
 use super::{Cluster, if_allowed};
-use crate::kube::Error;
-use crate::kube::pod::{claim_at, mounts_claim};
 use crate::server::context::Context;
 use crate::volume::State;
+use convene_kubernetes::Error;
+use convene_kubernetes::pod::{claim_at, mounts_claim};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 

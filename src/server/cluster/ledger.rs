@@ -20,8 +20,8 @@
 //! `leave` and `left`.
 
 use super::marker::{Marker, MarkerStatus};
-use crate::consul::RaftPeer;
 use crate::volume::{Recovery, State};
+use convene_consul::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 /// What the marker and a server's volume say about its data.

@@ -6,11 +6,10 @@
 //!
 //! [`super::ledger`] decides what the marker says, and [`super::record`] writes it.
 
-use crate::consul::{RaftPeer, RaftServer};
-use crate::kube::stateful_set::marker_name;
-use crate::kube::{Error, Kube};
-use crate::uuid;
 use crate::volume::State;
+use convene_consul::{RaftPeer, RaftServer, uuid};
+use convene_kubernetes::stateful_set::marker_name;
+use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,14 +7,12 @@
 use super::ledger::Ready;
 use super::marker::new_id;
 use super::record::record;
-use super::recovery;
 use super::remove::{can_remove_peers, remove_scaled_away};
-use super::{if_allowed, restart_lock};
-use crate::consul::{Access, AgentSelf};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
+use super::{if_allowed, recovery, restart_lock};
 use crate::server::context::Context;
 use crate::settings::Role;
+use convene_consul::{Access, AgentSelf};
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tracing::{info, warn};

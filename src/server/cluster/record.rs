@@ -1,15 +1,13 @@
 //! Reads what is recorded, and writes what has changed. Nothing else writes the cluster marker or
 //! the state file.
 
-use super::if_allowed;
 use super::ledger::{First, Ledger, Volume};
 use super::marker::MarkerStatus;
-use super::peers_json;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
+use super::{if_allowed, peers_json};
 use crate::server::context::Context;
 use crate::settings::Role;
 use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::sync::Once;

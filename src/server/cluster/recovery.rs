@@ -11,12 +11,11 @@
 use super::marker::Marker;
 use super::peers_json;
 use super::record::remember;
-use crate::consul::quorum::is_majority;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::volume::State;
+use convene_consul::quorum::is_majority;
+use convene_report::{Failure, Reason};
 use tracing::warn;
 
 /// Returns why the recovery that `peers.json` prepares must not happen: this server would then lead

@@ -8,14 +8,13 @@
 use super::if_allowed;
 use super::marker::Marker;
 use super::record::record;
-use crate::consul::quorum::needed;
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, AgentSelf, Error, RaftServer};
-use crate::kube;
-use crate::kube::stateful_set::{Ordinal, ordinals};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
+use convene_consul::quorum::needed;
+use convene_consul::rpc::Connection;
+use convene_consul::{Access, AgentSelf, Error, RaftServer};
+use convene_kubernetes as kubernetes;
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -149,7 +148,7 @@ impl Peers {
 }
 
 /// Reads the cluster marker. `None` if this server uses none, or has no right to read it.
-async fn marker(context: &Context) -> Result<Option<Marker>, kube::Error> {
+async fn marker(context: &Context) -> Result<Option<Marker>, kubernetes::Error> {
     match context.cluster().await {
         Some(cluster) => if_allowed(cluster.marker().await),
         None => Ok(None),
@@ -168,7 +167,7 @@ pub async fn scaled_away(context: &Context, agent: &Access) -> Option<Vec<Siblin
         marker(context),
         agent.raft_configuration()
     );
-    let is_denied = found.as_ref().is_err_and(kube::Error::is_forbidden)
+    let is_denied = found.as_ref().is_err_and(kubernetes::Error::is_forbidden)
         || servers.as_ref().is_err_and(Error::is_denied);
     if is_denied {
         return Some(Vec::new());

@@ -1,18 +1,17 @@
 //! Lists the addresses where other servers may be, without connecting to them.
 
 use super::{Discovery, Peer};
-use crate::dns;
-use crate::kube::pod::{addresses, annotation, is_over, is_terminating};
-use crate::kube::stateful_set::{Ordinal, ordinals};
-use crate::kube::{self, Kube};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::settings::Config;
-use crate::settings::source::{Host, Selector, Source};
-use ::kube::ResourceExt;
+use convene_consul::source::{Host, Selector, Source};
+use convene_kubernetes::pod::{addresses, annotation, is_over, is_terminating};
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::{self as kubernetes, Kube};
+use convene_network::dns;
+use convene_report::{Failure, Reason};
 use futures_util::future::{OptionFuture, join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use kube::ResourceExt;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::IpAddr;
@@ -231,7 +230,7 @@ pub async fn service_by_api(
     config: &Config,
     kube: &Kube,
     pod: &str,
-) -> Result<OwnService, kube::Error> {
+) -> Result<OwnService, kubernetes::Error> {
     let service = kube.get::<Service>(pod).await?;
     let mut service = service.as_ref().map(of_service).unwrap_or_default();
     service.addresses = by_family(config, service.addresses);

@@ -1,8 +1,8 @@
 //! Asks one server what it knows about a cluster.
 
-use crate::consul::rpc::{Connection, connect};
-use crate::consul::{Error, RaftServer};
 use crate::settings::Config;
+use convene_consul::rpc::{Connection, connect};
+use convene_consul::{Error, RaftServer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::ErrorKind;

@@ -5,13 +5,12 @@
 //! saw this leader, and it succeeds only once for each start of the agent. `convene check ready` is
 //! a new process each time, so this is remembered on the volume.
 
-use crate::consul::rpc::{Connection, LogEnd, known_end};
-use crate::consul::sockets::names_at;
-use crate::consul::{Access, AgentSelf, Error};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::settings::Config;
 use crate::volume::{DataDir, LOG_APPLIED};
+use convene_consul::rpc::{Connection, LogEnd, known_end};
+use convene_consul::sockets::names_at;
+use convene_consul::{Access, AgentSelf, Error};
+use convene_report::{Failure, Reason};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -4,11 +4,11 @@
 //! seconds without a leader must not make the servers unready. But if a majority has a leader,
 //! this server is cut off. Then it only fails requests, and the cluster does not need its vote.
 
-use crate::consul::quorum::is_majority;
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, Error};
 use crate::settings::Config;
 use crate::volume::DataDir;
+use convene_consul::quorum::is_majority;
+use convene_consul::rpc::Connection;
+use convene_consul::{Access, Error};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

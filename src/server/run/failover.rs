@@ -11,18 +11,18 @@
 #[cfg(test)]
 mod tests;
 
-use crate::consul::quorum::is_majority;
-use crate::kube::events::Events;
-use crate::kube::stateful_set::{Ordinal, ordinals, pod_names};
-use crate::kube::{Error, Kube, pod};
-use crate::report::reason::Reason;
 use crate::server::cluster::ready::leads;
 use crate::server::context::Context;
 use crate::settings::Role;
-use ::kube::ResourceExt;
+use convene_consul::quorum::is_majority;
+use convene_kubernetes::events::Events;
+use convene_kubernetes::stateful_set::{Ordinal, ordinals, pod_names};
+use convene_kubernetes::{Error, Kube, pod};
+use convene_report::Reason;
 use futures_util::future::{join_all, try_join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;

@@ -6,15 +6,14 @@
 //! Every answer comes within a second. If the agent is slower, the server repeats the last answer
 //! for this probe.
 
-use crate::consul::Error;
-use crate::report::failure::Failure;
-use crate::report::metrics::{METRICS, TYPE as METRICS_TYPE};
-use crate::report::reason::Reason;
 use crate::server::ready::patience::{Patience, Seen, ask_others};
 use crate::server::ready::{Probe, check};
 use crate::server::start::progress::obstacle;
 use crate::settings::Config;
 use clap::ValueEnum;
+use convene_consul::Error;
+use convene_report::metrics::{METRICS, TYPE as METRICS_TYPE};
+use convene_report::{Failure, Reason};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;

@@ -5,9 +5,8 @@
 #[cfg_attr(not(target_os = "linux"), path = "process/not_linux.rs")]
 mod linux;
 
-use crate::consul::variable;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
+use convene_consul::variable;
+use convene_report::{Failure, Reason};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};

@@ -11,16 +11,15 @@
 
 mod search;
 
-use crate::consul::Access;
-use crate::report::failure::{Failure, chain};
-use crate::report::metrics::METRICS;
-use crate::report::reason::Reason;
 use crate::server::cluster::ready::{confirm_ready, save_cluster};
 use crate::server::context::Context;
 use crate::server::peers::service_by_api;
 use crate::server::ready::{joined, ready};
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{START_NOW, State};
+use convene_consul::Access;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason, chain};
 use search::Search;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,12 +1,11 @@
 //! Chooses the address that this server advertises: that of the Service with the Pod's name, which
 //! outlives the Pod, or else the Pod's.
 
-use crate::kube::Kube;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::peers::{EMPTY_GREETING, GREETING, OwnService, greeting, service_addresses};
 use crate::settings::{Advertise, Config};
 use crate::volume::State;
+use convene_kubernetes::Kube;
+use convene_report::{Failure, Reason};
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;

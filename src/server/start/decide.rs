@@ -26,10 +26,6 @@
 
 mod join;
 
-use crate::consul::quorum::bootstrap_expect;
-use crate::kube::stateful_set::{Ordinal, marker_name};
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::peers::{Discovery, Peer, Status, View};
@@ -37,6 +33,9 @@ use crate::settings::Config;
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
 use crate::volume::{STATE, State};
+use convene_consul::quorum::bootstrap_expect;
+use convene_kubernetes::stateful_set::{Ordinal, marker_name};
+use convene_report::{Failure, Reason};
 use join::join;
 pub use join::servers_with_data;
 use std::collections::BTreeSet;

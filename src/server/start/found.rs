@@ -2,7 +2,6 @@
 //! and from the other servers. Nothing here writes.
 
 use super::decide::{Expect, Facts};
-use crate::report::failure::Failure;
 use crate::server::cluster::claims::{deleted_claim, lone_copy_beside};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
@@ -10,8 +9,9 @@ use crate::server::cluster::record::{read_marker, read_volume};
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, Peer, Status, discover_within, service_by_api};
 use crate::settings::Config;
-use crate::settings::source::Source;
 use crate::volume::StateFile;
+use convene_consul::source::Source;
+use convene_report::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;

@@ -7,10 +7,10 @@
 //! Whatever fails here, the agent starts.
 
 use super::found::Found;
-use crate::consul::gossip::{self, Encryption, Member, State};
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::peers::{Peer, Status};
+use convene_consul::gossip::{self, Encryption, Member, State};
+use convene_report::Reason;
 use futures_util::future::join_all;
 use k8s_openapi::ByteString;
 use serde_json::json;

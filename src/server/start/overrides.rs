@@ -1,12 +1,12 @@
 //! Flags of the agent that override what `convene init` renders. It can only write a file, and for
 //! Consul, each flag counts more than any file.
 
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::settings::Role;
-use crate::settings::agent_command::with_flags;
-use crate::settings::agent_config::AgentConfig;
 use crate::volume::RENDERED_CONFIG;
+use convene_consul::agent_command::with_flags;
+use convene_consul::agent_config::AgentConfig;
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tracing::warn;

@@ -1,11 +1,10 @@
 //! Reports what a start waits for: in the log, in Events, in a metric, and to the probes.
 
-use crate::report::failure::Failure;
-use crate::report::log::Limit;
-use crate::report::metrics::METRICS;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::volume::START_NOW;
+use convene_report::log::Limit;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

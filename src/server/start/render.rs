@@ -5,8 +5,8 @@
 //! files. `docs/how-it-works.md` lists them.
 
 use super::advertise::Address;
-use crate::dns::Host;
 use crate::settings::{Config, Role};
+use convene_network::dns::Host;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;

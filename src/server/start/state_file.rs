@@ -4,11 +4,10 @@
 //! only if something else shows that the volume is its own.
 
 use super::found::Found;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::context::Context;
 use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
+use convene_report::{Failure, Reason};
 use serde_json::Value;
 use tracing::warn;
 

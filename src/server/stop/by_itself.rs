@@ -1,11 +1,10 @@
 //! An agent that leaves the cluster by itself when it gets its signal, as each client does.
 
-use crate::consul::Error;
-use crate::report::failure::Failure;
-use crate::report::reason::Reason;
 use crate::server::context::Context;
 use crate::server::ready::check_name;
 use crate::settings::Role;
+use convene_consul::Error;
+use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,9 +1,9 @@
 //! Finds out why this server stops, and decides what the server does before it stops.
 
-use crate::kube::stateful_set::ordinals;
-use crate::kube::{self, Kube, pod};
 use crate::server::context::Context;
 use crate::settings::args::Leave;
+use convene_kubernetes::stateful_set::ordinals;
+use convene_kubernetes::{self as kubernetes, Kube, pod};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
@@ -173,7 +173,7 @@ async fn of_deletion(context: &Context, kube: &Kube) -> Cause {
             }
             _ => Cause::PodDeleted,
         },
-        Err(kube::Error::NamespaceTerminating | kube::Error::Unauthorized { .. }) => {
+        Err(kubernetes::Error::NamespaceTerminating | kubernetes::Error::Unauthorized { .. }) => {
             Cause::TornDown
         }
         Err(error) if error.is_forbidden() => Cause::PodDeleted,

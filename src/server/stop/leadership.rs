@@ -2,10 +2,10 @@
 //! leader until an election.
 
 use super::preconditions::other_voters;
-use crate::consul::rpc::{Connection, DataEnd, LogEnd};
-use crate::consul::{Access, Error, RaftServer};
-use crate::kube::stateful_set::Ordinal;
-use crate::kube::{Kube, pod};
+use convene_consul::rpc::{Connection, DataEnd, LogEnd};
+use convene_consul::{Access, Error, RaftServer};
+use convene_kubernetes::stateful_set::Ordinal;
+use convene_kubernetes::{Kube, pod};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeSet;

@@ -2,9 +2,9 @@
 //! directly, which needs no token. If the token of convene has `operator:read`, only voters count.
 //! Otherwise all servers count as voters.
 
-use crate::consul::quorum::is_majority;
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, voters};
+use convene_consul::quorum::is_majority;
+use convene_consul::rpc::Connection;
+use convene_consul::{Access, voters};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

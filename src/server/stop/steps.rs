@@ -1,13 +1,12 @@
 //! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
 //! and transfer leadership.
 
-use super::leadership::Successor;
+use super::leadership::{self, Successor};
 use super::preconditions::{OtherVoters, other_voters};
-use super::{KUBERNETES_TIMEOUT, NO_LEADER_TIMEOUT, POLL_INTERVAL, Shutdown, leadership};
-use crate::kube;
-use crate::report::failure::chain;
-use crate::report::reason::Reason;
+use super::{KUBERNETES_TIMEOUT, NO_LEADER_TIMEOUT, POLL_INTERVAL, Shutdown};
 use crate::server::cluster::restart_lock;
+use convene_kubernetes as kubernetes;
+use convene_report::{Reason, chain};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -74,7 +73,7 @@ impl Shutdown<'_> {
                 Err(error)
                     if error.is_forbidden()
                         || error.is_unauthorized()
-                        || matches!(error, kube::Error::NamespaceTerminating) =>
+                        || matches!(error, kubernetes::Error::NamespaceTerminating) =>
                 {
                     info!(%error, "continuing without the restart lock");
                     return Lock::Skipped;

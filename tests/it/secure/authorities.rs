@@ -1,7 +1,7 @@
 //! Tests the certificates themselves.
 
 use crate::support::skip::needs_consul;
-use convene::controllers::secrets::authority::{self, Authority, is_accepted};
+use convene_controllers::secrets::authority::{self, Authority, is_accepted};
 use std::fs;
 use std::process::Command;
 use std::time::SystemTime;

@@ -4,7 +4,7 @@
 use super::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
 use crate::support::server::until;
 use crate::support::skip::needs_consul;
-use convene::controllers::secrets::authority::is_accepted;
+use convene_controllers::secrets::authority::is_accepted;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};

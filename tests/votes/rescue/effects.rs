@@ -4,7 +4,7 @@ use super::consul::ALL;
 use super::disk::Raft;
 use super::look::{ip, ordinal};
 use super::world::{SERVERS, World};
-use convene::tools::rescue::Action;
+use convene_tools::rescue::Action;
 
 /// The archives of one rescue.
 pub type Saved = [Option<Raft>; SERVERS];

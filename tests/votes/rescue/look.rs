@@ -1,8 +1,8 @@
 //! Fills a view with what `tools::collect` could see of the world, and with nothing else.
 
 use super::world::{self, Fault, SERVERS, World};
-use convene::kube::LogLine;
-use convene::tools::cluster::{
+use convene_kubernetes::LogLine;
+use convene_tools::cluster::{
     Agent, Claim, ClusterView, Disk, Known, Member, PodState, RaftServer, Rollout, Server, Storage,
     Stored,
 };

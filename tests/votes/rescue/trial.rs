@@ -7,7 +7,7 @@ use super::look::{NAMES, ordinal, time};
 use super::properties::Broken;
 use super::weaker::Rules;
 use super::world::{Fault, SERVERS, Setup, World};
-use convene::tools::rescue::{Action, Failed, History, Loss, Next, Request, Step, begin};
+use convene_tools::rescue::{Action, Failed, History, Loss, Next, Request, Step, begin};
 use std::collections::BTreeSet;
 
 /// A rescue has ended after so many looks.

@@ -3,8 +3,8 @@
 use super::events::Event;
 use super::trial::Move;
 use super::world::{Fault, World};
-use convene::tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
-use convene::tools::rescue::{Action, History, Loss, Next, Request, Step, next, plan};
+use convene_tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
+use convene_tools::rescue::{Action, History, Loss, Next, Request, Step, next, plan};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Rules {

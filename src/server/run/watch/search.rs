@@ -1,17 +1,16 @@
 //! The search for servers, while the agent sees no leader.
 
 use super::REJOIN_AFTER;
-use crate::consul::quorum::bootstrap_expect;
-use crate::kube::stateful_set::ordinals;
-use crate::report::failure::{Failure, chain};
-use crate::report::metrics::METRICS;
-use crate::report::reason::Reason;
 use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
 use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
 use crate::settings::Role;
 use crate::volume::State;
+use convene_consul::quorum::bootstrap_expect;
+use convene_kubernetes::stateful_set::ordinals;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason, chain};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;

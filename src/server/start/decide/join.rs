@@ -1,10 +1,10 @@
 //! The rules `Join` and `Vote`: when an empty server may take part in a cluster that exists.
 
 use super::{Decision, Facts, PATIENCE, Rule, StartObstacle, leader, obstacle};
-use crate::consul::quorum::is_majority;
-use crate::report::reason::Reason;
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::server::peers::{Discovery, Peer, Status, View};
+use convene_consul::quorum::is_majority;
+use convene_report::Reason;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,9 +1,9 @@
 use super::*;
 use crate::server::cluster::marker::Marker;
 use crate::server::peers::Peer;
-use crate::settings::agent_command::AgentCommand;
 use crate::settings::args::StartArgs;
 use crate::volume::Recovery;
+use convene_consul::agent_command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS: &str = "consul-server-2";

@@ -1,13 +1,12 @@
 //! Makes the agent leave, and waits until the cluster has removed this server.
 
-use crate::consul::rpc::Connection;
-use crate::consul::{Access, Error};
-use crate::report::failure::{Failure, chain};
-use crate::report::reason::Reason;
 use crate::server::stop::leadership::{Successor, transfer};
 use crate::server::stop::preconditions::OtherVoters;
 use crate::server::stop::{POLL_INTERVAL, STOP_RESERVE, Shutdown};
-use crate::settings::agent_command::RunningAgent;
+use convene_consul::agent_command::RunningAgent;
+use convene_consul::rpc::Connection;
+use convene_consul::{Access, Error};
+use convene_report::{Failure, Reason, chain};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::collections::BTreeSet;

@@ -1,0 +1,229 @@
+//! How to reach an agent's HTTP API. The `CONSUL_HTTP_*` variables have the same meaning as in
+//! Consul's CLI (<https://developer.hashicorp.com/consul/commands#environment-variables>).
+
+use convene_network::dns::Host;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+
+pub const HTTP_PORT: u16 = 8500;
+pub const HTTPS_PORT: u16 = 8501;
+
+/// A text that no message shows, such as a token. The debug format hides it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(pub String);
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Token {
+    /// `CONSUL_HTTP_TOKEN`.
+    Given(Secret),
+    /// `CONSUL_HTTP_TOKEN_FILE`. The file is read at each call, since it may be created or replaced
+    /// at any time.
+    File(PathBuf),
+}
+
+/// Where the certificates for TLS are. The files are read at each call, since they may be replaced
+/// at any time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tls {
+    pub ca_file: Option<PathBuf>,
+    pub ca_path: Option<PathBuf>,
+    pub cert_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+    /// Whether to accept any name in another server's certificate (`CONSUL_HTTP_SSL_VERIFY=false`).
+    /// That server then gets no token.
+    pub unverified: bool,
+}
+
+/// Where an agent's HTTP API listens. The state file has it as a text, such as
+/// `http://127.0.0.1:8500` or `unix:///run/consul.sock`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Endpoint {
+    Unix(PathBuf),
+    Tcp {
+        tls: bool,
+        host: Host,
+        /// The path before `/v1`, with a slash at its beginning.
+        prefix: String,
+    },
+}
+
+/// How to reach this server's agent and other servers. The state file has all of these fields
+/// except the secrets.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Access {
+    pub local: Endpoint,
+    /// The agent's data directory, if the configuration does not say at which address the agent
+    /// listens. Then only the port in `local` is known, and convene looks up the address at each
+    /// call.
+    #[serde(default)]
+    pub listener_of: Option<PathBuf>,
+    /// Whether the agent runs on another host, as `convene sync` allows. Then its certificate is
+    /// verified, if the user set the authority.
+    #[serde(skip)]
+    pub is_remote: bool,
+    /// The certificates for calls to this server's agent.
+    pub tls: Tls,
+    #[serde(skip)]
+    pub token: Option<Token>,
+    /// `CONSUL_HTTP_AUTH`: user and password for a proxy in front of the agent.
+    #[serde(skip)]
+    pub basic_auth: Option<Secret>,
+    /// The name in the certificates of all servers: `server.DATACENTER.DOMAIN`.
+    pub servers_name: String,
+    /// The certificates for calls to other servers. `None` if these calls do not use TLS.
+    #[serde(default)]
+    pub servers_tls: Option<Tls>,
+}
+
+impl Access {
+    pub fn datacenter(&self) -> &str {
+        self.servers_name.split('.').nth(1).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+impl Endpoint {
+    /// An agent's API at a host with a port. If the agent listens on all addresses, uses loopback.
+    pub fn tcp(tls: bool, host: Host, prefix: &str) -> Self {
+        let name = match host.name.as_str() {
+            // An image without /etc/hosts cannot resolve `localhost`.
+            "0.0.0.0" | "localhost" => "127.0.0.1",
+            "::" => "::1",
+            name => name,
+        };
+        Self::Tcp {
+            tls,
+            host: Host {
+                name: name.to_owned(),
+                ..host
+            },
+            prefix: prefix.to_owned(),
+        }
+    }
+
+    /// Reads an address. With `CONSUL_HTTP_SSL=true`, `http://` means HTTPS too. An error quotes
+    /// nothing: there may be a password.
+    pub fn parse(text: &str, ssl: bool) -> Result<Self, String> {
+        let allowed = "allowed are HOST:PORT, http://HOST:PORT, https://HOST:PORT and unix:///PATH";
+        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+        let tls = match scheme {
+            "http" => ssl,
+            "https" => true,
+            "unix" if rest.starts_with('/') => return Ok(Self::Unix(rest.into())),
+            _ => return Err(allowed.to_owned()),
+        };
+        let (host, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        // Consul's CLI takes everything after the last colon as the port, even if the address has
+        // no brackets: `$(HOST_IP):8500` in a manifest has none.
+        let with_port = host.rsplit_once(':').and_then(|(ip, port)| {
+            let ip: Ipv6Addr = ip.parse().ok()?;
+            Some(format!("[{ip}]:{port}"))
+        });
+        let host = with_port.as_deref().unwrap_or(host);
+        let mut host: Host = host.parse().map_err(|_| allowed)?;
+        host.port
+            .get_or_insert(if tls { HTTPS_PORT } else { HTTP_PORT });
+        Ok(Self::tcp(tls, host, prefix.trim_end_matches('/')))
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unix(path) => write!(f, "unix://{}", path.display()),
+            Self::Tcp {
+                tls: false,
+                host,
+                prefix,
+            } => write!(f, "http://{host}{prefix}"),
+            Self::Tcp {
+                tls: true,
+                host,
+                prefix,
+            } => write!(f, "https://{host}{prefix}"),
+        }
+    }
+}
+
+impl TryFrom<String> for Endpoint {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text, false)
+    }
+}
+
+impl From<Endpoint> for String {
+    fn from(endpoint: Endpoint) -> Self {
+        endpoint.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_means_what_it_means_to_consuls_cli() {
+        for (text, ssl, url) in [
+            ("10.0.0.1:8500", false, "http://10.0.0.1:8500"),
+            ("localhost:8500", false, "http://127.0.0.1:8500"),
+            ("0.0.0.0:8500", true, "https://127.0.0.1:8500"),
+            (
+                "https://consul.example:8501/",
+                false,
+                "https://consul.example:8501",
+            ),
+            ("http://proxy/consul/", true, "https://proxy:8501/consul"),
+            ("http://proxy/consul/", false, "http://proxy:8500/consul"),
+            ("0.0.0.0", false, "http://127.0.0.1:8500"),
+            ("[fd00::1]:8500", false, "http://[fd00::1]:8500"),
+            ("fd00::12:8500", false, "http://[fd00::12]:8500"),
+            (
+                "1:2:3:4:5:6:7:8:8500",
+                false,
+                "http://[1:2:3:4:5:6:7:8]:8500",
+            ),
+            ("fd00::12", false, "http://[fd00::12]:8500"),
+            ("https://[fd00::1]", false, "https://[fd00::1]:8501"),
+            ("[::]:8500", false, "http://[::1]:8500"),
+            ("unix:///run/consul.sock", false, "unix:///run/consul.sock"),
+        ] {
+            assert_eq!(
+                Endpoint::parse(text, ssl).unwrap().to_string(),
+                url,
+                "{text}"
+            );
+        }
+        for text in [
+            "tcp://a:1",
+            "htps://a",
+            "unix://relative",
+            "a:0",
+            "a:x",
+            "two words:1",
+            "",
+        ] {
+            assert!(Endpoint::parse(text, false).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_address_does_not_show_its_password() {
+        assert!(
+            !Endpoint::parse("http://me:hunter2@a b", false)
+                .unwrap_err()
+                .contains("hunter2")
+        );
+        assert_eq!(format!("{:?}", Secret("hunter2".to_owned())), "(secret)");
+    }
+}

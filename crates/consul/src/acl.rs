@@ -1,0 +1,163 @@
+//! Consul's ACL API: <https://developer.hashicorp.com/consul/api-docs/acl>. `convene secrets` calls
+//! it at a Service, behind which any server can answer.
+
+use crate::access::Secret;
+use crate::{Error, client, percent_encoded, response};
+use convene_network::dns::{Dns, Host};
+use reqwest::header::HeaderValue;
+use reqwest::{Certificate, Client, Method};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a server may take, since it forwards each call to the leader.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The ID of Consul's own policy `global-management`, which allows everything.
+const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
+
+/// The servers' API, with a client that accepts only the servers' certificate.
+pub struct Acl {
+    client: Client,
+    url: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Policy {
+    /// Empty for a new policy.
+    #[serde(rename = "ID", default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
+    pub name: String,
+    #[serde(default)]
+    pub description: String,
+    #[serde(default)]
+    pub rules: String,
+}
+
+/// What a new token may do.
+pub enum Right<'a> {
+    Everything,
+    /// What the policy with this name allows.
+    Policy(&'a str),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AclToken {
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+}
+
+impl Acl {
+    /// `name` is the name in the certificate of all servers, and `authorities` are those that may
+    /// have signed it.
+    pub async fn new(service: &Host, name: &str, authorities: &str) -> Result<Self, Error> {
+        let roots = Certificate::from_pem_bundle(authorities.as_bytes());
+        let addresses: Vec<SocketAddr> = match service.name.parse() {
+            Ok(ip) => vec![SocketAddr::new(ip, 0)],
+            Err(_) => {
+                let found = Dns::new(&[]).addresses(&service.name).await;
+                let found = found.map_err(|error| Error::Unreachable {
+                    url: service.name.clone(),
+                    reason: error.to_string(),
+                })?;
+                found.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
+            }
+        };
+        let builder = client::builder(None)?
+            .tls_certs_only(roots.map_err(|error| Error::Tls {
+                reason: error.to_string(),
+            })?)
+            .tls_danger_accept_invalid_certs(false)
+            .resolve_to_addrs(name, &addresses);
+        let port = service.port.unwrap_or(super::access::HTTPS_PORT);
+        Ok(Self {
+            client: client::build(builder)?,
+            url: format!("https://{name}:{port}"),
+        })
+    }
+
+    /// Succeeds if there is a leader, and the token may manage ACLs.
+    pub async fn accepts(&self, management: &Secret) -> Result<(), Error> {
+        self.call::<Value>(Method::GET, "/v1/acl/policies", management, None)
+            .await
+            .map(drop)
+    }
+
+    /// The accessor ID of a token. `None` if Consul does not know the token.
+    pub async fn accessor_id(&self, token: &Secret) -> Result<Option<String>, Error> {
+        let own: Result<AclToken, Error> = self
+            .call(Method::GET, "/v1/acl/token/self", token, None)
+            .await;
+        match own {
+            Ok(own) => Ok(Some(own.accessor_id)),
+            Err(error) if error.is_unknown_token() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a token with the text that a Secret has.
+    pub async fn create_token(
+        &self,
+        management: &Secret,
+        token: &Secret,
+        right: Right<'_>,
+        description: &str,
+    ) -> Result<(), Error> {
+        let policy = match right {
+            Right::Everything => json!({"ID": MANAGEMENT_POLICY}),
+            Right::Policy(name) => json!({"Name": name}),
+        };
+        let body = json!({"SecretID": token.0, "Policies": [policy], "Description": description});
+        self.call::<AclToken>(Method::PUT, "/v1/acl/token", management, Some(body))
+            .await
+            .map(drop)
+    }
+
+    pub async fn policy(&self, management: &Secret, name: &str) -> Result<Option<Policy>, Error> {
+        let path = format!("/v1/acl/policy/name/{}", percent_encoded(name));
+        match self.call(Method::GET, &path, management, None).await {
+            Ok(policy) => Ok(Some(policy)),
+            Err(Error::Status { status: 404, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a policy, or replaces the one with its ID.
+    pub async fn write_policy(&self, management: &Secret, policy: &Policy) -> Result<(), Error> {
+        let path = match policy.id.as_str() {
+            "" => "/v1/acl/policy".to_owned(),
+            id => format!("/v1/acl/policy/{}", percent_encoded(id)),
+        };
+        let body = json!(policy);
+        self.call::<Policy>(Method::PUT, &path, management, Some(body))
+            .await
+            .map(drop)
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        token: &Secret,
+        body: Option<Value>,
+    ) -> Result<T, Error> {
+        let url = format!("{}{path}", self.url);
+        let unexpected = |reason: String| Error::Unexpected {
+            url: url.clone(),
+            reason,
+        };
+        let mut header = HeaderValue::from_str(&token.0)
+            .map_err(|_| unexpected("the token has characters that no token has".to_owned()))?;
+        header.set_sensitive(true);
+        let body = body.map(|body| body.to_string()).unwrap_or_default();
+        let request = self.client.request(method, &url);
+        let request = request.header("X-Consul-Token", header).body(body);
+        let answer = response(request, url.clone(), TIMEOUT).await?;
+        // The message of serde_json could quote a token.
+        serde_json::from_slice(&answer)
+            .map_err(|error| unexpected(format!("not the expected JSON, line {}", error.line())))
+    }
+}

@@ -1,0 +1,567 @@
+//! The agent's command line: its flags, and the configuration that results from them and from the
+//! files that they name.
+
+mod running;
+
+pub use running::{RunningAgent, running_agent};
+
+use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute, parse_bool};
+use crate::entrypoint::{self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint};
+use crate::variable;
+use clap::ValueEnum;
+use convene_report::{Failure, Reason};
+use serde_json::{Value, json};
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+/// The file below the data directory with the settings that convene adds.
+pub const RENDERED_CONFIG: &str = "convene/agent.json";
+
+#[derive(Clone, Default)]
+pub struct AgentCommand {
+    /// The command with its program. If the user's command begins with `agent`, the program was
+    /// added.
+    pub words: Vec<OsString>,
+    /// Whether the user's command begins with `agent`.
+    pub began_with_agent: bool,
+    /// The configuration from the command's flags and files, as far as convene can read them.
+    pub config: AgentConfig,
+    /// The part of `config` that flags set. No file can override these settings.
+    pub flags: AgentConfig,
+    /// The files and directories from which `config` was read.
+    pub files: Vec<PathBuf>,
+    /// Whether this is the command of a running agent, and no file has changed since its start.
+    pub is_in_force: bool,
+    /// Whether the command starts an agent that keeps data. convene starts any other command
+    /// unchanged.
+    pub keeps_data: bool,
+    /// Whether another program starts Consul, such as `su-exec`.
+    pub has_wrapper: bool,
+    /// The agent's working directory, from which it reads relative paths. `None` if it is unknown.
+    pub directory: Option<PathBuf>,
+    /// What could not be read, one line each. No line shows a configured value, which may be a
+    /// secret.
+    pub unclear: Vec<String>,
+    /// Whether one of the agent's files has the text of `CONSUL_LOCAL_CONFIG`.
+    pub has_local_config: bool,
+}
+
+/// Whether the file that convene wrote for the agent counts. It has none of the user's settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rendered {
+    Skip,
+    Read,
+}
+
+struct Flag {
+    name: String,
+    value: String,
+}
+
+impl AgentCommand {
+    /// Reads a command and the files that it names. Fails if a flag and its value are in one word,
+    /// such as `"-encrypt KEY"`. convene refuses this itself, since Consul's error message would
+    /// show the value, which may be a secret.
+    pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
+        Self::read_in(words, env::current_dir().ok(), Rendered::Skip)
+    }
+
+    /// Reads the command of a process whose working directory is `directory`.
+    fn read_in(
+        mut words: Vec<OsString>,
+        directory: Option<PathBuf>,
+        rendered: Rendered,
+    ) -> Result<Self, Failure> {
+        let began_with_agent = words.first().is_some_and(|word| word == "agent");
+        if began_with_agent {
+            words.insert(
+                0,
+                if has_entrypoint() {
+                    ENTRYPOINT
+                } else {
+                    "consul"
+                }
+                .into(),
+            );
+        }
+        let mut this = Self {
+            words,
+            began_with_agent,
+            directory,
+            ..Self::default()
+        };
+        let Some(program_at) = this.words.windows(2).position(starts_agent) else {
+            this.unclear.push(
+                "the command does not contain `consul agent`. If a script starts the agent, call \
+                 convene in that script: `exec convene run -- consul agent …`"
+                    .to_owned(),
+            );
+            return Ok(this);
+        };
+        this.has_wrapper = program_at > 0;
+        let (programs, given) = this.words.split_at(program_at + 1);
+        let is_for_entrypoint = programs.last().is_some_and(is_entrypoint);
+        let mut flags = if is_for_entrypoint {
+            added_by_entrypoint()
+        } else {
+            Vec::new()
+        };
+        flags.extend(
+            given
+                .iter()
+                .skip(1)
+                .map(|word| word.to_string_lossy().into_owned()),
+        );
+        let flags = parse_flags(flags)?;
+        this.keeps_data = !flags.iter().any(|flag| {
+            ["dev", "h", "help"].contains(&flag.name.as_str())
+                && parse_bool(&flag.value) != Some(false)
+        });
+        // The entrypoint writes this variable into a configuration file before the agent starts.
+        let local_config = variable(LOCAL_CONFIG).filter(|_| programs.iter().any(is_entrypoint));
+        this.read_config(&flags, &local_config.unwrap_or_default(), rendered);
+        Ok(this)
+    }
+
+    /// Returns the variables of this process that only the entrypoint of Consul's image reads, and
+    /// that have no effect on this command.
+    pub fn ignored_variables(&self) -> Vec<&'static str> {
+        let command = self.words.join(OsStr::new(" "));
+        let value_of = |name: &str| variable(name).map(entrypoint::Value::Is);
+        let mut ignored = entrypoint::ignored(&command.to_string_lossy(), value_of);
+        // A script that ran before convene may have written these into the agent's files.
+        ignored.retain(|name| match *name {
+            LOCAL_CONFIG => !self.has_local_config,
+            "CONSUL_DATA_DIR" => variable(name).as_deref() != self.config.text("data_dir"),
+            _ => true,
+        });
+        ignored
+    }
+
+    pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {
+        [&self.words[..], &[last.to_owned()]].concat()
+    }
+
+    /// Reads the files, then the flags, then the values of `-hcl`, as Consul does. Later settings
+    /// override earlier ones.
+    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered: Rendered) {
+        let format = flags
+            .iter()
+            .rfind(|flag| flag.name == "config-format")
+            .map(|flag| Format::from_str(&flag.value, false))
+            .transpose();
+        let Ok(format) = format else {
+            return self
+                .unclear
+                .push("-config-format is neither json nor hcl".to_owned());
+        };
+        let directory = variable("CONSUL_CONFIG_DIR");
+        let local_file = Path::new(directory.as_deref().unwrap_or(CONFIG_DIR)).join("local.json");
+        let local = (!local_config.is_empty()).then_some((&*local_file, local_config));
+        for flag in flags
+            .iter()
+            .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
+        {
+            let path = absolute(Path::new(&flag.value), self.directory.as_deref());
+            let is_rendered = path
+                .as_ref()
+                .is_some_and(|path| path.ends_with(RENDERED_CONFIG));
+            if is_rendered && rendered == Rendered::Skip {
+                continue;
+            }
+            let read = path
+                .ok_or_else(|| io::Error::other("the agent's working directory is unknown"))
+                .and_then(|path| self.read_files(&path, format, local));
+            if let Err(error) = read {
+                self.unclear
+                    .push(format!("could not read {}: {error}", flag.value));
+            }
+        }
+        self.put_flags(flags);
+        self.config.resolve_paths(self.directory.as_deref());
+        // Do not guess these settings. If one of them is unclear, convene starts the command
+        // unchanged.
+        let Self {
+            config, unclear, ..
+        } = self;
+        let is_text = |key: &str| config.get(key).is_none_or(Value::is_string);
+        let has_data_dir =
+            config.text("data_dir").is_some() || Path::new(DEFAULT_DATA_DIR).is_dir();
+        let is_clear = [
+            (
+                "server",
+                config.get("server").is_none() || config.boolean("server").is_some(),
+            ),
+            ("node_name", is_text("node_name")),
+            ("data_dir", is_text("data_dir") && has_data_dir),
+        ];
+        for (key, _) in is_clear.into_iter().filter(|(_, is_clear)| !is_clear) {
+            unclear.push(format!(
+                "{key} is not set, or has a value that Consul does not accept"
+            ));
+        }
+    }
+
+    /// Sets what the flags say, and then the values of `-hcl`.
+    fn put_flags(&mut self, flags: &[Flag]) {
+        for Flag { name, value } in flags {
+            let value = match name.as_str() {
+                "join" | "retry-join" => json!([value]),
+                _ => json!(value),
+            };
+            self.flags.put(&key(name), value.clone());
+            self.config.put(&key(name), value);
+        }
+        for flag in flags.iter().filter(|flag| flag.name == "hcl") {
+            self.merge("-hcl", flag.value.as_bytes(), Format::Hcl);
+            // An error is the same as in the line above.
+            let _ = self.flags.merge(flag.value.as_bytes(), Format::Hcl);
+        }
+    }
+
+    /// Reads the files that Consul reads for a `-config-file` or `-config-dir`. Without `format`, a
+    /// file's name tells its language. `local` is a file that the image's entrypoint has not
+    /// written yet, with its content.
+    fn read_files(
+        &mut self,
+        path: &Path,
+        format: Option<Format>,
+        local: Option<(&Path, &str)>,
+    ) -> io::Result<()> {
+        let mut files: Vec<PathBuf> = if path.is_dir() {
+            fs::read_dir(path)?
+                .map(|entry| Ok(entry?.path()))
+                .collect::<io::Result<_>>()?
+        } else {
+            vec![path.to_owned()]
+        };
+        files.extend(
+            local
+                .map(|(file, _)| file.to_owned())
+                .filter(|file| file.parent() == Some(path)),
+        );
+        files.sort();
+        files.dedup();
+        self.files.push(path.to_owned());
+        self.files.extend_from_slice(&files);
+        for mut file in files {
+            if let Some((_, content)) = local.filter(|(local, _)| *local == file) {
+                self.merge(LOCAL_CONFIG, content.as_bytes(), Format::Json);
+                continue;
+            }
+            // Of a link in a directory, the name of its target counts.
+            if path.is_dir() {
+                file = fs::canonicalize(&file)?;
+            }
+            match format.or_else(|| Format::from_str(file.extension()?.to_str()?, false).ok()) {
+                _ if file.is_dir() => {}
+                // Do not read a pipe: it can be read only once, and Consul must read it.
+                Some(_) if !fs::metadata(&file)?.is_file() => {
+                    return Err(io::Error::other("not a regular file"));
+                }
+                Some(format) => self.merge(&file.display().to_string(), &fs::read(&file)?, format),
+                None if path.is_dir() => {}
+                None => {
+                    return Err(io::Error::other(
+                        "its name ends with neither .json nor .hcl",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, name: &str, content: &[u8], format: Format) {
+        self.has_local_config |= variable(LOCAL_CONFIG)
+            .is_some_and(|local| local.trim().as_bytes() == content.trim_ascii());
+        if let Err(error) = self.config.merge(content, format) {
+            self.unclear.push(format!("could not read {name}: {error}"));
+        }
+    }
+}
+
+/// Adds the flags of an agent's command to what its files say.
+pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>) -> AgentConfig {
+    let mut command = AgentCommand {
+        config,
+        ..AgentCommand::default()
+    };
+    if let Ok(flags) = parse_flags(words.map(str::to_owned).collect()) {
+        command.put_flags(&flags);
+    }
+    command.config
+}
+
+/// Returns the key that means the same as a flag in a configuration file.
+fn key(flag: &str) -> String {
+    let key = flag.replace('-', "_");
+    match key.as_str() {
+        "advertise" | "bind" | "client" => format!("{key}_addr"),
+        "join" => "start_join".to_owned(),
+        "node" => "node_name".to_owned(),
+        "rejoin" => "rejoin_after_leave".to_owned(),
+        _ => key
+            .strip_suffix("_port")
+            .map_or(key.clone(), |port| format!("ports.{port}")),
+    }
+}
+
+/// Reads flags as Go's `flag` package does.
+fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
+    let mut flags = Vec::new();
+    let mut words = words.into_iter().peekable();
+    while let Some(word) = words.next() {
+        let text = word.trim_start_matches('-');
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text, None), |(name, value)| (name, Some(value.to_owned())));
+        if let Some((flag, _)) = name.split_once(char::is_whitespace) {
+            let message = format!(
+                "-{flag} and its value are one argument: write them as two list items, or as \
+                 -{flag}=VALUE"
+            );
+            return Err(Failure::new(Reason::InvalidConfiguration, message));
+        }
+        // Consul refuses words that belong to no flag. So the next word is the value, unless it is
+        // a flag. `-1` is a value.
+        let value = value
+            .or_else(|| words.next_if(|next| !next.starts_with('-') || next.parse::<i64>().is_ok()))
+            .unwrap_or_else(|| "true".to_owned());
+        flags.push(Flag {
+            name: name.to_owned(),
+            value,
+        });
+    }
+    Ok(flags)
+}
+
+/// Whether this container uses Consul's image. There, a command that begins with `agent` is for the
+/// image's entrypoint script.
+fn has_entrypoint() -> bool {
+    let path = variable("PATH").unwrap_or_default();
+    env::split_paths(&path).any(|directory| directory.join(ENTRYPOINT).is_file())
+}
+
+/// Returns the flags that the entrypoint script of Consul's image puts before the user's flags.
+fn added_by_entrypoint() -> Vec<String> {
+    let directory =
+        |name: &str, default: &str| variable(name).unwrap_or_else(|| default.to_owned());
+    let mut added = vec![
+        format!("-data-dir={}", directory("CONSUL_DATA_DIR", "/consul/data")),
+        format!("-config-dir={}", directory("CONSUL_CONFIG_DIR", CONFIG_DIR)),
+    ];
+    for (flag, given, interface) in [
+        ("bind", "CONSUL_BIND", "CONSUL_BIND_INTERFACE"),
+        ("client", "CONSUL_CLIENT", "CONSUL_CLIENT_INTERFACE"),
+    ] {
+        match (variable(given), variable(interface)) {
+            (Some(flags), _) => added.extend(flags.split_whitespace().map(str::to_owned)),
+            (None, Some(interface)) => {
+                added.push(format!("-{flag}={{{{ GetInterfaceIP \"{interface}\" }}}}"));
+            }
+            (None, None) => {}
+        }
+    }
+    added
+}
+
+/// Whether two words of a command are `consul agent`.
+fn starts_agent(pair: &[OsString]) -> bool {
+    matches!(pair, [program, word] if word == "agent" && is_consul(program))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_words(words: &[&str]) -> AgentCommand {
+        AgentCommand::read(words.iter().map(OsString::from).collect()).unwrap()
+    }
+
+    fn read(words: &str) -> AgentCommand {
+        read_words(&words.split_whitespace().collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn an_agent_is_found_behind_every_wrapper() {
+        for words in [
+            "consul agent -server",
+            "agent -server",
+            "/bin/consul agent -server",
+            "consul-1.22 agent -server",
+            "/opt/Consul_Enterprise/consul.bin agent -server",
+            "docker-entrypoint.sh agent -server",
+            "dumb-init -- docker-entrypoint.sh consul agent -server",
+            "su-exec 100:1000 consul agent -server",
+            "su-exec agent consul agent -server",
+            "env A=b tini -g -- consul agent -server",
+        ] {
+            let command = read(words);
+            assert_eq!(
+                (command.config.boolean("server"), command.keeps_data),
+                (Some(true), true),
+                "{words}"
+            );
+        }
+        for words in [
+            "",
+            "consul",
+            "consul validate agent",
+            "sh -c x",
+            "/start.sh",
+            "vault agent",
+        ] {
+            let command = read(words);
+            assert_eq!(
+                (command.keeps_data, command.unclear.len()),
+                (false, 1),
+                "{words}"
+            );
+        }
+        for words in ["consul agent -dev", "consul agent -server -help"] {
+            assert!(!read(words).keeps_data, "{words}");
+        }
+        assert!(read("consul agent -dev=0").keeps_data);
+    }
+
+    #[test]
+    fn relative_paths_begin_at_the_agents_working_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("conf/server.hcl");
+        fs::create_dir(directory.path().join("conf")).unwrap();
+        fs::write(
+            file,
+            "ports { http = 9500 }\ntls { defaults { ca_file = \"ca.pem\" } }",
+        )
+        .unwrap();
+        let words = ["consul", "agent", "-data-dir=./data", "-config-dir=conf"];
+        let read = |directory: Option<PathBuf>| {
+            AgentCommand::read_in(
+                words.map(OsString::from).to_vec(),
+                directory,
+                Rendered::Skip,
+            )
+            .unwrap()
+        };
+        let agent = read(Some(directory.path().to_owned()));
+        assert_eq!(agent.unclear, [""; 0]);
+        assert_eq!(agent.config.number("ports.http"), Some(9500));
+        for (key, path) in [("data_dir", "data"), ("tls.defaults.ca_file", "ca.pem")] {
+            let path = directory.path().join(path);
+            assert_eq!(agent.config.text(key), path.to_str());
+        }
+        // Another user's process does not tell its working directory.
+        let agent = read(None);
+        assert!(agent.config.text("data_dir").is_none() && !agent.unclear.is_empty());
+    }
+
+    #[test]
+    fn flags_are_read_as_go_reads_them() {
+        let command = read(
+            "consul agent --node=a=b -https-port -1 -new-boolean -server -bootstrap-expect 3 -retry-join x -retry-join=y",
+        );
+        let config = command.config;
+        assert_eq!(
+            (config.text("node_name"), config.boolean("server")),
+            (Some("a=b"), Some(true))
+        );
+        assert_eq!(
+            (
+                config.number("ports.https"),
+                config.number("bootstrap_expect")
+            ),
+            (Some(-1), Some(3))
+        );
+        assert_eq!(config.joins(), ["x", "y"]);
+    }
+
+    #[test]
+    fn a_flag_and_its_value_in_one_word_are_refused_without_the_value() {
+        let words = ["consul", "agent", "-encrypt s3cret"]
+            .map(OsString::from)
+            .to_vec();
+        let failure = AgentCommand::read(words).err().unwrap();
+        assert!(failure.message.contains("-encrypt ") && !failure.message.contains("s3cret"));
+    }
+
+    #[test]
+    fn what_consul_refuses_is_unclear() {
+        let data = "-data-dir=/tmp";
+        for (words, unclear) in [
+            (vec!["-server"], 0),
+            (vec!["-server=yes"], 1),
+            (vec!["-config-format=yaml"], 1),
+            (vec!["-config-file=/missing.json"], 1),
+            (vec!["-config-dir=/missing"], 1),
+            (vec!["-config-file=/etc/hosts"], 1),
+            (vec!["-config-format=hcl", "-config-file=/dev/stdin"], 1),
+            (vec!["-hcl=server = yes"], 1),
+            (vec!["-hcl=server = \"true\"", "-hcl=node_name = 1"], 1),
+            (vec!["-hcl=node_name = 1"], 1),
+            (vec!["-hcl=data_dir = \"\""], 1),
+        ] {
+            let command = read_words(&[&["consul", "agent", data], &words[..]].concat());
+            assert_eq!(
+                command.unclear.len(),
+                unclear,
+                "{words:?}: {:?}",
+                command.unclear
+            );
+        }
+    }
+
+    #[test]
+    fn files_count_below_flags_and_lists_append() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        fs::create_dir(path.join("d")).unwrap();
+        let write = |name: &str, text: &str| fs::write(path.join(name), text).unwrap();
+        write(
+            "a.json",
+            r#"{"datacenter": "one", "retry_join": ["f"], "ports": {"http": 1}}"#,
+        );
+        write("b.hcl", "datacenter = \"two\"\nports { https = 2 }");
+        write("c.txt", "datacenter = \"three\"");
+        // The files of a mounted ConfigMap are symbolic links.
+        write("d/d.hcl", "domain = \"linked\"");
+        write("d/plain", "domain = \"ignored\"");
+        for (target, link) in [("d/d.hcl", "d.hcl"), ("d/plain", "e.hcl")] {
+            std::os::unix::fs::symlink(target, path.join(link)).unwrap();
+        }
+        let config_dir = format!("-config-dir={}", path.display());
+        let config = read_words(&[
+            "consul",
+            "agent",
+            "-retry-join=x",
+            &config_dir,
+            "-http-port=3",
+        ])
+        .config;
+        assert_eq!(
+            (config.text("datacenter"), config.text("domain")),
+            (Some("two"), Some("linked"))
+        );
+        assert_eq!(config.joins(), ["f", "x"]);
+        assert_eq!(
+            (config.number("ports.http"), config.number("ports.https")),
+            (Some(3), Some(2))
+        );
+        let any_name = read_words(&["consul", "agent", "-config-format=hcl", &config_dir]);
+        assert_eq!(
+            any_name
+                .unclear
+                .iter()
+                .filter(|line| line.contains("a.json"))
+                .count(),
+            0
+        );
+        assert_eq!(any_name.config.text("datacenter"), Some("three"));
+        write("f.hcl", "node_name = s3cret");
+        let unclear = read_words(&["agent", "-data-dir=/tmp", &config_dir]).unclear;
+        assert!(
+            unclear.len() == 1 && !unclear.concat().contains("s3cret"),
+            "{unclear:?}"
+        );
+    }
+}

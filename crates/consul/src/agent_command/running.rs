@@ -1,0 +1,172 @@
+//! Finds the agents that run in this container or on this machine, and reads their commands.
+
+use super::{AgentCommand, RENDERED_CONFIG, Rendered};
+use crate::agent_config::DEFAULT_DATA_DIR;
+use nix::unistd::Pid;
+use serde_json::Value;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// The unit of a process's start time in `/proc`, in milliseconds.
+const TICK_MS: u64 = 10;
+/// How long a process may take until it reads its files. The entrypoint of Consul's image first
+/// writes one.
+const READ_AFTER: Duration = Duration::from_secs(1);
+
+/// An agent that runs in this container or on this machine.
+pub struct RunningAgent {
+    pub pid: Pid,
+    pub data_dir: PathBuf,
+    /// The command without what convene has added.
+    pub command: AgentCommand,
+    /// All words of the command.
+    words: Vec<OsString>,
+}
+
+impl RunningAgent {
+    /// Returns the agent that uses a data directory.
+    pub fn find(data_dir: &Path) -> Option<Self> {
+        let wanted = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        running_agents().find(|agent| agent.data_dir == wanted)
+    }
+
+    /// Whether this server leaves the cluster on SIGINT, by the user's settings and by convene's.
+    pub fn leaves_on_interrupt(&self) -> bool {
+        let directory = self.command.directory.clone();
+        AgentCommand::read_in(self.words.clone(), directory, Rendered::Read)
+            .is_ok_and(|command| command.config.boolean("skip_leave_on_interrupt") == Some(false))
+    }
+
+    /// Reads a process's directory in `/proc`. Returns `None` for any other program.
+    fn of_process(process: &Path) -> Option<Self> {
+        let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
+        let words: Vec<_> = fs::read(process.join("cmdline"))
+            .ok()?
+            .split(|byte| *byte == 0)
+            .filter(|word| !word.is_empty())
+            .map(|word| OsStr::from_bytes(word).to_owned())
+            .collect();
+        // Look for the agent itself, and not for a program that starts it, such as convene.
+        if words.get(1).is_none_or(|word| word != "agent") {
+            return None;
+        }
+        let directory = fs::read_link(process.join("cwd")).ok();
+        let (data_dir, mut command) = AgentCommand::of_running(words.clone(), directory)?;
+        command.is_in_force = started_at(process)
+            .is_some_and(|started| are_older(&command.files, started + READ_AFTER));
+        command.keeps_data.then_some(Self {
+            pid,
+            data_dir,
+            command,
+            words,
+        })
+    }
+}
+
+impl AgentCommand {
+    /// Reads the command of a running agent, and returns its data directory too. Leaves out the
+    /// last argument if convene added it at the start: it has none of the user's settings.
+    fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
+        let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
+        let read = |words: &[OsString]| {
+            let agent = Self::read_in(words.to_vec(), directory.clone(), Rendered::Skip).ok()?;
+            let directory = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
+            let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
+            Some((directory, agent))
+        };
+        // Read the files only once, since this happens in each exec probe.
+        if let Some((last, others)) = words.split_last()
+            && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
+            && let Some((directory, agent)) = read(others)
+            && let Ok(added) = fs::read(directory.join(RENDERED_CONFIG))
+            && as_json(&added) == Some(last)
+        {
+            return Some((directory, agent));
+        }
+        read(&words)
+    }
+}
+
+/// Returns the agents that run here and keep their data.
+fn running_agents() -> impl Iterator<Item = RunningAgent> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.filter_map(|entry| RunningAgent::of_process(&entry.path()))
+}
+
+/// Returns the agent that runs in this container, and its data directory. On a machine with several
+/// agents, `data_dir` tells which one is meant. Returns `None` if there is none, or if it is not
+/// clear which one is meant.
+pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)> {
+    let wanted = data_dir.and_then(|wanted| fs::canonicalize(wanted).ok());
+    let mut found: Option<(PathBuf, AgentCommand)> = None;
+    for agent in running_agents() {
+        let directory = agent.data_dir;
+        if wanted.as_ref().is_some_and(|wanted| *wanted != directory) {
+            continue;
+        }
+        if found.as_ref().is_some_and(|(other, _)| *other != directory) {
+            return None;
+        }
+        found = Some((directory, agent.command));
+    }
+    found
+}
+
+/// Returns when a process started. The kernel counts that time from the machine's boot.
+fn started_at(process: &Path) -> Option<SystemTime> {
+    let stat = fs::read_to_string(process.join("stat")).ok()?;
+    // The start is field 22. Field 2 is the program's name in brackets, which can contain spaces.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    let uptime = fs::read_to_string("/proc/uptime").ok()?;
+    let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
+    let started = Duration::from_millis(ticks.parse::<u64>().ok()? * TICK_MS);
+    SystemTime::now().checked_sub(uptime.saturating_sub(started))
+}
+
+/// Whether none of these files has changed since `time`.
+fn are_older(files: &[PathBuf], time: SystemTime) -> bool {
+    files.iter().all(|file| {
+        let modified = fs::metadata(file).and_then(|file| file.modified());
+        modified.is_ok_and(|modified| modified <= time)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_convene_added_is_no_setting_of_the_user() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        let data_dir = format!("-data-dir={}", path.display());
+        let added = r#"{"advertise_addr":"10.0.0.1","retry_join":[]}"#;
+        fs::create_dir(path.join("convene")).unwrap();
+        for (written, expected) in [(added, None), ("{}", Some("10.0.0.1"))] {
+            fs::write(path.join(RENDERED_CONFIG), written).unwrap();
+            let last = format!("-hcl={added}");
+            let words = ["consul", "agent", &data_dir, &last].map(OsString::from);
+            let config = AgentCommand::of_running(words.to_vec(), None)
+                .unwrap()
+                .1
+                .config;
+            assert_eq!(config.text("advertise_addr"), expected);
+            assert_eq!(config.text("data_dir"), path.to_str());
+        }
+    }
+
+    #[test]
+    fn a_file_that_changed_after_the_start_of_a_process_is_noticed() {
+        let started = started_at(Path::new("/proc/self")).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let files = [file.path().to_owned()];
+        assert!(!are_older(&files, started - READ_AFTER));
+        // This program was built before it started.
+        let program = [std::env::current_exe().unwrap()];
+        assert!(are_older(&program, started + READ_AFTER));
+        assert!(!are_older(&["/missing".into()], SystemTime::now()));
+    }
+}

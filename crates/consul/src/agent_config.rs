@@ -1,0 +1,464 @@
+//! The agent's configuration, read and merged as Consul does it (`agent/config` of 1.22.6).
+//!
+//! Later files override earlier ones, flags override files, and `-hcl` overrides flags. Lists are
+//! concatenated.
+
+use crate::access::Tls;
+use crate::{hcl, uuid};
+use clap::ValueEnum;
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde_json::{Map, Value, json};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+pub const SERVER_PORT: u16 = 8300;
+pub const SERF_PORT: u16 = 8301;
+/// The default data directory, which is that of Consul's image.
+pub const DEFAULT_DATA_DIR: &str = "/consul/data";
+
+/// The language of a configuration file. The file's name ends with it, unless `-config-format` is
+/// set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Strict JSON, in UTF-8 or in an encoding such as Latin-1.
+    Json,
+    /// HCL in UTF-8. A text that begins with `{` is read as JSON, with some mistakes allowed.
+    Hcl,
+}
+
+/// What the user configured. Values of the wrong type are treated as not set, since Consul itself
+/// refuses them.
+#[derive(Clone, Default)]
+pub struct AgentConfig(Map<String, Value>);
+
+/// The settings that convene needs. It skips all others, so that their values need not be read, and
+/// thousands of services cost little time.
+const NEEDED: &[&str] = &[
+    "acl",
+    "addresses",
+    "advertise_addr",
+    "advertise_reconnect_timeout",
+    "autopilot",
+    "bind_addr",
+    "bootstrap",
+    "bootstrap_expect",
+    "ca_file",
+    "ca_path",
+    "cert_file",
+    "client_addr",
+    "data_dir",
+    "datacenter",
+    "disable_host_node_id",
+    "disable_keyring_file",
+    "domain",
+    "encrypt",
+    "encrypt_verify_incoming",
+    "encrypt_verify_outgoing",
+    "key_file",
+    "leave_on_terminate",
+    "log_json",
+    "node_id",
+    "node_name",
+    "ports",
+    "retry_interval",
+    "retry_join",
+    "retry_max",
+    "server",
+    "server_rejoin_age_max",
+    "skip_leave_on_interrupt",
+    "start_join",
+    "tls",
+    "verify_outgoing",
+    "verify_server_hostname",
+];
+
+/// The settings in `NEEDED` that are lists.
+const LISTS: &[&str] = &["retry_join", "start_join"];
+
+/// The settings in `NEEDED` and in `tls` that are paths. Consul reads them from its working
+/// directory.
+const PATHS: &[&str] = &["ca_file", "ca_path", "cert_file", "data_dir", "key_file"];
+
+/// The settings that convene saves in the state file, which all users can read. None of them is a
+/// secret.
+const SAVED: &[&str] = &[
+    "acl.enabled",
+    "addresses.http",
+    "addresses.https",
+    "advertise_addr",
+    "bind_addr",
+    "bootstrap",
+    "bootstrap_expect",
+    "client_addr",
+    "data_dir",
+    "datacenter",
+    "domain",
+    "leave_on_terminate",
+    "node_id",
+    "node_name",
+    "ports.http",
+    "ports.https",
+    "ports.serf_lan",
+    "ports.server",
+    "server",
+    "skip_leave_on_interrupt",
+];
+
+impl From<Map<String, Value>> for AgentConfig {
+    fn from(values: Map<String, Value>) -> Self {
+        Self(values)
+    }
+}
+
+impl AgentConfig {
+    /// The value at a path such as `ports.http`.
+    pub fn get(&self, path: &str) -> Option<&Value> {
+        let mut keys = path.split('.');
+        let first = keys.next()?;
+        debug_assert!(is_needed(first), "{first} is missing in NEEDED");
+        keys.try_fold(self.0.get(first)?, |value, key| value.get(key))
+    }
+
+    /// The text at `path`, unless it is empty.
+    pub fn text(&self, path: &str) -> Option<&str> {
+        self.get(path)?
+            .as_str()
+            .map(str::trim)
+            .filter(|text| !text.is_empty())
+    }
+
+    pub fn boolean(&self, path: &str) -> Option<bool> {
+        match self.get(path)? {
+            Value::String(text) => parse_bool(text),
+            value => value.as_bool(),
+        }
+    }
+
+    /// The whole number at `path`. Drops a fraction, as Consul does.
+    pub fn number(&self, path: &str) -> Option<i64> {
+        match self.get(path)? {
+            Value::String(text) => text.parse().ok(),
+            value => value.as_f64().map(|number| number as i64),
+        }
+    }
+
+    /// The port at `path`, unless it is turned off.
+    pub fn port(&self, path: &str) -> Option<u16> {
+        self.number(path)?.try_into().ok().filter(|port| *port > 0)
+    }
+
+    /// Returns the certificates of a protocol: `https` or `internal_rpc`.
+    pub fn tls(&self, protocol: &str) -> Tls {
+        let file = |key: &str| {
+            tls_keys(protocol, key)
+                .iter()
+                .find_map(|key| self.text(key))
+                .map(PathBuf::from)
+        };
+        Tls {
+            ca_file: file("ca_file"),
+            ca_path: file("ca_path"),
+            cert_file: file("cert_file"),
+            key_file: file("key_file"),
+            ..Tls::default()
+        }
+    }
+
+    /// Returns the certificates for calls to other servers, if Consul itself calls them over TLS.
+    pub fn servers_tls(&self) -> Option<Tls> {
+        let is_set = |key: &str| {
+            tls_keys("internal_rpc", key)
+                .iter()
+                .find_map(|key| self.boolean(key))
+                == Some(true)
+        };
+        let verify_name = is_set("verify_server_hostname");
+        (verify_name || is_set("verify_outgoing")).then(|| Tls {
+            unverified: !verify_name,
+            ..self.tls("internal_rpc")
+        })
+    }
+
+    /// The servers that Consul joins: those of `retry_join` and of the older `start_join`.
+    pub fn joins(&self) -> Vec<&str> {
+        let lists = ["retry_join", "start_join"]
+            .into_iter()
+            .filter_map(|key| self.0.get(key)?.as_array());
+        lists
+            .flatten()
+            .filter_map(Value::as_str)
+            .map(str::trim)
+            .filter(|entry| !entry.is_empty())
+            .collect()
+    }
+
+    /// Whether a server without data forms a cluster alone, without asking any other server.
+    pub fn bootstraps_alone(&self) -> bool {
+        self.boolean("bootstrap") == Some(true) || self.number("bootstrap_expect") == Some(1)
+    }
+
+    /// The name in the certificate of all servers: `server.DATACENTER.DOMAIN`.
+    pub fn servers_name(&self) -> String {
+        let datacenter = self.text("datacenter").unwrap_or("dc1").to_lowercase();
+        let domain = self.text("domain").unwrap_or("consul").trim_matches('.');
+        format!("server.{datacenter}.{domain}")
+    }
+
+    /// The node ID that the user configured, in lower case. Consul uses it instead of the ID on the
+    /// volume.
+    pub fn node_id(&self) -> Option<String> {
+        let id = self.text("node_id")?.to_lowercase();
+        uuid::is_valid(&id).then_some(id)
+    }
+
+    /// The settings that `convene check`, `leave` and `recover` need if they cannot read the
+    /// agent's command.
+    pub fn without_secrets(&self) -> Map<String, Value> {
+        let mut saved = Self::default();
+        for key in SAVED {
+            if let Some(value) = self.get(key) {
+                saved.put(key, value.clone());
+            }
+        }
+        // An entry for a cloud, such as `provider=aws …`, may contain a secret.
+        let joins = self.joins().into_iter().filter(|join| !join.contains('='));
+        let joins: Vec<_> = joins.collect();
+        if !joins.is_empty() {
+            saved.put("retry_join", json!(joins));
+        }
+        saved.0
+    }
+
+    /// Sets the value at a path such as `ports.http`, as [`hcl::put`] does. Ignores settings that
+    /// convene does not need.
+    pub fn put(&mut self, path: &str, value: Value) {
+        let (key, value) = match path.split_once('.') {
+            Some((outer, inner)) => (outer, json!({ inner: value })),
+            None => (path, value),
+        };
+        if is_needed(key) {
+            hcl::put(&mut self.0, key, value);
+        }
+    }
+
+    /// Makes all paths absolute. `directory` is the agent's working directory. Without it, a
+    /// relative path is unknown.
+    pub fn resolve_paths(&mut self, directory: Option<&Path>) {
+        resolve_paths(&mut self.0, directory);
+    }
+
+    /// Merges the content of a file. An error quotes nothing, since the content may hold secrets.
+    pub fn merge(&mut self, content: &[u8], format: Format) -> Result<(), String> {
+        let values = match format {
+            _ if content.is_empty() => return Ok(()),
+            Format::Json => {
+                serde_json::from_str::<Option<Needed>>(&String::from_utf8_lossy(content))
+                    // serde_json's own message may quote a value.
+                    .map_err(|error| format!("line {}: not a valid JSON object", error.line()))?
+                    .map_or_else(Map::new, |Needed(values)| values)
+            }
+            Format::Hcl => hcl::read(content, is_needed)?,
+        };
+        for (key, value) in values {
+            let is_list = LISTS.contains(&key.to_lowercase().as_str());
+            hcl::put(&mut self.0, &key, if is_list { value } else { only(value) });
+        }
+        Ok(())
+    }
+}
+
+/// A TLS setting may be in the protocol's own section, in `tls.defaults`, or at the top level. The
+/// first one counts.
+fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
+    [
+        format!("tls.{protocol}.{key}"),
+        format!("tls.defaults.{key}"),
+        key.to_owned(),
+    ]
+}
+
+fn is_needed(key: &str) -> bool {
+    NEEDED.contains(&key.to_lowercase().as_str())
+}
+
+fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
+    for (key, value) in values {
+        match value {
+            Value::Object(inner) => resolve_paths(inner, directory),
+            Value::String(path) if PATHS.contains(&key.as_str()) && !path.trim().is_empty() => {
+                let path = absolute(Path::new(path.trim()), directory);
+                *value = path.map_or(Value::Null, |path| path.display().to_string().into());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns a path that was written for a process with this working directory. `None` if that
+/// directory is needed, but unknown.
+pub fn absolute(path: &Path, directory: Option<&Path>) -> Option<PathBuf> {
+    if path.is_absolute() {
+        Some(path.to_owned())
+    } else {
+        // This also removes the first part of `./data`.
+        Some(directory?.join(path).components().collect())
+    }
+}
+
+/// Replaces each list with one value by that value, since Consul does that too.
+fn only(value: Value) -> Value {
+    match value {
+        Value::Array(mut list) if list.len() == 1 => only(list.remove(0)),
+        Value::Object(map) => {
+            let values = map.into_iter().map(|(key, value)| (key, only(value)));
+            Value::Object(values.collect())
+        }
+        value => value,
+    }
+}
+
+/// The needed settings of a JSON object.
+struct Needed(Map<String, Value>);
+
+impl<'de> Deserialize<'de> for Needed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Map::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Needed {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(key) = map.next_key::<String>()? {
+            if is_needed(&key) {
+                self.0.insert(key, map.next_value()?);
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// Reads a boolean as Go's `strconv.ParseBool` does.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    match text.to_lowercase().as_str() {
+        "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(content: &[u8], format: Format) -> Result<AgentConfig, String> {
+        let mut config = AgentConfig::default();
+        config.merge(content, format).map(|()| config)
+    }
+
+    #[test]
+    fn keys_and_values_are_read_as_consul_reads_them() {
+        for (text, format) in [
+            (&br#"{"Data_Dir": "/x", "PORTS": {"Http": 1.0}, "Server": [true], "retry_join": ["a"], "node_name": null}"#[..], Format::Json),
+            (br#"{"data_dir": "/x", "ports": [{"http": 1}], "server": true, "retry_join": ["a"], }"#, Format::Hcl),
+            (b"DATA_DIR = [\"/x\"]\nports { HTTP = 1 }\nserver = true\nretry_join = [\"a\"]", Format::Hcl),
+        ] {
+            let config = read(text, format).unwrap();
+            assert_eq!((config.text("data_dir"), config.number("ports.http")), (Some("/x"), Some(1)));
+            assert_eq!((config.boolean("server"), config.get("node_name")), (Some(true), None));
+            assert_eq!(config.joins(), ["a"]);
+        }
+    }
+
+    #[test]
+    fn settings_that_convene_does_not_need_are_skipped() {
+        for (text, format) in [
+            (
+                &b"limits { rpc_max_burst = 0x10 }\nservice { port = 1 }\nserver = true"[..],
+                Format::Hcl,
+            ),
+            (
+                br#"{"limits": {"a": 1e999}, "services": [{"port": 1}], "server": true}"#,
+                Format::Json,
+            ),
+        ] {
+            assert_eq!(
+                json!(read(text, format).unwrap().0),
+                json!({"server": true})
+            );
+        }
+    }
+
+    #[test]
+    fn a_list_with_one_value_replaces_that_of_an_earlier_file() {
+        let mut config = AgentConfig::default();
+        for text in [
+            "server = [false]",
+            "server = [[true]]\nports = [{ http = 1 }]",
+        ] {
+            config.merge(text.as_bytes(), Format::Hcl).unwrap();
+        }
+        assert_eq!(
+            (config.boolean("server"), config.number("ports.http")),
+            (Some(true), Some(1))
+        );
+    }
+
+    #[test]
+    fn json_may_have_any_encoding_that_keeps_ascii() {
+        let config = read(
+            b"{\"node_meta\": {\"city\": \"K\xf6ln\"}, \"data_dir\": \"/K\xf6ln\"}",
+            Format::Json,
+        )
+        .unwrap();
+        assert_eq!(config.text("data_dir"), Some("/K\u{fffd}ln"));
+        for text in [
+            &b"\xef\xbb\xbf{}"[..],
+            b"\xff\xfe{\0}\0",
+            b" ",
+            b"[]",
+            b"{\"a\": 1,}",
+            b"{'a': 1}",
+        ] {
+            assert!(read(text, Format::Json).is_err(), "{text:?}");
+        }
+        assert!(read(b"", Format::Json).is_ok() && read(b"null", Format::Json).is_ok());
+    }
+
+    #[test]
+    fn no_secret_is_saved() {
+        let text = br#"
+            encrypt = "s3cret"
+            acl { enabled = true, tokens { agent = "s3cret" } }
+            retry_join = ["provider=aws secret_access_key=s3cret", "10.0.0.1"]
+            ports { http = 1 }
+        "#;
+        let saved = read(text, Format::Hcl).unwrap().without_secrets();
+        let expected =
+            json!({"acl": {"enabled": true}, "ports": {"http": 1}, "retry_join": ["10.0.0.1"]});
+        assert_eq!(json!(saved), expected);
+    }
+
+    #[test]
+    fn a_node_id_is_a_uuid() {
+        let id = |text: &str| {
+            read(format!("node_id = \"{text}\"").as_bytes(), Format::Hcl)
+                .unwrap()
+                .node_id()
+        };
+        let known = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+        assert_eq!(id(&known.to_uppercase()).as_deref(), Some(known));
+        assert!(
+            ["", "x", &known.replace('-', ""), &known.replace('-', "a")]
+                .into_iter()
+                .all(|text| id(text).is_none())
+        );
+    }
+}

@@ -1,0 +1,205 @@
+//! The HTTP client that [`super::Access`] uses: TLS, host names, and the reasons why a request
+//! failed.
+
+use crate::Error;
+use crate::access::{Secret, Tls, Token};
+use convene_network::dns::Dns;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::HeaderValue;
+use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect};
+use std::error::Error as _;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Resolves host names without the C library.
+struct Resolver;
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let found = Dns::new(&[]).addresses(name.as_str()).await?;
+            // reqwest replaces the port 0 by the port of the URL.
+            let addresses: Addrs = Box::new(found.into_iter().map(|ip| SocketAddr::new(ip, 0)));
+            Ok(addresses)
+        })
+    }
+}
+
+/// Builds a client that follows no redirect and uses no proxy. `tls` has convene's own certificate,
+/// for an agent that demands one from its clients. The agent's certificate is not verified: the
+/// agent is in the same Pod, and with auto-encryption only Consul knows the certificate authority.
+/// For an agent on another host, use [`verify_authority`] too.
+pub fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
+    convene_network::tls::choose_provider();
+    let builder = Client::builder()
+        .redirect(redirect::Policy::none())
+        .no_proxy()
+        .pool_max_idle_per_host(0)
+        .dns_resolver(Arc::new(Resolver))
+        // Otherwise reqwest would load the system's root certificates, even for http. That fails in
+        // an image without such files.
+        .tls_certs_only([])
+        .tls_danger_accept_invalid_certs(true);
+    let Some(Tls {
+        cert_file: Some(cert),
+        key_file: Some(key),
+        ..
+    }) = tls
+    else {
+        return Ok(builder);
+    };
+    let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
+    Ok(builder
+        .identity(Identity::from_pem(&pem).map_err(|error| file_error(cert, innermost(&error)))?))
+}
+
+/// Accepts only certificates of the authorities that the user set, if there are any. The name in
+/// the certificate does not matter, since an agent's certificate does not contain its node's
+/// address.
+pub(super) fn verify_authority(builder: ClientBuilder, tls: &Tls) -> Result<ClientBuilder, Error> {
+    let mut roots = Vec::new();
+    for file in authorities(tls)? {
+        let found = Certificate::from_pem_bundle(&read(&file)?);
+        roots.extend(found.map_err(|error| file_error(&file, innermost(&error)))?);
+    }
+    Ok(if roots.is_empty() || tls.unverified {
+        builder
+    } else {
+        builder
+            .tls_certs_only(roots)
+            .tls_danger_accept_invalid_certs(false)
+            .tls_danger_accept_invalid_hostnames(true)
+    })
+}
+
+pub fn build(builder: ClientBuilder) -> Result<Client, Error> {
+    builder.build().map_err(|error| Error::Tls {
+        reason: innermost(&error),
+    })
+}
+
+/// The files with the certificates of the trusted authorities. As for Consul, `ca_path` counts only
+/// without `ca_file`, and includes its subdirectories.
+pub(super) fn authorities(tls: &Tls) -> Result<Vec<PathBuf>, Error> {
+    let mut files: Vec<PathBuf> = tls.ca_file.iter().cloned().collect();
+    let mut directories: Vec<PathBuf> = tls.ca_path.iter().cloned().collect();
+    if !files.is_empty() {
+        return Ok(files);
+    }
+    while let Some(directory) = directories.pop() {
+        let entries = std::fs::read_dir(&directory)
+            .map_err(|error| file_error(&directory, error.to_string()))?;
+        for entry in entries.flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(entry.path());
+            } else if entry.path().is_file() {
+                files.push(entry.path());
+            }
+        }
+    }
+    Ok(files)
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(path).map_err(|error| file_error(path, error.to_string()))
+}
+
+pub(super) fn file_error(path: &Path, reason: String) -> Error {
+    Error::File {
+        path: path.to_owned(),
+        reason,
+    }
+}
+
+/// Reads the token. A missing file is not an error, since the token may be created only after the
+/// first leader exists.
+pub(super) fn token_text(token: &Token) -> Result<Option<Secret>, Error> {
+    let text = match token {
+        Token::Given(secret) => secret.0.clone(),
+        Token::File(path) => match std::fs::read_to_string(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(file_error(path, error.to_string())),
+        },
+    };
+    Ok(Some(text.trim().to_owned())
+        .filter(|text| !text.is_empty())
+        .map(Secret))
+}
+
+pub(super) fn token_header(token: &Token) -> Result<Option<HeaderValue>, Error> {
+    let Some(text) = token_text(token)? else {
+        return Ok(None);
+    };
+    let path = if let Token::File(path) = token {
+        path.as_path()
+    } else {
+        Path::new("CONSUL_HTTP_TOKEN")
+    };
+    let mut value = HeaderValue::from_str(&text.0)
+        .map_err(|_| file_error(path, "the content is not a valid token".to_owned()))?;
+    value.set_sensitive(true);
+    Ok(Some(value))
+}
+
+pub(super) fn failed(url: String, waited: Duration, error: &reqwest::Error) -> Error {
+    if error.is_timeout() {
+        return Error::Timeout { url, waited };
+    }
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let io = cause
+            .downcast_ref::<std::io::Error>()
+            .map(std::io::Error::kind);
+        if io == Some(ErrorKind::ConnectionRefused) {
+            return Error::Refused { url };
+        }
+        let closed = cause
+            .downcast_ref::<hyper::Error>()
+            .is_some_and(hyper::Error::is_incomplete_message);
+        if closed || matches!(io, Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)) {
+            return Error::Closed { url };
+        }
+        source = cause.source();
+    }
+    Error::Unreachable {
+        url,
+        reason: innermost(error),
+    }
+}
+
+fn innermost(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn authorities_are_those_that_consul_trusts() {
+        let directory = tempfile::tempdir().unwrap();
+        let below = directory.path().join("below");
+        std::fs::create_dir(&below).unwrap();
+        let files = [directory.path().join("a.pem"), below.join("b.pem")];
+        files
+            .iter()
+            .for_each(|file| std::fs::write(file, "").unwrap());
+        let mut tls = Tls {
+            ca_path: Some(directory.path().to_owned()),
+            ..Tls::default()
+        };
+        let mut found = authorities(&tls).unwrap();
+        found.sort();
+        assert_eq!(found, files);
+        tls.ca_file = Some("other.pem".into());
+        assert_eq!(authorities(&tls).unwrap(), [Path::new("other.pem")]);
+    }
+}

@@ -1,0 +1,479 @@
+//! Consul's HTTP API: the few calls that convene makes, with typed answers.
+//!
+//! Every call has a deadline. The token is sent to this server's own agent, and to other servers
+//! only over verified TLS.
+
+pub mod access;
+pub mod acl;
+pub mod agent_command;
+pub mod agent_config;
+mod answers;
+pub mod client;
+pub mod entrypoint;
+pub mod gossip;
+mod hcl;
+pub mod log;
+pub mod quorum;
+pub mod rpc;
+mod server_tls;
+mod services;
+pub mod sockets;
+pub mod source;
+pub mod survivors;
+pub mod uuid;
+
+pub use access::Access;
+pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
+pub use answers::{CaRoots, RaftConfiguration};
+pub use services::{Health, Registered, Service};
+
+use access::{Endpoint, HTTP_PORT};
+use convene_network::dns::Host;
+use log::Logged;
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use sockets::Listeners;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The timeout of a call that the agent answers from memory.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a join. It is longer than Serf's own TCP timeout of 10 s.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Why a call failed. `url` is the address that was called.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{url} refused the connection")]
+    Refused { url: String },
+    #[error("the agent of {} has not opened port {port}, or convene cannot see at which address", .data_dir.display())]
+    NotOpen { data_dir: PathBuf, port: u16 },
+    /// The connection was accepted, but closed without an answer, as a service mesh's sidecar does.
+    #[error("{url} accepted the connection and closed it without an answer")]
+    Closed { url: String },
+    #[error("{url} did not answer within {} ms", .waited.as_millis())]
+    Timeout { url: String, waited: Duration },
+    /// The request failed in any other way, for example since the host cannot be reached.
+    #[error("request to {url} failed: {reason}")]
+    Unreachable { url: String, reason: String },
+    /// The agent answered with an error. `message` is the first line of the answer.
+    #[error("{url} answered {status}: {message}")]
+    Status {
+        url: String,
+        status: u16,
+        message: String,
+    },
+    /// A server answered a call by RPC with an error.
+    #[error("{url} answered: {message}")]
+    Call { url: String, message: String },
+    #[error("unexpected response from {url}: {reason}")]
+    Unexpected { url: String, reason: String },
+    #[error("could not read {}: {reason}", .path.display())]
+    File { path: PathBuf, reason: String },
+    #[error("could not prepare TLS: {reason}")]
+    Tls { reason: String },
+}
+
+impl Error {
+    /// Whether the call was refused since the token is missing, unknown, or lacks a permission.
+    pub fn is_denied(&self) -> bool {
+        match self {
+            Self::Status { status, .. } => matches!(status, 401 | 403),
+            Self::Call { message, .. } => {
+                message.contains("Permission denied") || self.is_unknown_token()
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether Consul does not know the token. It may have been deleted, or not be created yet.
+    pub fn is_unknown_token(&self) -> bool {
+        matches!(self, Self::Status { message, .. } | Self::Call { message, .. } if message.contains("ACL not found"))
+    }
+
+    /// Whether gossip failed since the two agents have different encryption keys.
+    pub fn is_about_encryption(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if Logged::GossipKeyDiffers.is_in(message))
+    }
+
+    /// Whether a join failed since the agent's gossip has ended, for example after another agent
+    /// used its name. Only a restart of the agent helps.
+    pub fn is_about_ended_gossip(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if message.contains("can't Join after Leave or Shutdown"))
+    }
+
+    /// Whether the agent failed to ask the servers, since they closed its connections. A client
+    /// without a network reports a timeout or a refused connection instead.
+    fn is_about_closed_connection(&self) -> bool {
+        const CLOSED: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
+        matches!(self, Self::Status { message, .. }
+            if message.starts_with("rpc error") && CLOSED.iter().any(|end| message.ends_with(end)))
+    }
+
+    /// Whether the agent could not be asked. That says nothing about the cluster. An agent that is
+    /// silent was asked: it may wait for servers that are gone.
+    pub fn is_unasked(&self) -> bool {
+        self.is_denied()
+            || matches!(
+                self,
+                Self::Refused { .. }
+                    | Self::NotOpen { .. }
+                    | Self::Closed { .. }
+                    | Self::Unreachable { .. }
+                    | Self::File { .. }
+                    | Self::Tls { .. }
+            )
+    }
+
+    pub fn is_refused(&self) -> bool {
+        matches!(self, Self::Refused { .. } | Self::NotOpen { .. })
+    }
+
+    /// Whether there was no HTTP response, although the connection was not refused.
+    pub fn is_silent(&self) -> bool {
+        matches!(
+            self,
+            Self::Timeout { .. } | Self::Closed { .. } | Self::Unreachable { .. }
+        )
+    }
+}
+
+impl Access {
+    /// The leader's address. `None` if the agent knows no leader. Needs no token.
+    pub async fn leader(&self) -> Result<Option<SocketAddr>, Error> {
+        let leader: String = self.get("/v1/status/leader", TIMEOUT).await?;
+        if leader.is_empty() {
+            Ok(None)
+        } else {
+            self.address(&leader).map(Some)
+        }
+    }
+
+    /// Whether the servers close this client's connections. They do that if all of them lost their
+    /// data, and with it the authority that signed the client's certificate. Only a new start gets
+    /// the client another certificate before the old one expires.
+    pub async fn is_rejected(&self) -> bool {
+        // Consul itself tries for 7 s.
+        let leader = self.call(Method::GET, "/v1/status/leader", JOIN_TIMEOUT);
+        leader
+            .await
+            .is_err_and(|error| error.is_about_closed_connection())
+    }
+
+    /// The addresses of all servers in this agent's copy of the Raft configuration, even of those
+    /// without a vote. The latest change in the copy may not be committed yet. Empty if the agent
+    /// was never part of a cluster. Needs neither a token nor a leader.
+    pub async fn raft_peers(&self) -> Result<Vec<SocketAddr>, Error> {
+        let peers: Vec<String> = self.get("/v1/status/peers", TIMEOUT).await?;
+        peers.iter().map(|peer| self.address(peer)).collect()
+    }
+
+    fn address(&self, text: &str) -> Result<SocketAddr, Error> {
+        let reason = |_| "not a server's address".to_owned();
+        text.parse()
+            .map_err(reason)
+            .map_err(|reason| Error::Unexpected {
+                url: self.local.to_string(),
+                reason,
+            })
+    }
+
+    /// Whether the HTTP API responds at all, with any status. The agent can respond even without a
+    /// leader.
+    pub async fn answers(&self) -> Result<(), Error> {
+        match self.call(Method::GET, "/", TIMEOUT).await {
+            Ok(_) | Err(Error::Status { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// What the agent says about itself. Needs `agent:read`.
+    pub async fn describe(&self) -> Result<AgentSelf, Error> {
+        self.get("/v1/agent/self", TIMEOUT).await
+    }
+
+    /// The servers in the gossip pool. Empty if the token lacks `node:read`.
+    pub async fn servers(&self) -> Result<Vec<Member>, Error> {
+        self.get("/v1/agent/members?filter=Tags.role==consul", TIMEOUT)
+            .await
+    }
+
+    /// The servers in the gossip pool between datacenters. Empty if that pool is off, or if the
+    /// token lacks `node:read`.
+    pub async fn wan_members(&self) -> Result<Vec<Member>, Error> {
+        let members: Option<Vec<Member>> = self.get("/v1/agent/members?wan=1", TIMEOUT).await?;
+        Ok(members.unwrap_or_default())
+    }
+
+    /// Whether the servers list a node as alive. Only their leader answers. `None` if the token
+    /// lacks `node:read`.
+    pub async fn lists_as_alive(&self, node: &str) -> Result<Option<bool>, Error> {
+        if let Some(health) = self.serf_health(node).await? {
+            return Ok(Some(health == Health::Passing));
+        }
+        // Without the right, the answer is as empty as for a missing node. But every agent lists
+        // itself as a member.
+        let members: Vec<Member> = self.get("/v1/agent/members", TIMEOUT).await?;
+        let may_read = members.iter().any(|member| member.name == node);
+        Ok(may_read.then_some(false))
+    }
+
+    /// The leader's Raft configuration. Needs `operator:read`.
+    pub async fn raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
+        Ok(self
+            .get::<RaftConfiguration>("/v1/operator/raft/configuration", TIMEOUT)
+            .await?
+            .servers)
+    }
+
+    /// This server's own copy of the Raft configuration. Needs no leader.
+    pub async fn stale_raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
+        Ok(self
+            .get::<RaftConfiguration>("/v1/operator/raft/configuration?stale", TIMEOUT)
+            .await?
+            .servers)
+    }
+
+    /// Transfers leadership to the server with this node ID. Call this only if this server is the
+    /// leader. Otherwise, the call would be forwarded, and another server would lose its
+    /// leadership. Needs `operator:write`, and Consul 1.15.
+    pub async fn transfer_leadership(&self, id: &str) -> Result<(), Error> {
+        self.call(
+            Method::POST,
+            &format!("/v1/operator/raft/transfer-leader?id={id}"),
+            TIMEOUT,
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Joins the cluster of the server at `address`. Needs `agent:write`.
+    pub async fn join(&self, address: &str) -> Result<(), Error> {
+        self.call(
+            Method::PUT,
+            &format!("/v1/agent/join/{address}"),
+            JOIN_TIMEOUT,
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Leaves the cluster. Returns when the agent has left. Needs `agent:write`.
+    pub async fn leave(&self, within: Duration) -> Result<(), Error> {
+        self.call(Method::PUT, "/v1/agent/leave", within)
+            .await
+            .map(drop)
+    }
+
+    /// Marks a failed node as left. If the node was a server, the leader then removes it from the
+    /// Raft peers too. This has no effect on a node that is alive, since the node itself corrects
+    /// its status by gossip. Needs `operator:write`.
+    pub async fn force_leave(&self, node: &str) -> Result<(), Error> {
+        self.call(
+            Method::PUT,
+            &format!("/v1/agent/force-leave/{}", percent_encoded(node)),
+            TIMEOUT,
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Removes a Raft peer that gossip does not know, by its node ID. Needs `operator:write`.
+    pub async fn remove_raft_peer(&self, id: &str) -> Result<(), Error> {
+        let path = format!("/v1/operator/raft/peer?id={}", percent_encoded(id));
+        self.call(Method::DELETE, &path, TIMEOUT).await.map(drop)
+    }
+
+    /// Disables autopilot's `CleanupDeadServers`, so that servers keep their votes while they are
+    /// away. An existing cluster needs this call, since Consul reads the setting from its
+    /// configuration only when a cluster forms. Returns false if the setting was already disabled.
+    /// Needs `operator:write`.
+    pub async fn keep_dead_servers(&self) -> Result<bool, Error> {
+        const PATH: &str = "/v1/operator/autopilot/configuration";
+        // Send the whole configuration back, since Consul resets missing fields to their defaults.
+        let mut configuration: Map<String, Value> = self.get(PATH, TIMEOUT).await?;
+        if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(false))
+            == Some(Value::Bool(false))
+        {
+            return Ok(false);
+        }
+        let read = configuration
+            .get("ModifyIndex")
+            .and_then(Value::as_u64)
+            .unwrap_or_default();
+        let body = Value::Object(configuration).to_string();
+        self.send(Method::PUT, &format!("{PATH}?cas={read}"), body, TIMEOUT)
+            .await
+            .map(|_| true)
+    }
+
+    /// A snapshot of this server's state, for `consul snapshot restore`. Needs `acl:write`, but no
+    /// leader.
+    pub async fn snapshot(&self, within: Duration) -> Result<Vec<u8>, Error> {
+        self.call(Method::GET, "/v1/snapshot?stale", within).await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Error> {
+        let body = self.send(Method::GET, path, String::new(), within).await?;
+        serde_json::from_slice(&body).map_err(|error| Error::Unexpected {
+            url: format!("{}{path}", self.local),
+            reason: error.to_string(),
+        })
+    }
+
+    async fn call(&self, method: Method, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
+        self.send(method, path, String::new(), within).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+        within: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let url = self.url(path)?;
+        let mut request = self.client()?.request(method, &url).body(body);
+        // Do not send the token to the status endpoints: they need no token, but would refuse an
+        // unknown one.
+        if let Some(token) = self
+            .token
+            .as_ref()
+            .filter(|_| !path.starts_with("/v1/status/"))
+            && let Some(value) = client::token_header(token)?
+        {
+            request = request.header("X-Consul-Token", value);
+        }
+        if let Some(basic) = &self.basic_auth {
+            let (user, password) = basic.0.split_once(':').unwrap_or((&basic.0, ""));
+            request = request.basic_auth(user, Some(password));
+        }
+        response(request, url, within).await
+    }
+
+    fn url(&self, path: &str) -> Result<String, Error> {
+        Ok(match (&self.local, &self.listener_of) {
+            (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}{path}"),
+            (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
+                let port = host.port.unwrap_or(HTTP_PORT);
+                let ip = Listeners::find(port, data_dir).only();
+                let ip = ip.ok_or_else(|| Error::NotOpen {
+                    data_dir: data_dir.clone(),
+                    port,
+                })?;
+                let host = Host {
+                    name: ip.to_string(),
+                    port: Some(port),
+                };
+                format!("{}{path}", Endpoint::tcp(*tls, host, prefix))
+            }
+            (tcp, None) => format!("{tcp}{path}"),
+        })
+    }
+
+    /// Reads the certificates again for each call, since they may be rotated. All calls without TLS
+    /// share one client.
+    fn client(&self) -> Result<Client, Error> {
+        static PLAIN: std::sync::OnceLock<Client> = std::sync::OnceLock::new();
+        match &self.local {
+            Endpoint::Unix(path) => {
+                client::build(client::builder(None)?.unix_socket(path.as_path()))
+            }
+            Endpoint::Tcp { tls: false, .. } => match PLAIN.get() {
+                Some(client) => Ok(client.clone()),
+                None => client::build(client::builder(None)?)
+                    .map(|client| PLAIN.get_or_init(|| client).clone()),
+            },
+            Endpoint::Tcp { .. } => {
+                let builder = client::builder(Some(&self.tls))?;
+                if self.is_remote {
+                    return client::build(client::verify_authority(builder, &self.tls)?);
+                }
+                client::build(builder)
+            }
+        }
+    }
+}
+
+/// An environment variable. An empty one is treated as not set.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name)
+        .ok()
+        .filter(|value| !value.trim().is_empty())
+}
+
+/// Sends a request, and returns the body of the answer. `url` names the request in errors.
+pub async fn response(
+    request: RequestBuilder,
+    url: String,
+    within: Duration,
+) -> Result<Vec<u8>, Error> {
+    let failed = |error| client::failed(url.clone(), within, &error);
+    let response = request.timeout(within).send().await.map_err(failed)?;
+    let status = response.status();
+    let body = response.bytes().await.map_err(failed)?;
+    if status != StatusCode::OK {
+        return Err(Error::Status {
+            url,
+            status: status.as_u16(),
+            message: one_line(&body),
+        });
+    }
+    Ok(body.to_vec())
+}
+
+pub fn percent_encoded(text: &str) -> String {
+    text.bytes()
+        .map(|byte| {
+            if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        })
+        .collect()
+}
+
+fn one_line(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    text.split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .chars()
+        .take(300)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_that_refuse_a_certificate_close_the_connection() {
+        for (message, expected) in [
+            ("rpc error making call: EOF", true),
+            (
+                "rpc error getting client: failed to start stream: write tcp 10.0.0.1:1->10.0.0.2:8300: write: broken pipe",
+                true,
+            ),
+            (
+                "rpc error getting client: failed to get conn: dial tcp 10.0.0.2:8300: i/o timeout",
+                false,
+            ),
+            (
+                "rpc error getting client: failed to get conn: dial tcp 10.0.0.2:8300: connect: connection refused",
+                false,
+            ),
+            ("No cluster leader", false),
+        ] {
+            let error = Error::Status {
+                url: String::new(),
+                status: 500,
+                message: message.to_owned(),
+            };
+            assert_eq!(error.is_about_closed_connection(), expected, "{message}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! TLS for calls at a server's port.
+
+use crate::access::Tls;
+use crate::{Error, client};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
+use std::sync::Arc;
+
+/// What is verified of a server's certificate.
+#[derive(Debug)]
+pub(super) enum Verifier {
+    AuthorityAndName(Arc<WebPkiServerVerifier>),
+    Authority(Arc<WebPkiServerVerifier>),
+    Nothing,
+}
+
+/// Verifies other servers as Consul does: always the certificate authority, but the name only with
+/// `verify_server_hostname`.
+pub(super) fn tls_config(tls: &Tls) -> Result<ClientConfig, Error> {
+    let mut roots = RootCertStore::empty();
+    for file in client::authorities(tls)? {
+        for certificate in CertificateDer::pem_slice_iter(&client::read(&file)?) {
+            let certificate =
+                certificate.map_err(|error| client::file_error(&file, error.to_string()))?;
+            roots
+                .add(certificate)
+                .map_err(|error| client::file_error(&file, error.to_string()))?;
+        }
+    }
+    let provider = Arc::new(convene_network::tls::provider());
+    let authority = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .map_err(tls_error)?;
+    let verifier = if tls.unverified {
+        Verifier::Authority(authority)
+    } else {
+        Verifier::AuthorityAndName(authority)
+    };
+    let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) else {
+        return client_config(verifier, None);
+    };
+    let identity = [client::read(cert)?, b"\n".to_vec(), client::read(key)?].concat();
+    client_config(verifier, Some(&identity)).map_err(|error| Error::Tls {
+        reason: format!("{} and {}: {error}", cert.display(), key.display()),
+    })
+}
+
+/// `identity` has a certificate and its key, in the format PEM.
+pub(super) fn client_config(
+    verifier: Verifier,
+    identity: Option<&[u8]>,
+) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(convene_network::tls::provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(tls_error)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let Some(pem) = identity else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let chain = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(tls_error)?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(tls_error)?;
+    builder.with_client_auth_cert(chain, key).map_err(tls_error)
+}
+
+pub(super) fn tls_error(error: impl std::error::Error) -> Error {
+    Error::Tls {
+        reason: error.to_string(),
+    }
+}
+
+fn algorithms() -> WebPkiSupportedAlgorithms {
+    convene_network::tls::provider().signature_verification_algorithms
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let (Self::AuthorityAndName(authority) | Self::Authority(authority)) = self else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        match authority.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if matches!(self, Self::Authority(_)) => Ok(ServerCertVerified::assertion()),
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, cert, signed, &algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, cert, signed, &algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        algorithms().supported_schemes()
+    }
+}

@@ -1,0 +1,224 @@
+//! Where other servers are found: the values of `--discover`, and what Consul's own `retry_join`
+//! says.
+
+pub use convene_network::dns::Host;
+use std::fmt;
+use std::str::FromStr;
+
+const ALLOWED: &str =
+    "allowed are statefulset, k8s:SELECTOR, dns:NAME, srv:NAME, static:HOST,… and provider=k8s …";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// The other Pods of this server's StatefulSet.
+    StatefulSet,
+    /// Pods that the Kubernetes API returns for a selector.
+    Pods(Selector),
+    /// The targets of a name's SRV records.
+    Srv(String),
+    /// Host names and IP addresses. If a name has several addresses, each of them is a server.
+    Hosts(Vec<Host>),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Selector {
+    pub labels: String,
+    pub fields: String,
+    /// The Pods' namespace. `None` for the namespace of this Pod.
+    pub namespace: Option<String>,
+    /// Whether to use the addresses of the Pods' nodes, instead of those of the Pods.
+    pub host_network: bool,
+}
+
+impl Selector {
+    /// Returns the selector as an entry of `retry_join`.
+    pub fn to_go_discover(&self) -> String {
+        let mut text = "provider=k8s".to_owned();
+        for (key, value) in [
+            ("namespace", self.namespace.as_deref().unwrap_or_default()),
+            ("label_selector", &self.labels),
+            ("field_selector", &self.fields),
+        ] {
+            if !value.is_empty() {
+                text += &format!(" {key}=\"{value}\"");
+            }
+        }
+        if self.host_network {
+            text += " host_network=true";
+        }
+        text
+    }
+}
+
+impl Source {
+    /// Returns a value of `--discover` that means exactly this source.
+    pub fn to_argument(&self) -> String {
+        match self {
+            Self::Pods(selector) => selector.to_go_discover(),
+            _ => self.to_string(),
+        }
+    }
+
+    /// Reads an entry of `retry_join`. Returns `None` if only Consul can resolve it, such as a
+    /// cloud provider or a template.
+    pub fn from_retry_join(entry: &str) -> Option<Self> {
+        if entry.contains("provider=") {
+            entry.parse().ok()
+        } else {
+            Some(Self::Hosts(vec![entry.parse().ok()?]))
+        }
+    }
+
+    pub fn hosts(&self) -> &[Host] {
+        if let Self::Hosts(hosts) = self {
+            hosts
+        } else {
+            &[]
+        }
+    }
+
+    /// Reads `key=value key="quoted value"` as go-discover does.
+    fn from_go_discover(mut text: &str) -> Result<Self, String> {
+        let mut selector = Selector::default();
+        while let Some((key, rest)) = text.split_once('=') {
+            let (value, rest) = match rest.strip_prefix('"') {
+                Some(quoted) => quoted.split_once('"').unwrap_or((quoted, "")),
+                None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
+            };
+            match key.trim() {
+                "provider" if value != "k8s" => {
+                    return Err(format!(
+                        "convene does not support provider={value}; {ALLOWED}"
+                    ));
+                }
+                "label_selector" => selector.labels = value.to_owned(),
+                "field_selector" => selector.fields = value.to_owned(),
+                "namespace" => {
+                    selector.namespace = Some(value.to_owned()).filter(|value| !value.is_empty());
+                }
+                "host_network" => selector.host_network = value == "true",
+                // Ignore everything else, such as `kubeconfig`: a Pod uses the API server of its
+                // own cluster.
+                _ => {}
+            }
+            text = rest;
+        }
+        Ok(Self::Pods(selector))
+    }
+}
+
+impl FromStr for Source {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        if text.contains("provider=") {
+            return Self::from_go_discover(text);
+        }
+        match text.split_once(':') {
+            None if text == "statefulset" => Ok(Self::StatefulSet),
+            Some(("k8s", labels)) if !labels.trim().is_empty() => Ok(Self::Pods(Selector {
+                labels: labels.trim().to_owned(),
+                ..Selector::default()
+            })),
+            Some(("dns", name)) => Ok(Self::Hosts(vec![name.parse()?])),
+            Some(("srv", name)) => Ok(Self::Srv(name.parse::<Host>()?.name)),
+            Some(("static", hosts)) => Ok(Self::Hosts(
+                hosts
+                    .split(',')
+                    .filter(|host| !host.trim().is_empty())
+                    .map(str::parse)
+                    .collect::<Result<_, _>>()?,
+            )),
+            _ if text.contains('=') => {
+                Err("a label selector needs the prefix k8s:, as in k8s:KEY=VALUE".to_owned())
+            }
+            None if text.contains('.') => {
+                Err("a name needs the prefix dns:, and an address static:".to_owned())
+            }
+            _ => Err(ALLOWED.to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StatefulSet => f.write_str("statefulset"),
+            Self::Pods(selector) if selector.labels.is_empty() => {
+                write!(f, "k8s:{}", selector.fields)
+            }
+            Self::Pods(selector) => write!(f, "k8s:{}", selector.labels),
+            Self::Srv(name) => write!(f, "srv:{name}"),
+            Self::Hosts(hosts) => {
+                write!(
+                    f,
+                    "static:{}",
+                    hosts
+                        .iter()
+                        .map(ToString::to_string)
+                        .collect::<Vec<_>>()
+                        .join(",")
+                )
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_are_read_and_written_back() {
+        for text in [
+            "statefulset",
+            "k8s:app=consul,component=server",
+            "srv:_server._tcp.consul",
+            "static:consul.default.svc",
+            "static:10.0.0.1,10.0.0.2:9301,::1,[::1]:9301,name:8301",
+        ] {
+            assert_eq!(text.parse::<Source>().unwrap().to_string(), text);
+        }
+        assert_eq!(
+            "dns:a.b".parse::<Source>().unwrap().to_string(),
+            "static:a.b"
+        );
+        assert_eq!(
+            "static:[::1]".parse::<Source>().unwrap().to_string(),
+            "static:::1"
+        );
+        for text in [
+            "",
+            "stateful",
+            "k8s:",
+            "dns:",
+            "static:a b",
+            "static:a:x",
+            "provider=aws tag=x",
+        ] {
+            assert!(text.parse::<Source>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn go_discovers_strings_are_understood() {
+        let text = "provider=k8s namespace=prod host_network=true label_selector=\"app = consul, component in (server)\"";
+        let selector = Selector {
+            labels: "app = consul, component in (server)".to_owned(),
+            namespace: Some("prod".to_owned()),
+            host_network: true,
+            ..Selector::default()
+        };
+        let source = Source::Pods(selector);
+        assert_eq!(source.to_argument().parse().as_ref(), Ok(&source));
+        assert_eq!(Source::from_retry_join(text), Some(source));
+        for text in [
+            "provider=aws tag_key=x secret_access_key=s3cret",
+            "{{ GetPrivateIP }}",
+            "a b",
+        ] {
+            assert_eq!(Source::from_retry_join(text), None);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The certificate authority, and the certificates that it signs for the servers. Certificates and
+//! keys are texts in the format PEM.
+
+use convene_consul::uuid;
+use convene_network::tls::elements;
+use pem::{EncodeConfig, LineEnding, Pem};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SigningKey,
+    date_time_ymd,
+};
+use rustls::RootCertStore;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use yasna::models::ObjectIdentifier;
+use yasna::{ASN1Error, ASN1Result, Tag};
+
+const DAY: Duration = Duration::from_hours(24);
+const AUTHORITY_AGE: Duration = DAY.saturating_mul(3650);
+const CERTIFICATE_AGE: Duration = DAY.saturating_mul(365);
+/// A certificate is valid this long before its creation, since the clocks of nodes differ.
+const BACKDATED: Duration = Duration::from_mins(10);
+
+/// The identifiers that ASN.1 has for the types of keys and their curves.
+const RSA: &[u64] = &[1, 2, 840, 113549, 1, 1, 1];
+const ELLIPTIC: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
+const P384: &[u64] = &[1, 3, 132, 0, 34];
+/// The identifier of the extension that has the ID of a certificate's key.
+const KEY_ID: &[u64] = &[2, 5, 29, 14];
+
+/// With these bytes, two fields of a certificate begin.
+const VERSION: u8 = 0xa0;
+const EXTENSIONS: u8 = 0xa3;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the certificate cannot be read")]
+    Certificate,
+    #[error(
+        "the private key cannot be read. It must be an RSA key of 2048 to 4096 bits, or of the \
+         type P-256, P-384 or Ed25519, without a password"
+    )]
+    Key,
+    #[error("could not create a certificate")]
+    Creation(#[from] rcgen::Error),
+    #[error("could not create a name")]
+    Name(#[from] std::io::Error),
+}
+
+impl From<ASN1Error> for Error {
+    fn from(_: ASN1Error) -> Self {
+        Self::Certificate
+    }
+}
+
+/// A certificate with its private key.
+pub struct Pair {
+    pub certificate: String,
+    pub key: String,
+}
+
+/// An authority that can sign.
+pub struct Authority {
+    key: KeyPair,
+    /// The authority's name as its certificate has it, in the format DER.
+    name: Vec<u8>,
+    key_id: Option<Vec<u8>>,
+}
+
+/// Creates an authority.
+pub fn create(now: SystemTime) -> Result<Pair, Error> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let name = format!("Consul Agent CA {}", uuid::random()?);
+    let mut params = params(&name, now, AUTHORITY_AGE);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+    ];
+    Ok(Pair {
+        certificate: text("CERTIFICATE", params.self_signed(&key)?.der()),
+        key: text("PRIVATE KEY", key.serialized_der()),
+    })
+}
+
+/// Whether clients that trust `authorities` accept a server's certificate for all `names`, and
+/// still do so at `time`.
+pub fn is_accepted(
+    certificate: &str,
+    authorities: &str,
+    names: &[String],
+    time: SystemTime,
+) -> bool {
+    let read = |text: &str| -> Vec<CertificateDer> {
+        CertificateDer::pem_slice_iter(text.as_bytes())
+            .flatten()
+            .collect()
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read(authorities));
+    let provider = Arc::new(convene_network::tls::provider());
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let chain = read(certificate);
+    let (Ok(verifier), Some((own, others))) = (verifier, chain.split_first()) else {
+        return false;
+    };
+    let time = UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default());
+    names.iter().all(|name| {
+        ServerName::try_from(name.as_str()).is_ok_and(|name| {
+            verifier
+                .verify_server_cert(own, others, &name, &[], time)
+                .is_ok()
+        })
+    })
+}
+
+impl Authority {
+    /// Reads an authority that convene, Consul's CLI or somebody else has created.
+    pub fn read(certificate: &str, key: &str) -> Result<Self, Error> {
+        let certificate = CertificateDer::from_pem_slice(certificate.as_bytes());
+        let certificate = certificate.map_err(|_| Error::Certificate)?;
+        let (name, key_id) = subject(&certificate)?;
+        Ok(Self {
+            key: read_key(key)?,
+            name,
+            key_id,
+        })
+    }
+
+    /// Creates a certificate for servers. The first name is the one that servers expect of each
+    /// other.
+    pub fn sign(&self, names: &[String], now: SystemTime) -> Result<Pair, Error> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let first = names.first().map_or("", String::as_str);
+        let mut params = params(first, now, CERTIFICATE_AGE);
+        params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
+        // For `kubectl exec consul-server-0 -- consul …`.
+        let local = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
+        let local = CertificateParams::new(local)?.subject_alt_names;
+        params.subject_alt_names.extend(local);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![
+            KeyUsagePurpose::DigitalSignature,
+            KeyUsagePurpose::KeyEncipherment,
+        ];
+        // Servers are each other's clients too.
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        params.use_authority_key_identifier_extension = self.key_id.is_some();
+        let mut issuer = CertificateParams::default();
+        issuer.key_identifier_method =
+            KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
+        let signed = params.signed_by(&key, &Issuer::from_params(&issuer, &self.key))?;
+        Ok(Pair {
+            certificate: text("CERTIFICATE", &self.put_name(signed.der())?),
+            key: text("PRIVATE KEY", key.serialized_der()),
+        })
+    }
+
+    /// Puts the authority's name into a certificate, and signs it again. Clients compare the name's
+    /// bytes, but rcgen cannot write every name: not two units of an organization, for example.
+    fn put_name(&self, certificate: &[u8]) -> Result<Vec<u8>, Error> {
+        let [content, algorithm, _] = elements(certificate)?
+            .try_into()
+            .map_err(|_| Error::Certificate)?;
+        let mut fields = elements(&content)?;
+        *fields.get_mut(3).ok_or(Error::Certificate)? = self.name.clone();
+        let content = sequence(&fields);
+        let signature = self.key.sign(&content)?;
+        let signature = yasna::construct_der(|writer| {
+            writer.write_bitvec_bytes(&signature, signature.len() * 8);
+        });
+        Ok(sequence(&[content, algorithm, signature]))
+    }
+}
+
+fn params(name: &str, now: SystemTime, age: Duration) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now);
+    (params.not_before, params.not_after) = (now - BACKDATED, now + age);
+    params
+}
+
+fn text(label: &str, content: &[u8]) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new(label, content), config)
+}
+
+/// Reads a private key. ring reads only the format PKCS#8, but Consul's CLI writes SEC1, and some
+/// programs write PKCS#1. Both become PKCS#8 if the type of the key is put before them.
+fn read_key(text: &str) -> Result<KeyPair, Error> {
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| Error::Key)?;
+    let typed = |kind: &[u64], curve: Option<&[u64]>| {
+        yasna::construct_der(|writer| {
+            writer.write_sequence(|writer| {
+                writer.next().write_u8(0);
+                writer.next().write_sequence(|writer| {
+                    writer.next().write_oid(&ObjectIdentifier::from_slice(kind));
+                    match curve {
+                        Some(curve) => {
+                            writer
+                                .next()
+                                .write_oid(&ObjectIdentifier::from_slice(curve));
+                        }
+                        None => writer.next().write_null(),
+                    }
+                });
+                writer.next().write_bytes(key.secret_der());
+            });
+        })
+    };
+    let possible = match &key {
+        PrivateKeyDer::Sec1(_) => vec![typed(ELLIPTIC, Some(P256)), typed(ELLIPTIC, Some(P384))],
+        PrivateKeyDer::Pkcs1(_) => vec![typed(RSA, None)],
+        _ => vec![key.secret_der().to_vec()],
+    };
+    let mut read = possible.into_iter().map(KeyPair::try_from);
+    read.find_map(Result::ok).ok_or(Error::Key)
+}
+
+/// Returns the name in a certificate, and the ID of its key.
+fn subject(certificate: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>), Error> {
+    let content = elements(certificate)?.into_iter().next();
+    let mut fields = elements(&content.ok_or(Error::Certificate)?)?;
+    let begins_with = |field: &[u8], tag: u8| field.first() == Some(&tag);
+    // Certificates of the oldest version do not have this field.
+    fields.retain(|field| !begins_with(field, VERSION));
+    let extensions = fields.iter().find(|field| begins_with(field, EXTENSIONS));
+    let key_id = extensions.map(|field| key_id(field)).transpose()?.flatten();
+    // The serial number, the algorithm, the authority's name and the validity come first.
+    Ok((fields.into_iter().nth(4).ok_or(Error::Certificate)?, key_id))
+}
+
+fn key_id(extensions: &[u8]) -> ASN1Result<Option<Vec<u8>>> {
+    let extensions = yasna::parse_der(extensions, |reader| {
+        reader.read_tagged(Tag::context(3), |reader| {
+            reader.collect_sequence_of(|reader| {
+                reader.read_sequence(|reader| {
+                    let kind = reader.next().read_oid()?;
+                    reader.read_default(false, |reader| reader.read_bool())?;
+                    Ok((kind, reader.next().read_bytes()?))
+                })
+            })
+        })
+    })?;
+    let found = extensions
+        .into_iter()
+        .find(|(kind, _)| kind.components().as_slice() == KEY_ID);
+    found
+        .map(|(_, value)| yasna::parse_der(&value, |reader| reader.read_bytes()))
+        .transpose()
+}
+
+fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| {
+            for element in elements {
+                writer.next().write_der(element);
+            }
+        });
+    })
+}

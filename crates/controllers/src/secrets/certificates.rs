@@ -1,0 +1,128 @@
+//! The servers' certificate, and the authority that all agents trust. convene creates the objects
+//! that are missing, and renews only its own certificate.
+
+use super::Error;
+use super::authority::{self, Authority, Pair, is_accepted};
+use super::objects::{Entries, Store, StoredObject};
+use std::time::{Duration, SystemTime};
+use tracing::{info, warn};
+
+use convene_report::Reason;
+
+/// The Secret with the authority's certificate and private key.
+const AUTHORITY: &str = "consul-ca-key";
+/// The ConfigMap with the certificates of the authorities that all agents trust.
+const TRUSTED: &str = "consul-ca";
+const TRUSTED_KEY: &str = "ca.pem";
+/// The Secret with the servers' certificate and its private key.
+const SERVERS: &str = "consul-server-tls";
+const CERTIFICATE_KEY: &str = "tls.crt";
+const PRIVATE_KEY: &str = "tls.key";
+/// A certificate that is valid for less than this is renewed. New ones are valid for a year, so
+/// this happens each month.
+const MIN_REST: Duration = Duration::from_hours(335 * 24);
+
+/// Makes sure that the servers have a valid certificate for all `names`. Returns the certificates
+/// of the authorities that clients must trust.
+pub async fn ensure(objects: &Store, names: &[String]) -> Result<String, Error> {
+    let now = SystemTime::now();
+    let certificate = objects.secret(SERVERS).await?;
+    let mut trusted = objects.config_map(TRUSTED).await?;
+    if certificate.as_ref().is_some_and(|secret| !secret.is_own) {
+        let authorities = trusted.as_ref().and_then(|map| map.text(TRUSTED_KEY));
+        return authorities.map(str::to_owned).ok_or_else(|| {
+            Error::Unusable(
+                "the Secret consul-server-tls is your own, so create the ConfigMap consul-ca too, \
+                 with the certificate of its authority: kubectl create configmap consul-ca \
+                 --from-file=ca.pem=FILE"
+                    .to_owned(),
+            )
+        });
+    }
+    let pair = match objects.secret(AUTHORITY).await? {
+        Some(secret) => pair(&secret),
+        None => new_authority(objects, trusted.as_mut(), now).await?,
+    };
+    // Read the key even if no certificate is needed now, so that a person learns of a mistake at
+    // once, and not a month later.
+    let authority = Authority::read(&pair.certificate, &pair.key)
+        .map_err(|error| Error::Unusable(format!("the Secret {AUTHORITY} is unusable: {error}")))?;
+    let trusted = match trusted {
+        Some(map) => map.text(TRUSTED_KEY).unwrap_or_default().to_owned(),
+        None => {
+            let data = Entries::from([(TRUSTED_KEY.to_owned(), pair.certificate.clone())]);
+            objects.create_config_map(TRUSTED, &data).await?;
+            pair.certificate
+        }
+    };
+    let is_young = certificate.as_ref().is_some_and(|secret| {
+        let certificate = secret.text(CERTIFICATE_KEY).unwrap_or_default();
+        is_accepted(certificate, &trusted, names, now + MIN_REST)
+    });
+    if is_young {
+        return Ok(trusted);
+    }
+    let new = authority.sign(names, now)?;
+    if !is_accepted(&new.certificate, &trusted, names, now) {
+        return Err(Error::Unusable(format!(
+            "the authority in the Secret {AUTHORITY} is not the one in the ConfigMap {TRUSTED}, \
+             which all agents trust, or its key belongs to another certificate"
+        )));
+    }
+    match certificate {
+        Some(old) => {
+            objects.update_secret(SERVERS, &old, &data(&new)).await?;
+            info!("renewed the servers' certificate");
+        }
+        None => objects.create_secret(SERVERS, &data(&new)).await?,
+    }
+    Ok(trusted)
+}
+
+/// Creates an authority. If agents already trust another one, they must trust both until all
+/// servers have new certificates.
+async fn new_authority(
+    objects: &Store,
+    trusted: Option<&mut StoredObject>,
+    now: SystemTime,
+) -> Result<Pair, Error> {
+    let new = authority::create(now)?;
+    if let Some(map) = trusted {
+        if !map.is_own {
+            return Err(Error::Unusable(format!(
+                "the ConfigMap {TRUSTED} exists, but not its private key, so the servers get no \
+                 new certificate. Create the Secret from the authority's files: kubectl create \
+                 secret tls {AUTHORITY} --cert=FILE --key=FILE"
+            )));
+        }
+        let old = map.data.get(TRUSTED_KEY).map_or("", |text| text.trim_end());
+        let both = format!("{old}\n{}", new.certificate)
+            .trim_start()
+            .to_owned();
+        let data = Entries::from([(TRUSTED_KEY.to_owned(), both)]);
+        objects.update_config_map(TRUSTED, map, &data).await?;
+        map.data = data;
+        warn!(
+            reason = %Reason::AuthorityReplaced,
+            "the private key of the authority was lost, so there is a new one. Give the ConfigMap \
+             {TRUSTED} to applications and to clients in other namespaces again"
+        );
+    }
+    objects.create_secret(AUTHORITY, &data(&new)).await?;
+    Ok(new)
+}
+
+fn pair(secret: &StoredObject) -> Pair {
+    let text = |key: &str| secret.text(key).unwrap_or_default().to_owned();
+    Pair {
+        certificate: text(CERTIFICATE_KEY),
+        key: text(PRIVATE_KEY),
+    }
+}
+
+fn data(pair: &Pair) -> Entries {
+    Entries::from([
+        (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
+        (PRIVATE_KEY.to_owned(), pair.key.clone()),
+    ])
+}

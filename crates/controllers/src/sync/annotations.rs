@@ -1,0 +1,493 @@
+//! Turns a Pod's annotations into services for the node's agent. A pure function.
+//!
+//! The annotations and service IDs of katalog-sync also work:
+//! <https://github.com/wish/katalog-sync>.
+
+use convene_consul::{Health, Service};
+use convene_kubernetes::pod::{addresses, annotation, has_condition, is_terminating};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The readiness gates that open when Consul knows the Pod's services.
+pub const GATES: [&str; 2] = ["convene.dev/registered", "katalog-sync.wish.com/synced"];
+/// The metadata key that says which program registered a service.
+pub const SOURCE: &str = "external-sync-source";
+/// The prefixes of the annotations, each with the prefix of the services' IDs. If a Pod has both,
+/// only the first one counts.
+const ORIGINS: [(&str, &str); 2] = [
+    ("convene.dev", "convene"),
+    ("katalog-sync.wish.com", "katalog-sync"),
+];
+/// How long a check keeps its status without an update: long enough for `sync` to restart.
+const TTL: Duration = Duration::from_secs(60);
+/// The shortest time after which a check can lose its status (TTL). With a shorter time, this would
+/// happen between two updates.
+const MIN_TTL: Duration = Duration::from_secs(15);
+
+/// A Pod's services, and what is wrong with its annotations.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Annotated {
+    pub services: Vec<Service>,
+    pub mistakes: Mistakes,
+    /// Whether all services of the Pod can be registered, and only Consul's readiness gates keep
+    /// the Pod from being ready.
+    pub is_ready: bool,
+}
+
+type Mistakes = BTreeSet<String>;
+
+struct Annotations<'a> {
+    pod: &'a Pod,
+    domain: &'static str,
+    origin: &'static str,
+}
+
+/// Whether `convene sync` or katalog-sync registered the service with this metadata.
+pub fn is_synced(meta: &BTreeMap<String, String>) -> bool {
+    meta.get(SOURCE)
+        .is_some_and(|source| ORIGINS.iter().any(|(_, name)| source == name))
+}
+
+/// Returns the Pod's readiness gates for Consul that are still closed.
+pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
+    let gates = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.readiness_gates.iter().flatten());
+    let closed = gates.filter(|gate| !has_condition(pod, &gate.condition_type));
+    closed
+        .filter_map(|gate| GATES.into_iter().find(|ours| *ours == gate.condition_type))
+        .collect()
+}
+
+pub fn read(pod: &Pod) -> Annotated {
+    let mut found = Annotated::default();
+    let named = ORIGINS
+        .into_iter()
+        .find(|(domain, _)| !split(annotation(pod, &format!("{domain}/service-names"))).is_empty());
+    let Some((domain, origin)) = named else {
+        if let Some(gate) = closed_gates(pod).first() {
+            found.mistakes.insert(format!(
+                "the readiness gate {gate} needs the annotation convene.dev/service-names"
+            ));
+        }
+        return found;
+    };
+    let annotations = Annotations {
+        pod,
+        domain,
+        origin,
+    };
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let Some(address) = addresses(pod)
+        .first()
+        .copied()
+        .filter(|_| phase == Some("Running"))
+    else {
+        return found;
+    };
+    found.is_ready =
+        !is_terminating(pod) && is_ready(pod, &split(annotations.get("container-exclude")));
+    let health = if found.is_ready {
+        Health::Passing
+    } else {
+        Health::Critical
+    };
+    for name in split(annotations.get("service-names"))
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+    {
+        if name.len() > 63
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        {
+            let allowed = "at most 63 letters, digits and dashes";
+            found.mistakes.insert(format!(
+                "Consul's DNS cannot resolve the service name {name:?}: use {allowed}"
+            ));
+        }
+        match annotations.service(&name, address, health, &mut found.mistakes) {
+            Ok(service) => found.services.push(service),
+            Err(mistake) => {
+                found.is_ready = false;
+                found.mistakes.insert(format!(
+                    "{mistake}. So the service {name} is not registered"
+                ));
+            }
+        }
+    }
+    found
+}
+
+/// Whether the Pod's containers are ready, and all of its readiness gates are open, except those
+/// that wait for Consul.
+fn is_ready(pod: &Pod, excluded: &[String]) -> bool {
+    let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
+        return false;
+    };
+    let ready: Vec<&String> = status
+        .container_statuses
+        .iter()
+        .chain(&status.init_container_statuses)
+        .flatten()
+        .filter(|status| status.ready)
+        .map(|status| &status.name)
+        .collect();
+    let mut gates = spec
+        .readiness_gates
+        .iter()
+        .flatten()
+        .map(|gate| gate.condition_type.as_str());
+    containers(spec)
+        .all(|container| excluded.contains(&container.name) || ready.contains(&&container.name))
+        && gates.all(|gate| GATES.contains(&gate) || has_condition(pod, gate))
+}
+
+/// Returns the containers that run all the time: the normal ones and the sidecars, but no other
+/// init containers.
+fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    let sidecars = spec.init_containers.iter().flatten();
+    spec.containers
+        .iter()
+        .chain(sidecars.filter(|one| one.restart_policy.as_deref() == Some("Always")))
+}
+
+/// Splits a text at its commas, and removes the spaces around each part. `\,` stands for a comma
+/// within a part.
+fn split(text: Option<&str>) -> Vec<String> {
+    let parts = text.unwrap_or_default().replace("\\,", "\0");
+    let parts = parts.split(',').map(|part| part.trim().replace('\0', ","));
+    parts.filter(|part| !part.is_empty()).collect()
+}
+
+impl Annotations<'_> {
+    fn get(&self, name: &str) -> Option<&str> {
+        annotation(self.pod, &format!("{}/{name}", self.domain)).map(str::trim)
+    }
+
+    /// Returns the annotation for this service, which ends with the service's name, or else the one
+    /// for all services.
+    fn get_for(&self, name: &str, service: &str) -> Option<&str> {
+        self.get(&format!("{name}-{service}"))
+            .or_else(|| self.get(name))
+    }
+
+    fn service(
+        &self,
+        name: &str,
+        address: IpAddr,
+        health: Health,
+        mistakes: &mut Mistakes,
+    ) -> Result<Service, String> {
+        let (namespace, pod) = (
+            self.pod.namespace().unwrap_or_default(),
+            self.pod.name_any(),
+        );
+        let own = [
+            (SOURCE, "convene"),
+            ("external-source", "kubernetes"),
+            ("external-k8s-ns", &namespace),
+        ];
+        let mut meta = BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        // Prometheus and consul-template may select services by these keys of katalog-sync.
+        if self.origin == "katalog-sync" {
+            let link = format!("{namespace}/{pod}");
+            let keys = [("link", &link), ("namespace", &namespace), ("pod", &pod)];
+            meta.extend(keys.map(|(key, value)| (format!("external-k8s-{key}"), value.clone())));
+        }
+        for pair in split(self.get_for("service-meta", name)) {
+            match pair.split_once(':') {
+                Some((key, value)) => {
+                    _ = meta
+                        .entry(key.trim().to_owned())
+                        .or_insert(value.trim().to_owned());
+                }
+                None => {
+                    _ = mistakes
+                        .insert(format!("service-meta has {pair:?}, which is not KEY:VALUE"));
+                }
+            }
+        }
+        let fixed = self
+            .get_for("service-health", name)
+            .filter(|_| !is_terminating(self.pod));
+        let health = fixed
+            .map_or(Ok(health), |text| serde_json::from_value(json!(text)))
+            .unwrap_or_else(|error| {
+                mistakes.insert(format!("service-health: {error}"));
+                health
+            });
+        let ttl = self
+            .get("service-check-ttl")
+            .map_or(Ok(TTL), humantime::parse_duration)
+            .unwrap_or_else(|error| {
+                mistakes.insert(format!("service-check-ttl: {error}"));
+                TTL
+            });
+        Ok(Service {
+            id: format!("{}_{name}_{namespace}_{pod}", self.origin),
+            name: name.to_owned(),
+            address,
+            port: self.port(name)?,
+            tags: split(self.get_for("service-tags", name)),
+            meta,
+            ttl: ttl.max(MIN_TTL),
+            health,
+        })
+    }
+
+    /// The annotation `service-port` has a number, or the name of a container's port. The default
+    /// is the Pod's first port, or 0.
+    fn port(&self, service: &str) -> Result<u16, String> {
+        let name = self.get_for("service-port", service);
+        if let Some(number) = name.and_then(|text| text.parse().ok()) {
+            return Ok(number);
+        }
+        let mut ports = self
+            .pod
+            .spec
+            .iter()
+            .flat_map(containers)
+            .flat_map(|one| one.ports.iter().flatten());
+        match (
+            ports.find(|port| name.is_none() || port.name.as_deref() == name),
+            name,
+        ) {
+            (None, Some(name)) => Err(format!("service-port: no container has a port {name:?}")),
+            (port, _) => Ok(port
+                .and_then(|port| port.container_port.try_into().ok())
+                .unwrap_or_default()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+
+    /// A Pod that is ready, with two ports and a sidecar, and these annotations.
+    fn pod(annotations: Value) -> Value {
+        let status = |name: &str| json!({"name": name, "ready": true, "restartCount": 0, "image": "", "imageID": ""});
+        json!({
+            "metadata": {"name": "web-1", "namespace": "shop", "annotations": annotations},
+            "spec": {
+                "containers": [
+                    {"name": "web", "ports": [{"containerPort": 8080}, {"containerPort": 9090, "name": "admin"}]},
+                    {"name": "proxy", "ports": [{"containerPort": 15001, "name": "proxy"}]},
+                ],
+                "initContainers": [{"name": "setup"}, {"name": "logs", "restartPolicy": "Always"}],
+            },
+            "status": {
+                "phase": "Running",
+                "podIPs": [{"ip": "10.1.2.3"}],
+                "containerStatuses": [status("web"), status("proxy")],
+                "initContainerStatuses": [status("logs")],
+            },
+        })
+    }
+
+    fn read_json(pod: &Value) -> Annotated {
+        read(&serde_json::from_value(pod.clone()).unwrap())
+    }
+
+    /// Name, port and tags of each service; the number of mistakes.
+    fn summary(annotations: Value) -> (Vec<String>, usize) {
+        let found = read_json(&pod(annotations));
+        let services = found
+            .services
+            .iter()
+            .map(|one| format!("{}:{} {}", one.name, one.port, one.tags.join("|")));
+        (services.collect(), found.mistakes.len())
+    }
+
+    #[test]
+    fn annotations_become_services() {
+        for (annotations, services, mistakes) in [
+            (json!({}), vec![], 0),
+            (json!({"names": "web"}), vec!["web:8080 "], 0),
+            (
+                json!({"names": "web, api,,web"}),
+                vec!["api:8080 ", "web:8080 "],
+                0,
+            ),
+            (
+                json!({"names": "web,api", "port": "1", "port-api": "admin"}),
+                vec!["api:9090 ", "web:1 "],
+                0,
+            ),
+            (
+                json!({"names": "web", "port": "proxy"}),
+                vec!["web:15001 "],
+                0,
+            ),
+            (
+                json!({"names": "web,api", "port-web": "http"}),
+                vec!["api:8080 "],
+                1,
+            ),
+            (json!({"names": "web", "port": "65536"}), vec![], 1),
+            (
+                json!({"names": "web", "tags": r"a b, rule=Host(x\,y) ,"}),
+                vec!["web:8080 a b|rule=Host(x,y)"],
+                0,
+            ),
+            (
+                json!({"names": "web,api", "tags": "a", "tags-api": "b"}),
+                vec!["api:8080 b", "web:8080 a"],
+                0,
+            ),
+            (json!({"names": "my_web"}), vec!["my_web:8080 "], 1),
+            (
+                json!({"names": "web,api", "meta": "a", "health": "good", "check-ttl": "soon"}),
+                vec!["api:8080 ", "web:8080 "],
+                3,
+            ),
+        ] {
+            for domain in ["convene.dev", "katalog-sync.wish.com"] {
+                let named = annotations.as_object().unwrap().iter();
+                let named: Value = named
+                    .map(|(name, value)| (format!("{domain}/service-{name}"), value.clone()))
+                    .collect();
+                assert_eq!(
+                    summary(named.clone()),
+                    (services.iter().map(ToString::to_string).collect(), mistakes),
+                    "{named}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_service_has_all_that_the_agent_needs() {
+        let annotations = json!({
+            "katalog-sync.wish.com/service-names": "web",
+            "katalog-sync.wish.com/service-meta": "version: 1.2, url:http://x:1",
+            "katalog-sync.wish.com/service-check-ttl": "1m30s",
+        });
+        let mut pod = pod(annotations);
+        pod["status"]["podIPs"] = json!([{"ip": "fd00::1"}, {"ip": "10.1.2.3"}]);
+        let service = read_json(&pod).services.remove(0);
+        assert_eq!(service.id, "katalog-sync_web_shop_web-1");
+        assert_eq!(
+            (service.address.to_string().as_str(), service.ttl.as_secs()),
+            ("fd00::1", 90)
+        );
+        assert_eq!(
+            (
+                service.meta["version"].as_str(),
+                service.meta["url"].as_str()
+            ),
+            ("1.2", "http://x:1")
+        );
+        let link =
+            ["link", "namespace", "pod"].map(|key| &service.meta[&format!("external-k8s-{key}")]);
+        assert_eq!(link, ["shop/web-1", "shop", "web-1"]);
+        assert!(is_synced(&service.meta));
+        assert!(is_synced(&BTreeMap::from([(
+            SOURCE.to_owned(),
+            "katalog-sync".to_owned()
+        )])));
+        assert!(
+            !is_synced(&BTreeMap::from([(SOURCE.to_owned(), "nomad".to_owned())]))
+                && !is_synced(&BTreeMap::new())
+        );
+    }
+
+    #[test]
+    fn health_follows_the_pod() {
+        let other_gate = json!({"spec": {"readinessGates": [{"conditionType": "aws"}, {"conditionType": GATES[0]}]}});
+        let not_ready = |list: &str, index: usize| {
+            let mut pod = pod(
+                json!({"convene.dev/service-names": "web", "convene.dev/container-exclude": "proxy"}),
+            );
+            pod["status"][list][index]["ready"] = json!(false);
+            pod
+        };
+        let with = |change: Value| {
+            let mut pod = pod(
+                json!({"convene.dev/service-names": "web", "convene.dev/service-health-api": "critical"}),
+            );
+            for (part, fields) in change.as_object().unwrap() {
+                fields
+                    .as_object()
+                    .unwrap()
+                    .iter()
+                    .for_each(|(key, value)| pod[part][key] = value.clone());
+            }
+            pod
+        };
+        let fixed =
+            json!({"convene.dev/service-names": "web", "convene.dev/service-health": "passing"});
+        let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let (passing, critical) = (Some(Health::Passing), Some(Health::Critical));
+        for (pod, health) in [
+            (with(json!({})), passing),
+            (not_ready("containerStatuses", 0), critical),
+            (not_ready("containerStatuses", 1), passing),
+            (not_ready("initContainerStatuses", 0), critical),
+            (with(json!({"metadata": deleted})), critical),
+            (
+                with(
+                    json!({"metadata": {"annotations": fixed}, "status": {"containerStatuses": []}}),
+                ),
+                passing,
+            ),
+            (
+                with(
+                    json!({"metadata": {"annotations": fixed, "deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+                ),
+                critical,
+            ),
+            (with(other_gate.clone()), critical),
+            (
+                with(
+                    json!({"spec": other_gate["spec"], "status": {"conditions": [{"type": "aws", "status": "True"}]}}),
+                ),
+                passing,
+            ),
+            (with(json!({"status": {"phase": "Succeeded"}})), None),
+            (with(json!({"status": {"phase": "Pending"}})), None),
+            (with(json!({"status": {"podIPs": []}})), None),
+        ] {
+            assert_eq!(
+                read_json(&pod)
+                    .services
+                    .first()
+                    .map(|service| service.health),
+                health,
+                "{pod}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_gate_without_services_is_a_mistake() {
+        let empty = json!({"convene.dev/service-names": " ,"});
+        for (gate, annotations) in [
+            (GATES[0], json!({})),
+            (GATES[0], empty),
+            (GATES[1], json!({})),
+        ] {
+            let mut pod = pod(annotations);
+            pod["spec"]["readinessGates"] =
+                json!([{"conditionType": gate}, {"conditionType": "aws"}]);
+            assert_eq!(
+                closed_gates(&serde_json::from_value(pod.clone()).unwrap()),
+                [gate]
+            );
+            let found = read_json(&pod);
+            assert_eq!((found.mistakes.len(), found.is_ready), (1, false));
+            pod["status"]["conditions"] = json!([{"type": gate, "status": "True"}]);
+            assert!(closed_gates(&serde_json::from_value(pod.clone()).unwrap()).is_empty());
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Makes the calls to the Kubernetes API: each with a deadline, and again while the API server is
+//! overloaded.
+
+use crate::{Error, Kube, TIMEOUT};
+use convene_report::chain;
+use convene_report::metrics::METRICS;
+use hyper::StatusCode;
+use kube::Resource;
+use std::time::{Duration, Instant};
+use tokio::time::error::Elapsed;
+use tokio::time::{sleep, timeout_at};
+
+/// The API server itself, in contrast to a Pod that it forwards requests to.
+pub(super) const API_SERVER: &str = "";
+/// The status codes of an API server that is overloaded or restarts.
+const BUSY: [u16; 3] = [429, 503, 504];
+/// How long a call may take after another one got no answer. So a series of calls waits only once.
+const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long [`SILENT_TIMEOUT`] applies. An API server that is only slow then gets more time again.
+const SILENT_FOR: Duration = Duration::from_secs(10);
+/// The first pause before a call is repeated, if the API server is overloaded or restarts. The
+/// pause doubles each time.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Kube {
+    /// Makes a call with a deadline.
+    pub(super) async fn within<
+        K: Resource<DynamicType = ()>,
+        T,
+        F: Future<Output = kube::Result<T>>,
+    >(
+        &self,
+        verb: &'static str,
+        name: &str,
+        call: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        self.ask::<K, T, F>(API_SERVER, verb, name, call).await
+    }
+
+    /// Makes a call with a deadline. `target` answers it: the API server, or an agent in a Pod.
+    pub(super) async fn ask<
+        K: Resource<DynamicType = ()>,
+        T,
+        F: Future<Output = kube::Result<T>>,
+    >(
+        &self,
+        target: &str,
+        verb: &'static str,
+        name: &str,
+        call: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let (kind, name) = (K::kind(&()).into_owned(), name.to_owned());
+        let (limit, is_silent) = self.limit(target);
+        let answer = self.repeat(Instant::now() + limit, call).await;
+        if let Ok(mut since) = self.silent_since.lock() {
+            match answer {
+                Ok(_) => _ = since.remove(target),
+                Err(_) if !is_silent => _ = since.insert(target.to_owned(), Instant::now()),
+                Err(_) => {}
+            }
+        }
+        let message = match answer {
+            Ok(Ok(answer)) => return Ok(answer),
+            Err(_) => format!(
+                "{} did not answer within {} ms",
+                self.asked(),
+                limit.as_millis()
+            ),
+            Ok(Err(kube::Error::Api(status))) => {
+                let causes = status.details.iter().flat_map(|details| &details.causes);
+                if causes
+                    .into_iter()
+                    .any(|cause| cause.reason == "NamespaceTerminating")
+                {
+                    return Err(Error::NamespaceTerminating);
+                }
+                // For an update, "not found" means that the object was deleted. For a new object,
+                // it means that the namespace does not exist.
+                if status.is_conflict()
+                    || status.is_already_exists()
+                    || status.is_not_found() && verb == "update"
+                {
+                    return Err(Error::Conflict { name });
+                }
+                if status.code == StatusCode::UNAUTHORIZED.as_u16() {
+                    METRICS.kubernetes_failures.inc();
+                    return Err(Error::Unauthorized {
+                        verb,
+                        kind,
+                        name,
+                        message: format!("{}: {}", self.asked(), status.message),
+                    });
+                }
+                if status.is_forbidden() {
+                    METRICS.kubernetes_failures.inc();
+                    return Err(Error::Forbidden {
+                        verb,
+                        kind,
+                        name,
+                        message: status.message,
+                    });
+                }
+                // Without a text, a number is better than nothing.
+                match status.message.trim() {
+                    "" => format!("{} answered {}", self.asked(), status.code),
+                    message => message.to_owned(),
+                }
+            }
+            Ok(Err(error)) => format!("{}: {}", self.asked(), chain(&error)),
+        };
+        METRICS.kubernetes_failures.inc();
+        Err(Error::Failed {
+            verb,
+            kind,
+            name,
+            message,
+        })
+    }
+
+    /// Returns how long a call may take, and whether its target did not answer lately. A person
+    /// gives the API server its time again and again: a slow connection is no silence.
+    fn limit(&self, target: &str) -> (Duration, bool) {
+        if target == API_SERVER && self.timeout > TIMEOUT {
+            return (self.timeout, false);
+        }
+        let since = self.silent_since.lock();
+        let since = since.map_or(None, |since| since.get(target).copied());
+        if since.is_some_and(|since| since.elapsed() < SILENT_FOR) {
+            (SILENT_TIMEOUT, true)
+        } else {
+            (TIMEOUT, false)
+        }
+    }
+
+    /// Repeats a call while the API server is overloaded or restarts, as long as there is time.
+    /// Then the last answer says why the call failed.
+    async fn repeat<T, F: Future<Output = kube::Result<T>>>(
+        &self,
+        until: Instant,
+        call: impl Fn() -> F,
+    ) -> Result<kube::Result<T>, Elapsed> {
+        let mut pause = RETRY_PAUSE;
+        loop {
+            let answer = timeout_at(until.into(), call()).await;
+            match &answer {
+                Ok(Err(kube::Error::Api(status)))
+                    if self.retry
+                        && BUSY.contains(&status.code)
+                        && Instant::now() + pause < until =>
+                {
+                    sleep(pause).await;
+                    pause *= 2;
+                }
+                _ => return answer,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::Pod;
+    use kube::Config;
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::thread;
+
+    /// Starts an API server that answers each call by what is in its path.
+    fn kube(retry: bool) -> Kube {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = format!("http://{}", listener.local_addr().unwrap());
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                thread::spawn(move || {
+                    let mut request = [0; 4096];
+                    let length = stream.read(&mut request).unwrap();
+                    let request = String::from_utf8_lossy(&request[..length]);
+                    let (status, body) = match () {
+                        () if request.contains("silent") => return thread::park(),
+                        () if request.contains("busy") => (429, "too many requests"),
+                        () => (200, "yes"),
+                    };
+                    // This answer is slow, but not too slow.
+                    thread::sleep(SILENT_TIMEOUT * 2);
+                    let length = body.len();
+                    let answer = format!(
+                        "HTTP/1.1 {status} -\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+                    );
+                    let _ = stream.write_all(answer.as_bytes());
+                });
+            }
+        });
+        Kube::of(Config::new(server.parse().unwrap()), retry).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_silent_agent_costs_the_others_no_time() {
+        let kube = kube(false);
+        for pod in ["silent:1", "silent:1"] {
+            assert!(kube.get_from_pod(pod, "/").await.is_err());
+        }
+        assert_eq!(kube.get_from_pod("other:1", "/").await.unwrap(), "yes");
+    }
+
+    #[tokio::test]
+    async fn an_overloaded_api_server_is_not_silent() {
+        let failed = kube(true).get::<Pod>("busy").await.unwrap_err().to_string();
+        assert!(failed.contains("too many requests"), "{failed}");
+    }
+}

@@ -1,0 +1,80 @@
+//! Changes the conditions of Pods, which needs the right to patch `pods/status`.
+
+use crate::{Error, Kube};
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
+};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
+
+/// The target of a question for a right. If it is silent, other calls still get their full time.
+const AUTHORIZER: &str = "authorizer";
+
+impl Kube {
+    /// Whether convene has the right to change the conditions of this Pod. Everybody may ask that.
+    pub async fn may_set_conditions(&self, pod: &str) -> Result<bool, Error> {
+        let review = SelfSubjectAccessReview {
+            spec: SelfSubjectAccessReviewSpec {
+                resource_attributes: Some(ResourceAttributes {
+                    verb: Some("patch".to_owned()),
+                    resource: Some("pods".to_owned()),
+                    subresource: Some("status".to_owned()),
+                    namespace: Some(self.namespace.clone()),
+                    name: Some(pod.to_owned()),
+                    ..ResourceAttributes::default()
+                }),
+                ..SelfSubjectAccessReviewSpec::default()
+            },
+            ..SelfSubjectAccessReview::default()
+        };
+        let (api, params) = (Api::all(self.client.clone()), PostParams::default());
+        let answer = self
+            .ask::<SelfSubjectAccessReview, _, _>(AUTHORIZER, "create", pod, || {
+                api.create(&params, &review)
+            })
+            .await?;
+        Ok(answer.status.is_some_and(|status| status.allowed))
+    }
+
+    /// Sets a condition of a Pod to True. Fails if the Pod was replaced by a new one with the same
+    /// name.
+    pub async fn set_condition(&self, pod: &Pod, name: &str, reason: &str) -> Result<(), Error> {
+        let change = json!({
+            "metadata": {"uid": pod.uid()},
+            "status": {"conditions": [condition(name, "True", reason)]},
+        });
+        let (name, params) = (pod.name_any(), PatchParams::default());
+        let patch = Patch::Strategic(&change);
+        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
+        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
+            .await
+            .map(drop)
+    }
+
+    /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was read.
+    pub async fn set_not_ready(&self, pod: &Pod, reason: &str) -> Result<(), Error> {
+        let change = json!({
+            "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},
+            "status": {"conditions": [condition("Ready", "False", reason)]},
+        });
+        let (name, params) = (&pod.name_any(), &PatchParams::default());
+        let patch = &Patch::Strategic(&change);
+        self.call("patch", name, |api: Api<Pod>| async move {
+            api.patch_status(name, params, patch).await
+        })
+        .await
+        .map(drop)
+    }
+}
+
+fn condition(name: &str, status: &str, reason: &str) -> Value {
+    json!({
+        "type": name,
+        "status": status,
+        "reason": reason,
+        "lastTransitionTime": Timestamp::now(),
+    })
+}

@@ -1,0 +1,92 @@
+//! Writes Events about a Pod. `kubectl describe pod` shows them.
+
+use crate::Kube;
+use convene_report::{Code, Reason};
+use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::jiff::Timestamp;
+use kube::{Resource, ResourceExt};
+use tokio::sync::OnceCell;
+use tracing::debug;
+
+/// The longest message that the API server accepts, in bytes.
+const MAX_MESSAGE: usize = 1024;
+
+/// Writes Events about one Pod. Does nothing without access to the Kubernetes API.
+#[derive(Clone, Default)]
+pub struct Events {
+    target: Option<(Kube, String)>,
+    pod: OnceCell<ObjectReference>,
+}
+
+impl Events {
+    /// `pod` is the Pod's name. Its UID is looked up for the first Event.
+    pub fn new(kube: &Kube, pod: &str) -> Self {
+        Self {
+            target: Some((kube.clone(), pod.to_owned())),
+            pod: OnceCell::new(),
+        }
+    }
+
+    pub fn on(kube: &Kube, pod: &Pod) -> Self {
+        Self {
+            target: Some((kube.clone(), pod.name_any())),
+            pod: OnceCell::new_with(Some(pod.object_ref(&()))),
+        }
+    }
+
+    async fn pod(&self) -> Option<(&Kube, &ObjectReference)> {
+        let (kube, name) = self.target.as_ref()?;
+        let find = async {
+            kube.get::<Pod>(name)
+                .await
+                .ok()
+                .flatten()
+                .map(|pod| pod.object_ref(&()))
+                .ok_or(())
+        };
+        Some((kube, self.pod.get_or_try_init(|| find).await.ok()?))
+    }
+
+    /// Writes one Event. A failure is only logged.
+    pub async fn publish(&self, reason: Reason, message: &str) {
+        let Some((kube, pod)) = self.pod().await else {
+            return;
+        };
+        let now = Timestamp::now();
+        let end = message.floor_char_boundary(MAX_MESSAGE);
+        let event = Event {
+            metadata: ObjectMeta {
+                name: Some(format!(
+                    "{}.{:x}",
+                    pod.name.as_deref().unwrap_or("convene"),
+                    now.as_nanosecond()
+                )),
+                namespace: Some(kube.namespace.clone()),
+                ..ObjectMeta::default()
+            },
+            involved_object: pod.clone(),
+            reason: Some(reason.to_string()),
+            message: Some(message.get(..end).unwrap_or_default().to_owned()),
+            type_: Some(
+                if reason.exit_code() == Code::Done {
+                    "Normal"
+                } else {
+                    "Warning"
+                }
+                .to_owned(),
+            ),
+            source: Some(EventSource {
+                component: Some("convene".to_owned()),
+                host: None,
+            }),
+            first_timestamp: Some(Time(now)),
+            last_timestamp: Some(Time(now)),
+            count: Some(1),
+            ..Event::default()
+        };
+        if let Err(error) = kube.write(&event).await {
+            debug!(%reason, %error, "could not write an Event");
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Access to the Kubernetes API, with a deadline for each call. The modules below handle the
+//! objects that convene reads or writes there.
+
+mod call;
+mod conditions;
+pub mod events;
+mod person;
+pub mod pod;
+pub mod restart_lock;
+pub mod stateful_set;
+pub mod this_pod;
+
+use call::API_SERVER;
+use convene_report::{Failure, Reason, chain};
+use futures_util::Stream;
+use hyper::Request;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::config::Kubeconfig;
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, Client, Config, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+pub use person::Destination;
+
+/// How long one call to the Kubernetes API may take.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// For this long, convene assumes that an API server that refuses every call is still starting.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many seconds a watch lasts before it is renewed. If the API server loses power, the watch is
+/// deaf for this long. 5,000 nodes renew 125 watches a second, but 500 leases.
+const WATCH_S: u32 = 40;
+/// How long the API server may send nothing during a list or a watch. kube-runtime itself also ends
+/// a silent watch, 5 s after its time, but without an error.
+const READ_TIMEOUT: Duration = Duration::from_secs(43);
+/// The largest number of objects that one query returns. This is enough, since Consul has only a
+/// few servers.
+const MAX_ITEMS: u32 = 500;
+/// The age of the oldest log lines to read, in seconds. A container that crashes can wait five
+/// minutes for its next start.
+const LOG_AGE_S: i64 = 600;
+/// Enough for two minutes, even if Consul logs ten errors a second.
+const LOG_LINES: i64 = 1500;
+
+/// Why a call to the Kubernetes API failed. `name` is the object's name, or the selector of a list.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Error {
+    #[error("forbidden: {verb} {kind} {name}: {message}")]
+    Forbidden {
+        verb: &'static str,
+        kind: String,
+        name: String,
+        message: String,
+    },
+    /// The API server does not know the token. It refuses the token of a ServiceAccount that was
+    /// deleted.
+    #[error("unauthorized: {verb} {kind} {name}: {message}")]
+    Unauthorized {
+        verb: &'static str,
+        kind: String,
+        name: String,
+        message: String,
+    },
+    #[error("another program changed {name}")]
+    Conflict { name: String },
+    #[error("{name} does not exist")]
+    Missing { name: String },
+    #[error("the namespace is being deleted")]
+    NamespaceTerminating,
+    #[error("could not {verb} {kind} {name}: {message}")]
+    Failed {
+        verb: &'static str,
+        kind: String,
+        name: String,
+        message: String,
+    },
+    #[error("no access to the Kubernetes API: {0}")]
+    NoAccess(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::from_error(Reason::KubernetesUnavailable, &error)
+    }
+}
+
+/// A kind of Kubernetes objects that belong to a namespace.
+pub trait Object:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Serialize
+{
+}
+
+impl<K> Object for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Serialize
+{
+}
+
+#[derive(Debug, Clone)]
+pub struct LogLine {
+    pub time: Timestamp,
+    pub text: String,
+}
+
+#[derive(Clone)]
+pub struct Kube {
+    client: Client,
+    /// The API server's URL.
+    server: String,
+    since: Instant,
+    timeout: Duration,
+    /// Whether to repeat a call after the answers 429, 503 and 504.
+    retry: bool,
+    /// For the API server and each agent behind it: when a call last waited in vain, unless another
+    /// one was answered since.
+    silent_since: Arc<Mutex<BTreeMap<String, Instant>>>,
+    pub namespace: String,
+    /// The context of the kubeconfig file. `None` in a Pod.
+    pub context: Option<String>,
+}
+
+impl Error {
+    pub fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Forbidden { .. })
+    }
+
+    pub fn is_unauthorized(&self) -> bool {
+        matches!(self, Self::Unauthorized { .. })
+    }
+
+    /// The reason to log while convene tries again.
+    pub fn reason(&self) -> Reason {
+        match self {
+            Self::Forbidden { .. } => Reason::KubernetesForbidden,
+            _ => Reason::KubernetesUnavailable,
+        }
+    }
+}
+
+impl Kube {
+    /// Uses the kubeconfig file of `kubectl`, or else this Pod's service account. `namespace`
+    /// overrides their namespace. `retry` repeats a call if the API server is overloaded or
+    /// restarts. Do not use this for requests to a Pod: there, the same answer can mean that no
+    /// process listens.
+    pub async fn new(namespace: Option<&str>, retry: bool) -> Result<Self, Error> {
+        let mut config = Config::infer()
+            .await
+            .map_err(|error| Error::NoAccess(chain(&error)))?;
+        if let Some(namespace) = namespace {
+            namespace.clone_into(&mut config.default_namespace);
+        }
+        Self::of(config, retry)
+    }
+
+    fn of(mut config: Config, retry: bool) -> Result<Self, Error> {
+        convene_network::tls::choose_provider();
+        // The client would repeat a call for longer than the call may take.
+        (config.connect_timeout, config.default_retry) = (Some(TIMEOUT), false);
+        // Do not count the time before a request, in which its connection was idle.
+        (config.read_timeout, config.reset_reader_on_write) = (Some(READ_TIMEOUT), true);
+        let namespace = config.default_namespace.clone();
+        let server = config.cluster_url.to_string();
+        let client = Client::try_from(config).map_err(|error| Error::NoAccess(chain(&error)))?;
+        Ok(Self {
+            client,
+            server,
+            since: Instant::now(),
+            timeout: TIMEOUT,
+            retry,
+            silent_since: Arc::default(),
+            namespace,
+            context: Kubeconfig::read()
+                .ok()
+                .and_then(|file| file.current_context),
+        })
+    }
+
+    /// Names the API server and the context of the kubeconfig file, for messages: a person may have
+    /// meant another cluster.
+    pub fn asked(&self) -> String {
+        let server = self.server.trim_end_matches('/');
+        match &self.context {
+            Some(context) => format!("{server} (context {context})"),
+            None => server.to_owned(),
+        }
+    }
+
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    fn api<K: Object>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.namespace)
+    }
+
+    /// Makes a call, and repeats it once if it was forbidden: an API server that is starting
+    /// refuses every call, since it has not loaded any rights yet
+    /// (<https://github.com/kubernetes/kubernetes/issues/121635>). So only a refusal after that
+    /// start counts.
+    async fn call<K: Object, T, F: Future<Output = kube::Result<T>>>(
+        &self,
+        verb: &'static str,
+        name: &str,
+        call: impl Fn(Api<K>) -> F,
+    ) -> Result<T, Error> {
+        match self
+            .within::<K, _, _>(verb, name, || call(self.api()))
+            .await
+        {
+            Err(Error::Forbidden { .. }) if self.has_started().await => {
+                self.within::<K, _, _>(verb, name, || call(self.api()))
+                    .await
+            }
+            Err(Error::Forbidden {
+                verb,
+                kind,
+                name,
+                message,
+            }) => Err(Error::Failed {
+                verb,
+                kind,
+                name,
+                message: format!("{message}; the API server is starting"),
+            }),
+            answer => answer,
+        }
+    }
+
+    /// Whether the API server has started. Before that, it refuses even `/readyz`, which every
+    /// service account may read by default.
+    async fn has_started(&self) -> bool {
+        match self.get_text(API_SERVER, "/readyz", "/readyz").await {
+            Err(Error::Forbidden { .. }) => self.since.elapsed() >= START_TIMEOUT,
+            answer => answer.is_ok(),
+        }
+    }
+
+    async fn get_text(&self, target: &str, name: &str, url: &str) -> Result<String, Error> {
+        self.ask::<Pod, _, _>(target, "get", name, || async {
+            let request = Request::get(url).body(Vec::new());
+            let request = request.map_err(kube::Error::HttpError)?;
+            self.client.request_text(request).await
+        })
+        .await
+    }
+
+    pub async fn get<K: Object>(&self, name: &str) -> Result<Option<K>, Error> {
+        self.call(
+            "get",
+            name,
+            |api: Api<K>| async move { api.get_opt(name).await },
+        )
+        .await
+    }
+
+    /// Returns an object that belongs to no namespace, such as a node.
+    pub async fn get_global<K>(&self, name: &str) -> Result<K, Error>
+    where
+        K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        let objects = Api::<K>::all(self.client.clone());
+        self.within::<K, _, _>("get", name, || objects.get(name))
+            .await
+    }
+
+    /// Returns the objects that match both a label selector and a field selector. An empty selector
+    /// matches all objects.
+    pub async fn list<K: Object>(&self, labels: &str, fields: &str) -> Result<Vec<K>, Error> {
+        let params = &ListParams::default()
+            .labels(labels)
+            .fields(fields)
+            .limit(MAX_ITEMS);
+        let selector = if labels.is_empty() { "objects" } else { labels };
+        Ok(self
+            .call("list", selector, |api: Api<K>| async move {
+                api.list(params).await
+            })
+            .await?
+            .items)
+    }
+
+    /// Returns all objects of a kind, from all namespaces. Fails if there are so many that the
+    /// answer takes too long.
+    pub async fn all<K>(&self) -> Result<Vec<K>, Error>
+    where
+        K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        // Let the API server answer from its cache, which is faster in a large cluster.
+        let (objects, params) = (
+            Api::<K>::all(self.client.clone()),
+            ListParams::default().match_any(),
+        );
+        Ok(self
+            .within::<K, _, _>("list", "in all namespaces", || objects.list(&params))
+            .await?
+            .items)
+    }
+
+    /// Returns what a container logged in the last ten minutes, or in its last run if it waits for
+    /// its next start after a crash.
+    pub async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, Error> {
+        let params = LogParams {
+            container: Some(container.to_owned()),
+            since_seconds: Some(LOG_AGE_S),
+            tail_lines: Some(LOG_LINES),
+            timestamps: true,
+            ..LogParams::default()
+        };
+        let api = self.api::<Pod>();
+        let log = self
+            .within::<Pod, _, _>("read the log of", pod, || api.logs(pod, &params))
+            .await?;
+        let parse = |line: &str| {
+            let (time, text) = line.split_once(' ')?;
+            Some(LogLine {
+                time: time.parse().ok()?,
+                text: text.to_owned(),
+            })
+        };
+        Ok(log.lines().filter_map(parse).collect())
+    }
+
+    /// Sends a GET request to a Pod through the API server, and returns the answer. This works even
+    /// where Pods cannot be reached directly. `pod` is `NAME:PORT`, or `https:NAME:PORT`. No Consul
+    /// token is sent. [`Error::Forbidden`] can also be the answer of the Pod itself.
+    pub async fn get_from_pod(&self, pod: &str, path: &str) -> Result<String, Error> {
+        let url = format!(
+            "/api/v1/namespaces/{}/pods/{pod}/proxy{path}",
+            self.namespace
+        );
+        self.get_text(pod, &format!("{pod}{path}"), &url).await
+    }
+
+    /// Creates an object, or replaces one that was read before. Returns false if another program
+    /// has changed it meanwhile.
+    pub async fn write<K: Object>(&self, object: &K) -> Result<bool, Error> {
+        let (name, params, api) = (object.name_any(), PostParams::default(), self.api::<K>());
+        let written = match object.meta().resource_version {
+            None => {
+                self.within::<K, _, _>("create", &name, || api.create(&params, object))
+                    .await
+            }
+            Some(_) => {
+                self.within::<K, _, _>("update", &name, || api.replace(&name, &params, object))
+                    .await
+            }
+        };
+        match written {
+            Err(Error::Conflict { .. }) => Ok(false),
+            written => written.map(|_| true),
+        }
+    }
+
+    /// Whether the namespace is being deleted, and so refuses new objects. Tries to create an Event
+    /// as a dry run.
+    pub async fn namespace_is_terminating(&self, pod: &str) -> bool {
+        let event = Event {
+            metadata: ObjectMeta {
+                name: Some(format!("{pod}.convene")),
+                ..ObjectMeta::default()
+            },
+            involved_object: ObjectReference {
+                namespace: Some(self.namespace.clone()),
+                ..ObjectReference::default()
+            },
+            ..Event::default()
+        };
+        let params = PostParams {
+            dry_run: true,
+            ..PostParams::default()
+        };
+        let api = self.api::<Event>();
+        let tried = self
+            .within::<Event, _, _>("create", pod, || api.create(&params, &event))
+            .await;
+        matches!(tried, Err(Error::NamespaceTerminating))
+    }
+
+    /// Changes an object by a JSON merge patch.
+    pub async fn patch<K: Object>(&self, name: &str, change: &Value) -> Result<(), Error> {
+        let (params, patch) = (&PatchParams::default(), &Patch::Merge(change));
+        self.call("patch", name, |api: Api<K>| async move {
+            api.patch(name, params, patch).await
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Watches the Pods of a node, except those that have completed. After a failure, the stream
+    /// connects again by itself.
+    pub fn watch_pods(
+        &self,
+        node: &str,
+    ) -> impl Stream<Item = watcher::Result<watcher::Event<Pod>>> + use<> {
+        let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
+        let pods = Api::<Pod>::all(self.client.clone());
+        // Let the API server answer from its cache. Otherwise older versions of Kubernetes read all
+        // Pods of the cluster for each node.
+        let config = watcher::Config::default()
+            .fields(&fields)
+            .any_semantic()
+            .timeout(WATCH_S);
+        watcher(pods, config).default_backoff().modify(|pod| {
+            pod.metadata.managed_fields = None;
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! The metrics of this process, for Prometheus. `docs/reference/metrics.md` lists them.
+
+use crate::Reason;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use std::sync::LazyLock;
+use std::sync::atomic::AtomicU64;
+
+/// The content type of [`Metrics::text`], without which Prometheus 3 reads nothing.
+pub const TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::default);
+
+type Labels = [(&'static str, String); 1];
+
+#[derive(Debug, Default)]
+pub struct Metrics {
+    phase: Family<Labels, Gauge>,
+    waiting: Family<Labels, Gauge>,
+    restart_step: Family<Labels, Gauge<f64, AtomicU64>>,
+    /// How often convene made the running agent join a server.
+    pub joins: Counter,
+    pub kubernetes_failures: Counter,
+    /// 1 if convene started the agent's command unchanged, since it could not read the settings.
+    pub unprotected: Gauge,
+}
+
+impl Metrics {
+    /// Sets why the agent's start waits. `None` means that the start no longer waits.
+    pub fn set_waiting(&self, reason: Option<Reason>) {
+        self.waiting.clear();
+        if let Some(reason) = reason {
+            self.waiting
+                .get_or_create(&[("reason", reason.to_string())])
+                .set(1);
+        }
+    }
+
+    /// Sets the agent's phase: `preparing`, `running` or `stopping`.
+    pub fn enter(&self, phase: &str) {
+        self.phase.clear();
+        self.phase
+            .get_or_create(&[("phase", phase.to_owned())])
+            .set(1);
+    }
+
+    pub fn set_restart_step(&self, step: &str, seconds: f64) {
+        self.restart_step
+            .get_or_create(&[("step", step.to_owned())])
+            .set(seconds);
+    }
+
+    pub fn text(&self) -> String {
+        let mut registry = Registry::with_prefix("convene");
+        registry.register(
+            "phase",
+            "The agent's phase: preparing, running or stopping",
+            self.phase.clone(),
+        );
+        registry.register(
+            "waiting",
+            "Why convene has not started the agent yet",
+            self.waiting.clone(),
+        );
+        let help = "How long each step of the last restart took: lock, voters, leadership, \
+                    service, and start, the time from the new start until the server was ready";
+        registry.register("restart_step_seconds", help, self.restart_step.clone());
+        registry.register(
+            "joins",
+            "How often convene made the running agent join a server, because it knew no leader",
+            self.joins.clone(),
+        );
+        let help =
+            "Whether the agent runs without protection, since convene could not read its settings";
+        registry.register("unprotected", help, self.unprotected.clone());
+        let help = "Calls to the Kubernetes API that failed";
+        registry.register(
+            "kubernetes_failures",
+            help,
+            self.kubernetes_failures.clone(),
+        );
+        let mut text = String::new();
+        // Writing to a String does not fail.
+        let _ = encode(&mut text, &registry);
+        text
+    }
+}

@@ -1,0 +1,178 @@
+//! Calls a server's HTTP API from outside of its Pod, as `convene doctor` and `convene rescue` do.
+
+use convene_consul::access::Secret;
+use convene_consul::{Error, client, response};
+use convene_kubernetes::Kube;
+use reqwest::{Client, Identity, Method};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a call that changes something may take. A join can take Serf's own timeout of 10 s.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const BOOTSTRAP: &str = "/v1/acl/bootstrap";
+
+/// A way to a server's HTTP API.
+#[derive(Clone)]
+pub enum Remote {
+    /// A local port that leads into the Pod. The API server has authenticated the other end, so the
+    /// agent's certificate is not verified.
+    Tunnel {
+        client: Client,
+        url: String,
+        token: Option<Secret>,
+    },
+    /// The API server's proxy, with `NAME:PORT` or `https:NAME:PORT`. It only reads, and gets no
+    /// token, since its last hop may be plain text.
+    Proxy { kube: Kube, pod: String },
+}
+
+/// The answer to the request for a management token.
+pub enum Bootstrap {
+    Token(Secret),
+    /// There was one before. Consul creates another one if the file `acl-bootstrap-reset` in the
+    /// leader's data directory has this number.
+    ResetIndex(u64),
+}
+
+impl Remote {
+    /// `identity` has a certificate and its key, in the format PEM.
+    pub fn tunnel(
+        address: SocketAddr,
+        is_tls: bool,
+        identity: Option<&Secret>,
+        token: Option<&Secret>,
+    ) -> Result<Self, Error> {
+        // A new connection can cost a new `kubectl`.
+        let mut builder = client::builder(None)?.pool_max_idle_per_host(usize::MAX);
+        if let Some(Ok(identity)) = identity.map(|pem| Identity::from_pem(pem.0.as_bytes())) {
+            builder = builder.identity(identity);
+        }
+        let scheme = if is_tls { "https" } else { "http" };
+        Ok(Self::Tunnel {
+            client: client::build(builder)?,
+            url: format!("{scheme}://{address}"),
+            token: token.cloned(),
+        })
+    }
+
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        match self {
+            Self::Tunnel { client, url, token } => {
+                let mut request = client.request(method, format!("{url}{path}")).body(body);
+                // The status endpoints need no token, but would refuse an unknown one.
+                if let Some(token) = token.as_ref().filter(|_| !path.starts_with("/v1/status/")) {
+                    request = request.header("X-Consul-Token", &token.0);
+                }
+                response(request, path.to_owned(), within).await
+            }
+            Self::Proxy { kube, pod } if method == Method::GET => {
+                let answer = kube.get_from_pod(pod, path).await;
+                answer
+                    .map(String::into_bytes)
+                    .map_err(|error| through_proxy(path, &error.to_string()))
+            }
+            Self::Proxy { .. } => Err(through_proxy(path, "kubectl cannot connect to the Pod")),
+        }
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> Result<T, Error> {
+        let body = self.send(Method::GET, path, Vec::new(), within).await?;
+        parse(path, &body)
+    }
+
+    pub async fn change(&self, method: Method, path: &str, body: &str) -> Result<(), Error> {
+        self.send(method, path, body.into(), TIMEOUT)
+            .await
+            .map(drop)
+    }
+
+    /// Replaces all data by a snapshot.
+    pub async fn restore(&self, snapshot: Vec<u8>, within: Duration) -> Result<(), Error> {
+        self.send(Method::PUT, "/v1/snapshot", snapshot, within)
+            .await
+            .map(drop)
+    }
+
+    /// Installs the gossip keys of this server on another one.
+    pub async fn copy_keys_to(&self, other: &Self) -> Result<(), Error> {
+        const KEYRING: &str = "/v1/operator/keyring";
+        let path = format!("{KEYRING}?local-only=true");
+        let pools: Vec<Value> = self.get(&path, TIMEOUT).await?;
+        let keys: BTreeSet<&String> = pools
+            .iter()
+            .filter_map(|pool| pool.get("Keys")?.as_object())
+            .flat_map(|keys| keys.keys())
+            .collect();
+        for key in keys {
+            match other
+                .change(Method::POST, KEYRING, &json!({ "Key": key }).to_string())
+                .await
+            {
+                // Consul installs the key on all members that answer, and fails if one does not.
+                Ok(()) | Err(Error::Status { status: 500, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the first management token.
+    pub async fn bootstrap_acls(&self) -> Result<Bootstrap, Error> {
+        #[derive(serde::Deserialize)]
+        struct NewToken {
+            #[serde(rename = "SecretID")]
+            secret: String,
+        }
+        match self.send(Method::PUT, BOOTSTRAP, Vec::new(), TIMEOUT).await {
+            Ok(body) => {
+                let NewToken { secret } = parse(BOOTSTRAP, &body)?;
+                Ok(Bootstrap::Token(Secret(secret)))
+            }
+            Err(error) => reset_index(&error.to_string())
+                .map(Bootstrap::ResetIndex)
+                .ok_or(error),
+        }
+    }
+}
+
+fn reset_index(refusal: &str) -> Option<u64> {
+    let (_, index) = refusal.split_once("reset index: ")?;
+    index.split(')').next()?.parse().ok()
+}
+
+fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(body).map_err(|error| Error::Unexpected {
+        url: path.to_owned(),
+        reason: error.to_string(),
+    })
+}
+
+/// The proxy passes on Consul's refusal as if it were its own.
+fn through_proxy(path: &str, message: &str) -> Error {
+    let (url, message) = (path.to_owned(), message.to_owned());
+    if message.contains("Permission denied") {
+        Error::Status {
+            url,
+            status: 403,
+            message,
+        }
+    } else {
+        Error::Unreachable {
+            url,
+            reason: message,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The settings of an agent in another container, as `convene doctor` and `convene rescue` need
+//! them.
+
+use convene_consul::access::{HTTP_PORT, HTTPS_PORT, Tls};
+use convene_consul::agent_command::with_flags;
+use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT};
+use std::net::IpAddr;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub data_dir: String,
+    pub node_name: Option<String>,
+    pub node_id: Option<String>,
+    pub advertise: Option<IpAddr>,
+    /// Whether the server forms a cluster of its own if it has no data.
+    pub bootstraps_alone: bool,
+    /// Whether the agent has a token for requests that bring none (`acl.tokens.default`).
+    pub has_default_token: bool,
+    pub api_port: u16,
+    /// The certificates of the HTTP API. `None` if it is open without TLS.
+    pub api_tls: Option<Tls>,
+    pub server_port: u16,
+    /// The certificates for calls between servers. `None` if these calls do not use TLS.
+    pub servers_tls: Option<Tls>,
+}
+
+impl Settings {
+    /// Reads the words of the agent's command, and the contents of the files that it names. Skips
+    /// what cannot be read: an agent that runs has accepted it.
+    pub fn read<'a>(
+        words: impl IntoIterator<Item = &'a str>,
+        files: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let mut config = AgentConfig::default();
+        for content in files {
+            let _ = config
+                .merge(content.as_bytes(), Format::Json)
+                .or_else(|_| config.merge(content.as_bytes(), Format::Hcl));
+        }
+        let flags = words.into_iter().skip_while(|word| *word != "agent");
+        let agent = with_flags(config, flags.skip(1));
+        let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
+        let api_port = if has_http {
+            agent.port("ports.http").unwrap_or(HTTP_PORT)
+        } else {
+            agent.port("ports.https").unwrap_or(HTTPS_PORT)
+        };
+        Self {
+            data_dir: agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
+            node_name: agent.text("node_name").map(str::to_owned),
+            node_id: agent.node_id(),
+            advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
+            bootstraps_alone: agent.bootstraps_alone(),
+            has_default_token: agent.text("acl.tokens.default").is_some(),
+            api_port,
+            api_tls: (!has_http).then(|| agent.tls("https")),
+            server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
+            servers_tls: agent.servers_tls(),
+        }
+    }
+}
+
+/// Returns the data directory that `-hcl` sets in a manifest's command, unless it is a variable.
+pub fn data_dir_of_hcl<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
+    let flags = words.skip_while(|word| !word.starts_with("-hcl"));
+    let flags = flags.filter(|word| !word.contains("-data-dir"));
+    let agent = with_flags(AgentConfig::default(), flags);
+    let directory = agent.text("data_dir")?;
+    directory.starts_with('/').then(|| directory.to_owned())
+}
+
+impl Default for Settings {
+    /// The defaults of Consul's image.
+    fn default() -> Self {
+        Self::read([], [])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_come_from_files_flags_and_hcl_in_consuls_order() {
+        let files = [
+            r#"{"ports": {"server": 1, "http": 2}, "data_dir": "/bitnami/consul"}"#,
+            "not a configuration",
+            r#"ports { http = -1 https = 3 } tls { defaults { key_file = "/tls/key" } }"#,
+        ];
+        let command = "/convene/convene run -- consul agent -server-port 8400 -bootstrap-expect=1";
+        let last = r#"-hcl={"bootstrap_expect": 0, "advertise_addr": "10.96.0.7"}"#;
+        let settings = Settings::read(command.split(' ').chain([last]), files);
+        assert_eq!((settings.server_port, settings.api_port), (8400, 3));
+        assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
+        assert_eq!(settings.data_dir, "/bitnami/consul");
+        assert_eq!(settings.advertise, "10.96.0.7".parse().ok());
+        assert!(!settings.bootstraps_alone && settings.servers_tls.is_none());
+    }
+}

@@ -1,0 +1,122 @@
+//! Counts what people and applications have stored in a cluster, without reading any value.
+
+use super::remote::Remote;
+use convene_consul::Error;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The IDs of the policies and of the token that Consul itself creates begin like this.
+const BUILT_IN: &str = "00000000-0000-0000-0000-";
+/// The ID of the policy `global-management`.
+const MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
+
+/// How much of each kind a cluster has, beyond what Consul itself creates.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stored {
+    pub keys: usize,
+    pub services: usize,
+    pub config_entries: usize,
+    pub queries: usize,
+    /// Without the token that asks.
+    pub tokens: usize,
+    pub policies: usize,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    #[serde(rename = "AccessorID")]
+    id: String,
+    #[serde(rename = "Policies")]
+    policies: Option<Vec<Policy>>,
+}
+
+#[derive(Deserialize)]
+struct Policy {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+impl Stored {
+    /// Asks a leader. `None` if a count is unknown. ACLs filter lists without an error, so with
+    /// them only a management token sees all.
+    pub async fn ask(api: &Remote) -> Option<Self> {
+        let (tokens, policies) = count_acls(api).await?;
+        let services: BTreeMap<String, IgnoredAny> =
+            api.get("/v1/catalog/services", TIMEOUT).await.ok()?;
+        Some(Self {
+            keys: count(api, "/v1/kv/?keys").await?,
+            services: services.keys().filter(|name| *name != "consul").count(),
+            // Without a kind, Consul lists the entries of all kinds.
+            config_entries: count(api, "/v1/config/").await?,
+            queries: count(api, "/v1/query").await?,
+            tokens,
+            policies,
+        })
+    }
+
+    pub fn is_nothing(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether this has less than `other` of some kind, and more of none.
+    pub fn is_smaller_than(&self, other: &Self) -> bool {
+        let mut pairs = self.kinds().into_iter().zip(other.kinds());
+        self != other && pairs.all(|((_, own), (_, others))| own <= others)
+    }
+
+    fn kinds(&self) -> [(&'static str, usize); 6] {
+        [
+            ("keys", self.keys),
+            ("services", self.services),
+            ("configuration entries", self.config_entries),
+            ("prepared queries", self.queries),
+            ("tokens", self.tokens),
+            ("policies", self.policies),
+        ]
+    }
+}
+
+impl fmt::Display for Stored {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_nothing() {
+            return formatter.write_str("nothing is stored");
+        }
+        let kinds = self.kinds().into_iter().filter(|(_, count)| *count > 0);
+        let kinds: Vec<_> = kinds
+            .map(|(kind, count)| format!("{kind}: {count}"))
+            .collect();
+        formatter.write_str(&kinds.join(", "))
+    }
+}
+
+async fn count(api: &Remote, path: &str) -> Option<usize> {
+    match api.get::<Option<Vec<IgnoredAny>>>(path, TIMEOUT).await {
+        Ok(list) => Some(list.map_or(0, |list| list.len())),
+        // Consul answers so if there is no key.
+        Err(Error::Status { status: 404, .. }) if path.starts_with("/v1/kv/") => Some(0),
+        Err(_) => None,
+    }
+}
+
+/// Returns the numbers of tokens and of policies. `None` unless ACLs are off, or allow everything.
+async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
+    let own: Token = match api.get("/v1/acl/token/self", TIMEOUT).await {
+        Ok(own) => own,
+        Err(Error::Status { message, .. }) if message.contains("ACL support disabled") => {
+            return Some((0, 0));
+        }
+        Err(_) => return None,
+    };
+    own.policies?.iter().find(|one| one.id == MANAGEMENT)?;
+    let tokens: Vec<Token> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
+    let policies: Vec<Policy> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
+    let tokens = tokens
+        .iter()
+        .filter(|token| token.id != own.id && !token.id.starts_with(BUILT_IN));
+    let policies = policies.iter().filter(|one| !one.id.starts_with(BUILT_IN));
+    Some((tokens.count(), policies.count()))
+}

@@ -1,0 +1,26 @@
+//! What is known of a Consul cluster on Kubernetes, with or without convene, as plain data. And
+//! what follows from it, each in one place:
+//!
+//! | question | file |
+//! |---|---|
+//! | who leads, and who votes? | `raft.rs` |
+//! | when is a disk lost? | `loss.rs` |
+//! | are these two clusters? | `split.rs` |
+
+mod known;
+pub mod loss;
+
+pub mod objects;
+mod raft;
+mod server;
+pub mod split;
+mod view;
+
+pub use crate::agent::settings::Settings;
+pub use crate::agent::stored::Stored;
+pub use crate::agent::{Agent, CatalogNode};
+pub use convene_consul::{Member, RaftServer};
+pub use known::Known;
+pub use raft::{RaftRole, Voter, Writes};
+pub use server::{Claim, Disk, PodState, Server, Storage, names};
+pub use view::{ClusterView, RescueNote, Rollout};

@@ -1,0 +1,124 @@
+//! When a disk is lost. Lost means that its data cannot return by itself.
+//!
+//! An empty directory alone proves nothing: the disk may only not be mounted, or the Pod may have
+//! moved away from it.
+
+use super::raft::Voter;
+use super::server::{Claim, PodState, Server, Storage};
+use super::view::ClusterView;
+use convene_consul::survivors::{Place, is_lost};
+use k8s_openapi::jiff::SignedDuration;
+use std::collections::BTreeSet;
+
+/// Kubernetes creates a server's claim at most so long before the Pod for which it is meant.
+const CLAIM_BEFORE_POD: SignedDuration = SignedDuration::from_secs(5);
+/// A new disk gets its node ID at most so long after its claim was created.
+const FIRST_START: SignedDuration = SignedDuration::from_secs(60);
+
+/// What has become of a server's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Data {
+    /// The server runs, answers, and has it.
+    Present,
+    Lost,
+    /// Neither: no data may be overruled.
+    Unknown,
+}
+
+impl ClusterView {
+    /// `named` has the names, addresses or node IDs of the servers that the person gives up.
+    pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> Data {
+        let is_named = server.is_in(named);
+        if server.has_data() && !is_named {
+            // A Pod that stops cannot carry a cluster.
+            return match server.state {
+                PodState::Running => Data::Present,
+                _ => Data::Unknown,
+            };
+        }
+        if is_lost(self.place(server), server.is_empty(), is_named) {
+            Data::Lost
+        } else {
+            Data::Unknown
+        }
+    }
+
+    /// A voter that is none of these servers may be alive somewhere else.
+    pub fn data_of_voter(&self, voter: &Voter, named: &BTreeSet<String>) -> Data {
+        if voter.labels().any(|label| named.contains(&label)) {
+            return Data::Lost;
+        }
+        match self
+            .server_of(voter)
+            .map(|server| (server, self.data(server, named)))
+        {
+            Some((server, Data::Present)) if !voter.is(server) => Data::Unknown,
+            Some((_, data)) => data,
+            None => Data::Unknown,
+        }
+    }
+
+    pub fn place(&self, server: &Server) -> Place {
+        if server.disk.get().is_some_and(|disk| disk.has_set_aside) {
+            return Place::Visible;
+        }
+        match &server.storage {
+            Storage::ClaimGone if server.starts == 0 => Place::Gone,
+            // Beside a claim, the data directory may have moved away from the data.
+            Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
+                0 => Place::Gone,
+                _ => Place::Visible,
+            },
+            Storage::Claim(claim) => self.place_on(claim, server),
+            _ => Place::Doubtful,
+        }
+    }
+
+    /// Only a new claim shows that the earlier disk is gone.
+    fn place_on(&self, claim: &Claim, server: &Server) -> Place {
+        let is_first_pod = server
+            .created
+            .is_some_and(|pod| pod.duration_since(claim.created) <= CLAIM_BEFORE_POD);
+        match server.starts {
+            0 if is_first_pod && !claim.has_source => Place::Gone,
+            1 if is_first_pod => Place::Visible,
+            _ if self.shows_first_start(claim, server) == Some(true) => Place::Visible,
+            _ => Place::Doubtful,
+        }
+    }
+
+    /// Whether the server's node ID is about as old as its claim, and the claim is younger than the
+    /// cluster. If the disk were not mounted, the node ID would be from a later start.
+    fn shows_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
+        let first_start = |server: &Server| server.disk.get()?.first_start;
+        let cluster = self.with_data().filter_map(first_start).min()?;
+        let delay = first_start(server)?.duration_since(claim.created);
+        Some(delay < FIRST_START.min(claim.created.duration_since(cluster)))
+    }
+}
+
+impl Server {
+    /// Whether a person has written one of this server's names or addresses.
+    pub fn is_in(&self, named: &BTreeSet<String>) -> bool {
+        self.labels().any(|label| named.contains(&label))
+    }
+
+    pub fn labels(&self) -> impl Iterator<Item = String> {
+        [self.name.clone(), self.node_name.clone()]
+            .into_iter()
+            .chain(self.addresses.iter().map(ToString::to_string))
+    }
+}
+
+impl Voter {
+    /// The words by which a person can name this voter, the clearest first.
+    pub fn labels(&self) -> impl Iterator<Item = String> {
+        [
+            self.name.clone(),
+            Some(self.address.to_string()),
+            self.id.clone(),
+        ]
+        .into_iter()
+        .flatten()
+    }
+}

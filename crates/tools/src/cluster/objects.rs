@@ -1,0 +1,247 @@
+//! The Kubernetes objects around the servers, and what their manifest says about Consul. Checks and
+//! commands read them.
+
+use super::known::Known;
+use crate::agent::settings::data_dir_of_hcl;
+use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_kubernetes::pod::TEMPORARY_VOLUMES;
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{
+    Container, Event, Node, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec,
+    Service, Volume, VolumeMount,
+};
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The images that run Consul even if the manifest has no command.
+const CONSUL_IMAGES: [&str; 3] = ["consul", "consul-enterprise", "consul-convene"];
+/// The arguments that Consul's image uses if the manifest has none.
+const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
+
+#[derive(Debug, Clone, Default)]
+pub struct Objects {
+    /// The parts of the StatefulSet.
+    pub metadata: ObjectMeta,
+    pub stateful_set: StatefulSetSpec,
+    pub pod_spec: PodSpec,
+    pub container: Container,
+    /// The data directory of an agent that runs.
+    pub data_dir: Option<String>,
+    /// The StatefulSet's warning Events, the oldest first.
+    pub events: Known<Vec<Event>>,
+    /// The Service that the StatefulSet names as its `serviceName`.
+    pub headless: Known<Option<Service>>,
+    pub claims: Known<Vec<PersistentVolumeClaim>>,
+    pub policies: Known<Vec<NetworkPolicy>>,
+    pub storage_classes: Known<Vec<StorageClass>>,
+    /// Whether deploy/components/secure creates the cluster's tokens and certificates.
+    pub has_secure: bool,
+    // Only `doctor` reads these.
+    pub services: Known<Vec<Service>>,
+    pub ingresses: Known<Vec<Ingress>>,
+    pub budgets: Known<Vec<PodDisruptionBudget>>,
+    pub nodes: Known<Vec<Node>>,
+    /// The Pods of all namespaces: clients, and applications that should be registered in Consul.
+    pub all_pods: Known<Vec<Pod>>,
+    pub backups: Known<Vec<CronJob>>,
+}
+
+impl Objects {
+    /// Returns what the StatefulSet alone shows.
+    pub fn of(object: StatefulSet) -> Self {
+        let mut stateful_set = object.spec.unwrap_or_default();
+        stateful_set.service_name.take_if(|name| name.is_empty());
+        let pod_spec = stateful_set.template.spec.clone().unwrap_or_default();
+        let containers = &pod_spec.containers;
+        let consul = containers.iter().find(|one| runs_consul(one));
+        let mut container = consul.or(containers.first()).cloned().unwrap_or_default();
+        if words(&container).is_empty() && has_consuls_image(&container) {
+            container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
+        }
+        Self {
+            metadata: object.metadata,
+            stateful_set,
+            pod_spec,
+            container,
+            ..Self::default()
+        }
+    }
+
+    /// Returns a label or an annotation of the StatefulSet.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        [&self.metadata.labels, &self.metadata.annotations]
+            .into_iter()
+            .find_map(|all| Some(all.as_ref()?.get(name)?.as_str()))
+    }
+
+    pub fn pod_labels(&self) -> BTreeMap<String, String> {
+        let metadata = self.stateful_set.template.metadata.clone();
+        metadata
+            .and_then(|metadata| metadata.labels)
+            .unwrap_or_default()
+    }
+
+    /// The label selector of the servers' Pods, as `kubectl` takes it.
+    pub fn selector(&self) -> String {
+        let labels = self.stateful_set.selector.match_labels.iter().flatten();
+        labels
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
+    pub fn claim_templates(&self) -> impl Iterator<Item = String> {
+        let templates = self.stateful_set.volume_claim_templates.iter().flatten();
+        templates.map(ResourceExt::name_any)
+    }
+
+    /// Returns the value of a flag in the container's command, which may be a script.
+    pub fn flag(&self, name: &str) -> Option<String> {
+        let words = words(&self.container);
+        let (_, after) = words.split_once(name)?;
+        after
+            .trim_start_matches(['=', ' '])
+            .trim_start_matches(['"', '\''])
+            .split([' ', '\n', '"', '\'', ';'])
+            .next()
+            .map(str::to_owned)
+    }
+
+    /// Returns Consul's data directory, if an agent or the manifest shows it.
+    pub fn data_directory(&self) -> Option<String> {
+        // The entrypoint of Consul's image adds `-data-dir` with this directory.
+        let is_default =
+            has_consuls_image(&self.container) && !words(&self.container).contains("consul agent");
+        let container = &self.container;
+        let words = container.command.iter().chain(&container.args).flatten();
+        // `-hcl` overrides the flag.
+        let by_hcl = data_dir_of_hcl(words.map(String::as_str));
+        self.data_dir
+            .clone()
+            .or(by_hcl)
+            .or(match self.flag("-data-dir") {
+                // The value may be a variable.
+                Some(directory) => directory.starts_with('/').then_some(directory),
+                None => is_default.then(|| DEFAULT_DATA_DIR.to_owned()),
+            })
+    }
+
+    /// Returns the specification that the StatefulSet would give to a server's Pod.
+    pub fn pod_spec_of(&self, server: &str) -> PodSpec {
+        let mut spec = self.pod_spec.clone();
+        spec.hostname = Some(server.to_owned());
+        spec.subdomain.clone_from(&self.stateful_set.service_name);
+        let volumes = spec.volumes.get_or_insert_default();
+        for name in self.claim_templates() {
+            volumes.retain(|volume| volume.name != name);
+            volumes.push(Volume {
+                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                    claim_name: format!("{name}-{server}"),
+                    read_only: None,
+                }),
+                name,
+                ..Volume::default()
+            });
+        }
+        spec
+    }
+
+    /// Returns the volume that has the data in a Pod, and its mount. If the data directory is
+    /// unknown, that is a volume that outlives the Pod: the one at the image's own directory, or
+    /// else the first.
+    pub fn data_volume(&self, pod: &PodSpec) -> Option<(VolumeMount, Volume)> {
+        let mounted = self
+            .container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .filter_map(|mount| {
+                let volume = pod
+                    .volumes
+                    .iter()
+                    .flatten()
+                    .find(|volume| volume.name == mount.name)?;
+                Some((mount.clone(), volume.clone()))
+            });
+        match self.data_directory() {
+            Some(data) => mounted
+                .filter(|(mount, _)| Path::new(&data).starts_with(&mount.mount_path))
+                .max_by_key(|(mount, _)| mount.mount_path.len()),
+            None => mounted
+                .filter(|(_, volume)| !is_temporary(volume))
+                .min_by_key(|(mount, _)| mount.mount_path != DEFAULT_DATA_DIR),
+        }
+    }
+
+    /// Returns the data directory for a command: if it is unknown, the place of the data's volume.
+    pub fn data_path(&self) -> String {
+        self.data_directory()
+            .or_else(|| Some(self.data_volume(&self.pod_spec_of(""))?.0.mount_path))
+            .unwrap_or(DEFAULT_DATA_DIR.to_owned())
+    }
+
+    pub fn is_in_memory(&self) -> bool {
+        words(&self.container)
+            .split_whitespace()
+            .any(|word| word == "-dev")
+    }
+
+    /// Whether the servers' data outlives their Pods.
+    pub fn keeps_data(&self) -> bool {
+        let volume = self.data_volume(&self.pod_spec_of(""));
+        !self.is_in_memory() && volume.is_some_and(|(_, volume)| !is_temporary(&volume))
+    }
+}
+
+/// Whether a volume ends with its Pod.
+pub fn is_temporary(volume: &Volume) -> bool {
+    let volume = json!(volume);
+    TEMPORARY_VOLUMES
+        .iter()
+        .any(|kind| volume.get(kind).is_some())
+}
+
+/// Returns the claim of a volume, unless it can also have the data of other servers.
+pub fn own_claim(volume: &Volume, server: &str) -> Option<String> {
+    let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
+    name.ends_with(server).then(|| name.clone())
+}
+
+/// Returns a container's command and arguments from the manifest, in one line.
+pub fn words(container: &Container) -> String {
+    let words = container.command.iter().chain(&container.args).flatten();
+    words.map(String::as_str).collect::<Vec<_>>().join(" ")
+}
+
+pub fn runs_consul(container: &Container) -> bool {
+    let words = words(container);
+    let image = container.image.as_deref().unwrap_or_default();
+    is_named_consul(container)
+        || words.contains("agent") && (words.contains("consul") || image.contains("consul"))
+}
+
+/// Whether the container has Consul's own image, or a copy of it. Bitnami's image has the same
+/// name, but other defaults.
+fn has_consuls_image(container: &Container) -> bool {
+    is_named_consul(container) && !json!(container).to_string().contains("bitnami")
+}
+
+fn is_named_consul(container: &Container) -> bool {
+    CONSUL_IMAGES.contains(&image(container).0)
+}
+
+/// Returns the last part of the name of a container's image, and its tag.
+pub fn image(container: &Container) -> (&str, Option<&str>) {
+    let image = container.image.as_deref().unwrap_or_default();
+    let name = image.rsplit('/').next().unwrap_or_default();
+    let name = name.split('@').next().unwrap_or_default();
+    name.split_once(':')
+        .map_or((name, None), |(name, tag)| (name, Some(tag)))
+}

@@ -1,0 +1,263 @@
+//! What the servers' answers say together: who leads, who votes, and which server a voter is.
+
+use super::known::Known;
+use super::server::{PodState, Server};
+use super::view::ClusterView;
+use crate::agent::Agent;
+use convene_consul::quorum::{is_majority, needed};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+/// Whether Consul accepts writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Writes {
+    Accepted,
+    /// No server leads.
+    Refused,
+    SeveralLeaders,
+    Unknown,
+}
+
+/// What a server does in the cluster. `doctor` prints these names in its JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+pub enum RaftRole {
+    Leader,
+    Voter,
+    NonVoter,
+    /// The server has data, but sees no leader.
+    NoLeader,
+    Empty,
+    Down,
+    Unknown,
+}
+
+/// A voter in the Raft configuration.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Voter {
+    /// The node ID. `None` if ACLs hide it.
+    pub id: Option<String>,
+    pub address: IpAddr,
+    /// The node's name, as gossip knows it or knew it.
+    pub name: Option<String>,
+}
+
+impl Voter {
+    /// Whether a candidate that asks for this vote may reach that server, whatever data it has.
+    pub fn reaches(&self, server: &Server) -> bool {
+        self.id.is_none() || self.id == server.node_id || server.addresses.contains(&self.address)
+    }
+
+    /// Whether this voter is that server, with the data that the server has now. An empty server
+    /// can have the node ID or the address of the one that it replaces.
+    pub fn is(&self, server: &Server) -> bool {
+        server.has_data()
+            && match (&self.id, &server.node_id) {
+                (Some(id), Some(own)) => id == own,
+                _ => {
+                    server.addresses.contains(&self.address)
+                        || self.name.as_ref() == Some(&server.node_name)
+                }
+            }
+    }
+}
+
+impl ClusterView {
+    pub fn writes(&self) -> Writes {
+        match self.leaders().len() {
+            0 => {}
+            1 => return Writes::Accepted,
+            _ => return Writes::SeveralLeaders,
+        }
+        // A leader needs a majority, and the majority knows the leader. So a few silent servers do
+        // not matter.
+        let without = self.servers.iter().filter(|server| {
+            server.is_down()
+                || server
+                    .agent
+                    .get()
+                    .is_some_and(|agent| agent.commits == Some(false))
+        });
+        let (without, voters) = (without.count(), self.voters().len());
+        if without == self.servers.len() || voters > 0 && is_majority(without, voters) {
+            Writes::Refused
+        } else {
+            Writes::Unknown
+        }
+    }
+
+    pub fn accepts_writes(&self) -> bool {
+        self.writes() == Writes::Accepted
+    }
+
+    /// The addresses of the leaders that commit writes.
+    pub fn leaders(&self) -> BTreeSet<SocketAddr> {
+        self.agents()
+            .filter(|(_, agent)| agent.commits == Some(true))
+            .filter_map(|(_, agent)| agent.leader)
+            .collect()
+    }
+
+    /// The server that leads, if it is the only leader, and answers.
+    pub fn leader(&self) -> Option<&Server> {
+        let [leader] = Vec::from_iter(self.leaders()).try_into().ok()?;
+        self.with_data()
+            .find(|server| server.addresses.contains(&leader.ip()))
+    }
+
+    /// Returns the server that knows most: the leader, else one that sees a leader, else the one
+    /// with the newest log.
+    pub fn best(&self) -> Option<(&Server, &Agent)> {
+        let leader = self.leader().map(|leader| &leader.name);
+        self.agents()
+            .filter(|(_, agent)| agent.has_data())
+            .max_by_key(|(server, agent)| {
+                let is_leader = leader == Some(&server.name);
+                (
+                    is_leader,
+                    server.sees_leader(),
+                    agent.log_end,
+                    agent.peers.len(),
+                )
+            })
+    }
+
+    pub fn voters(&self) -> Vec<Voter> {
+        self.best()
+            .map_or_else(Vec::new, |(server, _)| self.voters_of(server))
+    }
+
+    /// Returns the voters that a server lists. If ACLs hide who votes, these are all its Raft
+    /// peers.
+    pub fn voters_of(&self, server: &Server) -> Vec<Voter> {
+        let Some(agent) = server.agent.get() else {
+            return Vec::new();
+        };
+        let listed: BTreeSet<_> = match &agent.raft {
+            Some(raft) => raft
+                .iter()
+                .filter(|peer| peer.voter)
+                .filter_map(|peer| Some((Some(peer.id.clone()), peer.ip()?)))
+                .collect(),
+            None => agent.peers.iter().map(|peer| (None, peer.ip())).collect(),
+        };
+        listed
+            .into_iter()
+            .map(|(id, address)| Voter {
+                name: self.name_of(id.as_deref(), address),
+                id,
+                address,
+            })
+            .collect()
+    }
+
+    /// Returns the name of the node that has, or had, this node ID. Without a token, only the
+    /// servers' disks say which name an address had.
+    fn name_of(&self, id: Option<&str>, address: IpAddr) -> Option<String> {
+        for (_, agent) in self.agents() {
+            let raft = agent
+                .raft
+                .iter()
+                .flatten()
+                .filter(|peer| !peer.is_nameless());
+            let members = agent.members.iter().flatten();
+            let mut known = raft
+                .map(|peer| (&peer.id, &peer.node))
+                .chain(members.filter_map(|one| Some((one.tags.get("id")?, &one.name))))
+                .chain(
+                    agent
+                        .catalog
+                        .iter()
+                        .flatten()
+                        .map(|node| (&node.id, &node.node)),
+                );
+            if let Some((_, name)) = known.find(|(known, _)| Some(known.as_str()) == id) {
+                return Some(name.clone());
+            }
+        }
+        // Several servers can have had one address in turn.
+        let names: BTreeSet<_> = self
+            .all()
+            .filter_map(|server| server.disk.get())
+            .flat_map(|disk| &disk.members)
+            .filter(|(_, addresses)| addresses.contains(&address))
+            .map(|(name, _)| name.clone())
+            .collect();
+        let [name] = Vec::from_iter(names).try_into().ok()?;
+        Some(name)
+    }
+
+    /// Returns the server in whose place a voter is or was, whatever disk that server has now.
+    pub fn server_of(&self, voter: &Voter) -> Option<&Server> {
+        let by_id = self
+            .all()
+            .find(|server| voter.id.is_some() && server.node_id == voter.id);
+        by_id.or_else(|| {
+            self.all().find(|server| match &voter.name {
+                Some(name) => server.node_name == *name,
+                None => server.addresses.contains(&voter.address),
+            })
+        })
+    }
+
+    pub fn role(&self, server: &Server) -> RaftRole {
+        let Known::Is(agent) = &server.agent else {
+            return if server.is_down() {
+                RaftRole::Down
+            } else {
+                RaftRole::Unknown
+            };
+        };
+        match agent.leader {
+            Some(leader) if server.addresses.contains(&leader.ip()) => RaftRole::Leader,
+            Some(_) if self.voters_of(server).iter().any(|voter| voter.is(server)) => {
+                RaftRole::Voter
+            }
+            Some(_) => RaftRole::NonVoter,
+            None if agent.has_data() => RaftRole::NoLeader,
+            None => RaftRole::Empty,
+        }
+    }
+
+    /// Says what a server does, as the rest of a sentence that begins with its name.
+    pub fn role_text(&self, server: &Server) -> String {
+        let text = match self.role(server) {
+            RaftRole::Leader => "leads",
+            RaftRole::Voter => "votes",
+            RaftRole::NonVoter => "does not vote",
+            RaftRole::NoLeader => "sees no leader",
+            RaftRole::Down if server.state != PodState::Running => server.state.text(),
+            _ if server.is_empty() => "has no data",
+            RaftRole::Down => "runs, but its agent has not started",
+            RaftRole::Empty | RaftRole::Unknown => {
+                let why = server.agent.why_unknown().unwrap_or_default();
+                return format!("does not answer: {why}");
+            }
+        };
+        text.to_owned()
+    }
+
+    pub fn votes(&self, server: &Server) -> bool {
+        matches!(self.role(server), RaftRole::Leader | RaftRole::Voter)
+    }
+
+    /// Returns how many more servers may fail before Consul accepts no writes.
+    pub fn may_fail(&self) -> Option<usize> {
+        let healthy = self.all().filter(|server| self.votes(server)).count();
+        healthy.checked_sub(needed(self.voters().len()))
+    }
+
+    /// Whether a server has data that the leader lacks: its log is longer, or it is as long and has
+    /// other voters. That happens only after a recovery that did not fence this server.
+    pub fn has_diverged(&self, server: &Server) -> bool {
+        let Some(leader) = self.leader() else {
+            return false;
+        };
+        let Some((own, leaders)) = server.log_end().zip(leader.log_end()) else {
+            return false;
+        };
+        let count = |server| self.voters_of(server).len();
+        let is_longer = own.1 > leaders.1 || own.1 == leaders.1 && count(server) != count(leader);
+        // A server that was cut off as a leader has entries that nobody acknowledged.
+        own > leaders || is_longer && server.sees_leader()
+    }
+}

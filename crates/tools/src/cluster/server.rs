@@ -1,0 +1,235 @@
+//! One server: its Pod, its disk, and what its agent says.
+
+use super::known::Known;
+use crate::agent::Agent;
+use crate::agent::settings::Settings;
+use crate::agent::stored::Stored;
+use convene_consul::log::Logged;
+use convene_consul::rpc::LogEnd;
+use convene_kubernetes::LogLine;
+use k8s_openapi::api::core::v1::{Event, Pod, Service};
+use k8s_openapi::jiff::Timestamp;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+#[derive(Debug, Clone, Default)]
+pub struct Server {
+    /// The name of the server's Pod.
+    pub name: String,
+    pub ordinal: u32,
+    /// The server's name in Consul.
+    pub node_name: String,
+    pub node_id: Option<String>,
+    /// The address that the server advertises, and then those of its Pod and of its own Service.
+    pub addresses: Vec<IpAddr>,
+
+    pub state: PodState,
+    pub is_ready: bool,
+    pub node: Option<String>,
+    pub zone: Option<String>,
+    /// The revision of the StatefulSet from which the Pod was made.
+    pub revision: Option<String>,
+    /// When the Pod was created.
+    pub created: Option<Timestamp>,
+    /// When Consul's container started, if it runs.
+    pub started: Option<Timestamp>,
+    /// How often Consul's container has started in this Pod.
+    pub starts: i32,
+    pub storage: Storage,
+
+    /// What the container says, or else the manifest.
+    pub settings: Settings,
+    /// Whether the container is known to run without an agent, as while convene waits.
+    pub lacks_agent: bool,
+    /// Whether the agent is the container's first process, which ignores SIGSTOP and SIGKILL from
+    /// inside of its container.
+    pub is_first_process: bool,
+    pub disk: Known<Disk>,
+    pub agent: Known<Agent>,
+    /// What this server's cluster has stored. Only leaders are asked, and only while there are
+    /// several clusters.
+    pub stored: Option<Stored>,
+    /// What Consul's container logged in the last ten minutes.
+    pub log: Known<Vec<LogLine>>,
+    /// What convene answers to the readiness probe, if the server is not ready.
+    pub probe: Option<String>,
+    /// Whether convene started the agent's command unchanged, according to convene's metrics.
+    pub is_unprotected: Option<bool>,
+
+    // Checks and commands read these objects. No decision about data does.
+    pub pod: Option<Pod>,
+    /// The Service with the Pod's name.
+    pub service: Known<Option<Service>>,
+    /// The warning Events of the Pod, the oldest first.
+    pub events: Known<Vec<Event>>,
+}
+
+/// Whether Consul's container runs. The texts say why not.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum PodState {
+    #[default]
+    Missing,
+    /// No node takes the Pod.
+    Unscheduled(String),
+    /// The Pod starts or stops. This changes without help.
+    Changing(String),
+    Running,
+    /// The container crashes, or cannot be created.
+    Down(String),
+    /// The Pod's node does not respond. The container may still run.
+    OutOfReach,
+}
+
+/// Where a server's data is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Storage {
+    Claim(Claim),
+    /// The server's own claim does not exist.
+    ClaimGone,
+    /// Another volume that outlives the Pod, such as a directory of the node.
+    Volume,
+    /// A volume that ends with the Pod, such as an emptyDir.
+    Pod,
+    /// The container's own files, which end with it.
+    Container,
+    #[default]
+    Unknown,
+}
+
+/// A server's own PersistentVolumeClaim.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Claim {
+    pub name: String,
+    pub created: Timestamp,
+    /// Whether the claim was filled from a snapshot or from another claim.
+    pub has_source: bool,
+    /// The PersistentVolume, if the claim is bound.
+    pub volume: Option<String>,
+    /// The nodes that can mount the volume, as a selector. `None` if all can.
+    pub nodes: Known<Option<String>>,
+    /// Whether a new claim of this StorageClass is known to get a volume.
+    pub is_replaceable: bool,
+}
+
+/// What a server's container shows of its files.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Disk {
+    pub has_raft: bool,
+    /// The size of the directory `raft`, in bytes.
+    pub raft_size: Option<u64>,
+    /// Whether the container has no `gzip`, as in Consul's UBI image.
+    pub lacks_gzip: bool,
+    /// Whether a rescue has moved earlier data aside.
+    pub has_set_aside: bool,
+    pub has_peers_json: bool,
+    /// Whether convene starts this server.
+    pub has_convene: bool,
+    pub node_id: Option<String>,
+    /// When the file `node-id` was written, at the first start on this disk.
+    pub first_start: Option<Timestamp>,
+    /// The names that gossip has seen, each with its addresses.
+    pub members: BTreeMap<String, Vec<IpAddr>>,
+    /// How full the disk is, in per cent.
+    pub used: Option<u8>,
+    /// When the server's certificate for calls between servers ends, and its last authority.
+    pub certificate_end: Option<Timestamp>,
+    pub authority_end: Option<Timestamp>,
+    /// The names of the container's variables that begin with `CONSUL_`.
+    pub variables: Vec<String>,
+}
+
+impl PodState {
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Missing => "has no Pod",
+            Self::Running => "runs",
+            Self::OutOfReach => "is on a node that does not respond",
+            Self::Unscheduled(why) | Self::Changing(why) | Self::Down(why) => why,
+        }
+    }
+}
+
+impl Server {
+    /// Whether the agent answers, and has been part of a cluster.
+    pub fn has_data(&self) -> bool {
+        self.agent.get().is_some_and(Agent::has_data)
+    }
+
+    /// Whether the data directory was seen without a cluster's data. The disk may only not be
+    /// mounted.
+    pub fn is_empty(&self) -> bool {
+        match &self.agent {
+            Known::Is(agent) => !agent.has_data(),
+            // Without an agent, only convene's own files show that this is the data directory.
+            Known::Unknown(_) => self
+                .disk
+                .get()
+                .is_some_and(|disk| !disk.has_raft && (disk.has_convene || disk.has_set_aside)),
+        }
+    }
+
+    /// Whether the agent certainly does not work. An agent that could not be asked may work.
+    pub fn is_down(&self) -> bool {
+        self.agent.get().is_none()
+            && match self.state {
+                // convene answers the probe even while it waits before it starts the agent.
+                PodState::Running => {
+                    self.lacks_agent || self.probe.is_some() || self.has_logged(Logged::OffTooLong)
+                }
+                _ => true,
+            }
+    }
+
+    pub fn sees_leader(&self) -> bool {
+        self.agent.get().is_some_and(|agent| agent.leader.is_some())
+    }
+
+    pub fn log_end(&self) -> Option<LogEnd> {
+        self.agent.get()?.log_end
+    }
+
+    pub fn uses_convene(&self) -> bool {
+        self.disk.get().is_some_and(|disk| disk.has_convene)
+    }
+
+    /// Whether the data survives a new Pod.
+    pub fn keeps_data(&self) -> bool {
+        matches!(self.storage, Storage::Claim(_) | Storage::Volume)
+    }
+
+    pub fn claim(&self) -> Option<&Claim> {
+        match &self.storage {
+            Storage::Claim(claim) => Some(claim),
+            _ => None,
+        }
+    }
+
+    /// Returns what the server has logged since it last worked.
+    pub fn unsolved(&self) -> &[LogLine] {
+        let mut parts = self
+            .log
+            .seen()
+            .rsplit(|line| Logged::Synced.is_in(&line.text));
+        parts.next().unwrap_or_default()
+    }
+
+    pub fn has_logged(&self, kind: Logged) -> bool {
+        self.unsolved().iter().any(|line| kind.is_in(&line.text))
+    }
+
+    /// Returns a tag that the server has in gossip.
+    pub fn tag(&self, name: &str) -> Option<&str> {
+        let members = self.agent.get()?.members.as_ref()?;
+        let own = members.iter().find(|one| one.name == self.node_name)?;
+        own.tags.get(name).map(String::as_str)
+    }
+}
+
+/// Names servers in a sentence.
+pub fn names<'a>(servers: impl IntoIterator<Item = &'a Server>) -> String {
+    servers
+        .into_iter()
+        .map(|server| server.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ")
+}

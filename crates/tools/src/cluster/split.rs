@@ -1,0 +1,65 @@
+//! Whether the servers have the data of one cluster, or of several.
+
+use super::server::Server;
+use super::view::ClusterView;
+use convene_consul::quorum::is_majority;
+use convene_consul::survivors::Membership;
+
+impl ClusterView {
+    /// Returns the servers with data, by cluster. Fails with a server whose cluster is unknown.
+    pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {
+        let mut clusters: Vec<Vec<&Server>> = Vec::new();
+        'servers: for server in self.with_data() {
+            let mut is_unknown = false;
+            for cluster in &mut clusters {
+                let answers: Vec<_> = cluster
+                    .iter()
+                    .map(|other| self.are_one(server, other))
+                    .collect();
+                if answers.contains(&Some(false)) {
+                    continue;
+                }
+                if answers.contains(&Some(true)) {
+                    cluster.push(server);
+                    continue 'servers;
+                }
+                is_unknown = true;
+            }
+            if is_unknown {
+                return Err(server);
+            }
+            clusters.push(vec![server]);
+        }
+        Ok(clusters)
+    }
+
+    fn are_one(&self, one: &Server, other: &Server) -> Option<bool> {
+        let (first, second) = one.agent.get().zip(other.agent.get())?;
+        let [own, others] = [first, second].map(|agent| Membership {
+            cluster_id: agent.cluster_id.as_deref(),
+            node_ids: agent.raft.iter().flatten().map(|peer| &*peer.id).collect(),
+        });
+        let by_ids = own.is_same(&others);
+        if by_ids != Some(false) && first.leader.is_some() && first.leader == second.leader {
+            return Some(true);
+        }
+        // After a forced recovery, the old disks have the same IDs as the cluster that goes on.
+        if self.voters_of(one) != self.voters_of(other)
+            && self.can_elect(one)
+            && self.can_elect(other)
+        {
+            return Some(false);
+        }
+        by_ids.or((first.peers == second.peers).then_some(true))
+    }
+
+    /// Whether a majority of a server's voters lists just these voters. Raft never has two such
+    /// lists.
+    fn can_elect(&self, server: &Server) -> bool {
+        let voters = self.voters_of(server);
+        let agree = self.with_data().filter(|other| {
+            voters.iter().any(|voter| voter.is(other)) && self.voters_of(other) == voters
+        });
+        is_majority(agree.count(), voters.len())
+    }
+}

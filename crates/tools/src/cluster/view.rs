@@ -1,0 +1,86 @@
+//! One view of a cluster.
+
+use super::objects::Objects;
+use super::server::Server;
+use crate::agent::Agent;
+use crate::kubectl::Kubectl;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, Default)]
+pub struct ClusterView {
+    pub kubectl: Kubectl,
+    /// The name of the StatefulSet.
+    pub name: String,
+    pub now: Timestamp,
+    /// The servers that the StatefulSet asks for.
+    pub servers: Vec<Server>,
+    /// The servers beyond its replicas that still have a claim or a Pod.
+    pub extra: Vec<Server>,
+    pub first_ordinal: u32,
+    pub has_claim_templates: bool,
+    /// Whether convene's cluster marker exists. `None` if that is unknown.
+    pub has_marker: Option<bool>,
+    pub rollout: Rollout,
+    pub rescue: Option<RescueNote>,
+    pub objects: Objects,
+}
+
+/// The revisions of the StatefulSet.
+#[derive(Debug, Clone, Default)]
+pub struct Rollout {
+    /// The revision of the last rollout that ended.
+    pub current: Option<String>,
+    pub newest: Option<String>,
+    /// The number of each revision that Kubernetes is known to remember.
+    pub numbers: BTreeMap<String, i64>,
+    /// Whether the update strategy is `OnDelete`.
+    pub is_manual: bool,
+    pub has_partition: bool,
+}
+
+/// The annotation on the StatefulSet that says who rescues it, what was done, and what to set back.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RescueNote {
+    pub by: String,
+    pub at: Timestamp,
+    pub done: BTreeSet<String>,
+    /// The StatefulSet's update strategy before the rescue.
+    pub strategy: Value,
+}
+
+impl RescueNote {
+    pub const ANNOTATION: &str = "convene.dev/rescue";
+}
+
+impl ClusterView {
+    pub fn all(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().chain(&self.extra)
+    }
+
+    pub fn server(&self, name: &str) -> Option<&Server> {
+        self.all().find(|server| server.name == name)
+    }
+
+    /// The servers whose agents answer.
+    pub fn agents(&self) -> impl Iterator<Item = (&Server, &Agent)> {
+        self.all()
+            .filter_map(|server| Some((server, server.agent.get()?)))
+    }
+
+    pub fn with_data(&self) -> impl Iterator<Item = &Server> {
+        self.all().filter(|server| server.has_data())
+    }
+
+    pub fn is_within(&self, age: SignedDuration, time: Timestamp) -> bool {
+        self.now.duration_since(time) < age
+    }
+
+    /// Returns the update strategy that a rescue has replaced by `OnDelete`, and not set back.
+    pub fn paused_strategy(&self) -> Option<&Value> {
+        let strategy = &self.rescue.as_ref()?.strategy;
+        (self.rollout.is_manual && strategy.get("type")? != "OnDelete").then_some(strategy)
+    }
+}

@@ -1,0 +1,215 @@
+//! Collects the [`ClusterView`]. This changes nothing, and concludes nothing from a failed call.
+
+mod files;
+mod inside;
+mod kubernetes;
+pub mod pod;
+
+use crate::agent::remote::Remote;
+use crate::cluster::objects::{Objects, runs_consul, words};
+use crate::cluster::{ClusterView, RaftRole, Server, Stored};
+use crate::kubectl::{Kubectl, connect};
+use convene_consul::access::Secret;
+use convene_consul::variable;
+use convene_kubernetes::Kube;
+use convene_kubernetes::stateful_set::Ordinal;
+use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
+use inside::{Asker, Link};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+pub use kubernetes::view_of;
+
+/// Where the person's servers are. Whatever is `None` is found as `kubectl` would find it.
+#[derive(Debug, Clone, Copy)]
+pub struct Target<'a> {
+    pub kubeconfig: Option<&'a Path>,
+    pub context: Option<&'a str>,
+    pub namespace: Option<&'a str>,
+    pub stateful_set: Option<&'a str>,
+}
+
+/// Looks at one StatefulSet, and keeps the connections into its Pods for the next look.
+pub struct Collector {
+    asker: Asker,
+    name: String,
+    links: BTreeMap<String, Link>,
+}
+
+impl Collector {
+    /// Finds the StatefulSet, and reads the person's token as Consul's own CLI does.
+    pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
+        let kube = connect(target.kubeconfig, target.context).await?;
+        let kube = kube.in_namespace(target.namespace.unwrap_or(&kube.namespace));
+        let token = match variable("CONSUL_HTTP_TOKEN_FILE") {
+            Some(file) => Some(std::fs::read_to_string(&file).map_err(|error| {
+                let message = format!("CONSUL_HTTP_TOKEN_FILE: {file}: {error}");
+                Failure::new(Reason::InvalidConfiguration, message)
+            })?),
+            None => variable("CONSUL_HTTP_TOKEN"),
+        };
+        Ok(Self {
+            name: match target.stateful_set {
+                Some(name) => name.to_owned(),
+                None => find(&kube).await?,
+            },
+            asker: Asker {
+                kubectl: Kubectl {
+                    kubeconfig: target.kubeconfig.map(Path::to_owned),
+                    context: kube.context.clone(),
+                    is_chosen: target.kubeconfig.is_some() || target.context.is_some(),
+                    namespace: kube.namespace.clone(),
+                },
+                token: token
+                    .map(|text| Secret(text.trim().to_owned()))
+                    .filter(|token| !token.0.is_empty()),
+                kube,
+            },
+            links: BTreeMap::new(),
+        })
+    }
+
+    /// Collects what says whether Consul works, and why not. Fails if the StatefulSet or its Pods
+    /// cannot be read.
+    pub async fn collect(&mut self) -> Result<ClusterView, Failure> {
+        let kube = &self.asker.kube;
+        let Some(stateful_set) = kube.get(&self.name).await? else {
+            return Err(not_found(kube, &self.name));
+        };
+        let mut view = kubernetes::read(kube, stateful_set).await?;
+        view.kubectl = self.asker.kubectl.clone();
+        self.ask(&mut view, |_| true).await;
+        // While clients write, a follower's answer can be newer than the leader's. So ask the
+        // leader last.
+        if view.all().any(|server| view.has_diverged(server)) {
+            let leader = view.leader().map(|leader| leader.name.clone());
+            self.ask(&mut view, |server| Some(&server.name) == leader.as_ref())
+                .await;
+        }
+        if view.clusters().is_ok_and(|clusters| clusters.len() > 1) {
+            self.count_stored(&mut view).await;
+        }
+        let running = view
+            .agents()
+            .find(|(server, _)| server.disk.get().is_some());
+        view.objects.data_dir = running.map(|(server, _)| server.settings.data_dir.clone());
+        kubernetes::read_storage(&self.asker.kube, &mut view).await;
+        view.now = Timestamp::now();
+        Ok(view)
+    }
+
+    /// Collects what `doctor` examines besides, which can be much in a large cluster.
+    pub async fn collect_all(&mut self) -> Result<ClusterView, Failure> {
+        let kube = self.asker.kube.clone();
+        let (view, more) = tokio::join!(self.collect(), kubernetes::read_more(&kube));
+        let mut view = view?;
+        let objects = &mut view.objects;
+        (objects.services, objects.budgets, objects.backups) =
+            (more.services, more.budgets, more.backups);
+        objects.ingresses = more.ingresses;
+        (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
+        Ok(view)
+    }
+
+    async fn ask(&mut self, view: &mut ClusterView, is_asked: impl Fn(&Server) -> bool) {
+        let (asker, container) = (&self.asker, &view.objects.container);
+        let servers = view.servers.iter_mut().chain(&mut view.extra);
+        let asked = servers.filter(|server| is_asked(server)).map(|server| {
+            let link = self.links.remove(&server.name).unwrap_or_default();
+            async move {
+                (
+                    server.name.clone(),
+                    asker.ask(server, container, link).await,
+                )
+            }
+        });
+        let links = join_all(asked).await;
+        self.links.extend(links);
+    }
+
+    /// Asks only leaders, since any other server may not have applied its whole log.
+    async fn count_stored(&self, view: &mut ClusterView) {
+        let leaders: Vec<_> = view
+            .all()
+            .filter(|server| view.role(server) == RaftRole::Leader)
+            .map(|server| server.name.clone())
+            .collect();
+        for server in view.servers.iter_mut().chain(&mut view.extra) {
+            if leaders.contains(&server.name)
+                && let Some(api) = self.api(&server.name)
+            {
+                server.stored = Stored::ask(&api).await;
+            }
+        }
+    }
+
+    pub fn kube(&self) -> &Kube {
+        &self.asker.kube
+    }
+
+    /// Returns the way to a server's HTTP API that the last look has found.
+    pub fn api(&self, server: &str) -> Option<Remote> {
+        self.links.get(server)?.api(self.asker.token.as_ref())
+    }
+
+    pub fn has_token(&self) -> bool {
+        self.asker.token.is_some()
+    }
+
+    pub fn set_token(&mut self, token: Secret) {
+        self.asker.token = Some(token);
+    }
+}
+
+/// Finds the only StatefulSet in the namespace that runs Consul's servers.
+async fn find(kube: &Kube) -> Result<String, Failure> {
+    let own = variable("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
+    let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own) {
+        // In a server's own Pod, the service account can read only the StatefulSet of that server.
+        (Err(error), Some(own)) if error.is_forbidden() => return Ok(own.stateful_set),
+        (listed, _) => listed?,
+    };
+    all.retain(|one| runs_consul(&Objects::of(one.clone()).container));
+    if all.iter().any(is_named_server) {
+        all.retain(is_named_server);
+    }
+    match all
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect::<Vec<_>>()
+        .as_slice()
+    {
+        [] => Err(not_found(kube, "runs Consul")),
+        [only] => Ok(only.clone()),
+        names => Err(Failure::new(
+            Reason::InvalidConfiguration,
+            format!(
+                "several StatefulSets run Consul: name one of {}",
+                names.join(", ")
+            ),
+        )),
+    }
+}
+
+/// Whether the StatefulSet's name or command says that it runs servers, and not clients.
+fn is_named_server(stateful_set: &StatefulSet) -> bool {
+    let words = words(&Objects::of(stateful_set.clone()).container);
+    stateful_set.name_any().contains("server")
+        || words
+            .split_whitespace()
+            .any(|word| matches!(word, "-server" | "--server" | "-server=true"))
+}
+
+fn not_found(kube: &Kube, name: &str) -> Failure {
+    let message = format!(
+        "no StatefulSet {name} in namespace {} of {}: set --namespace, or name the StatefulSet. If \
+         Consul runs in a Deployment, use a StatefulSet instead, as in deploy/server",
+        kube.namespace,
+        kube.asked()
+    );
+    Failure::new(Reason::InvalidConfiguration, message)
+}

@@ -1,0 +1,163 @@
+//! Reads files in a server's container, by a few short commands of its shell.
+
+use crate::cluster::{Disk, Settings};
+use crate::kubectl::{self, Kubectl, quoted};
+use convene_consul::access::{Secret, Tls};
+use convene_network::tls;
+use k8s_openapi::jiff::Timestamp;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// How often to ask, since `kubectl exec` can lose the end of an answer without an error.
+const TRIES: usize = 3;
+/// The characters that end each answer and exit code, and each file within an answer.
+const RECORD: char = '\x1e';
+const PAGE: char = '\x0c';
+/// Sets `p` to the agent's directory in /proc, and prints its process ID. Without an agent, it takes
+/// the container's first process, whose arguments may have the agent's command, and fails.
+const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
+  p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
+done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
+const CONFIGURATION: &str = r#"cd $p/cwd
+for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
+  for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
+done; true"#;
+/// Prints only the names of Consul's variables, since their values can be secrets.
+const VARIABLES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
+
+/// Consul's container in a server's Pod.
+pub struct Shell<'a> {
+    pub kubectl: &'a Kubectl,
+    pub pod: &'a str,
+    pub container: &'a str,
+}
+
+impl Shell<'_> {
+    /// Runs commands in one `kubectl exec`. Returns what each one printed, or `None` if it failed.
+    async fn run<const N: usize>(&self, commands: [&str; N]) -> io::Result<[Option<String>; N]> {
+        let script = commands
+            .map(|command| format!("{{ {command}\n}} 2>/dev/null; printf '\\036%s\\036' $?\n"))
+            .concat();
+        let arguments = self.kubectl.shell(self.pod, self.container, &script);
+        for _ in 0..TRIES {
+            let output = kubectl::finish(&mut kubectl::command(&arguments), TIMEOUT).await?;
+            if !output.status.success() {
+                // What the commands printed can have secrets.
+                let stdout = Vec::new();
+                return Err(kubectl::failure(&std::process::Output { stdout, ..output }));
+            }
+            let text = String::from_utf8_lossy(&output.stdout);
+            let parts: Vec<_> = text.split(RECORD).collect();
+            let answers = parts.as_chunks().0.iter();
+            let answers =
+                answers.map(|[text, code]| (*code == "0").then(|| text.trim().to_owned()));
+            if let Ok(answers) = answers.collect::<Vec<_>>().try_into() {
+                return Ok(answers);
+            }
+        }
+        Err(io::Error::other(
+            "kubectl exec returned only a part of the answer",
+        ))
+    }
+
+    /// Returns the agent's settings, and its process ID if it runs.
+    pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
+        let [process, Some(command), Some(files)] = self
+            .run([FIND_AGENT, "cat $p/cmdline", CONFIGURATION])
+            .await?
+        else {
+            return Err(io::Error::other("cannot read the agent's command"));
+        };
+        let settings = Settings::read(command.split('\0'), files.split(PAGE));
+        Ok((settings, process))
+    }
+
+    /// Returns the agent's certificate with its key. They stay in memory.
+    pub async fn identity(&self, tls: Option<&Tls>) -> Option<Secret> {
+        let (certificate, key) = (&tls?.cert_file, &tls?.key_file);
+        let [certificate, key] = self.run([&cat(certificate), &cat(key)]).await.ok()?;
+        Some(Secret(format!("{}\n{}\n", certificate?, key?)))
+    }
+
+    pub async fn disk(&self, settings: &Settings) -> io::Result<Disk> {
+        let tls = settings.servers_tls.clone().unwrap_or_default();
+        let [
+            variables,
+            certificate,
+            authority,
+            Some(entries),
+            raft,
+            id,
+            time,
+            gossip,
+            space,
+            size,
+            gzip,
+        ] = self
+            .run([
+                VARIABLES,
+                &cat(&tls.cert_file),
+                &cat(&tls.ca_file),
+                &format!("cd {} && ls", quoted(&settings.data_dir)),
+                "ls raft",
+                "cat node-id",
+                "stat -c %Y node-id",
+                "grep -a '^alive: ' serf/local.snapshot | tail -n 1000",
+                "df -Pk .",
+                "du -sk raft",
+                "command -v gzip",
+            ])
+            .await?
+        else {
+            return Err(io::Error::other(format!(
+                "cannot read {}",
+                settings.data_dir
+            )));
+        };
+        let mut disk = Disk {
+            has_raft: entries.lines().any(|name| name == "raft"),
+            raft_size: size.and_then(|text| {
+                let kibibytes: u64 = text.split_whitespace().next()?.parse().ok()?;
+                kibibytes.checked_mul(1024)
+            }),
+            lacks_gzip: gzip.is_none(),
+            has_set_aside: entries.contains("raft.before-rescue-"),
+            has_peers_json: raft
+                .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
+            has_convene: entries.lines().any(|name| name == "convene"),
+            node_id: id.filter(|id| !id.is_empty()),
+            first_start: time
+                .and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok()),
+            used: space.and_then(|text| {
+                let mut words = text.split_whitespace();
+                words.find_map(|word| word.strip_suffix('%')?.parse().ok())
+            }),
+            certificate_end: certificate.and_then(|pem| tls::ends(&pem).next()),
+            authority_end: authority.and_then(|pem| tls::ends(&pem).max()),
+            variables: variables
+                .iter()
+                .flat_map(|names| names.lines())
+                .map(str::to_owned)
+                .collect(),
+            ..Disk::default()
+        };
+        for line in gossip.iter().flat_map(|text| text.lines()) {
+            if let ["alive:", name, address] = line.split(' ').collect::<Vec<_>>().as_slice()
+                && let Ok(address) = address.parse::<SocketAddr>()
+            {
+                let addresses = disk.members.entry((*name).to_owned()).or_default();
+                addresses.push(address.ip());
+            }
+        }
+        Ok(disk)
+    }
+}
+
+fn cat(file: &Option<PathBuf>) -> String {
+    file.as_ref().map_or("false".to_owned(), |file| {
+        format!("cat {}", quoted(&file.to_string_lossy()))
+    })
+}

@@ -1,0 +1,285 @@
+//! Asks what runs inside a server's Pod: its shell, its agent, and convene.
+//!
+//! There are three ways to an agent: `kubectl port-forward`, a pipe through `kubectl exec` for what
+//! listens only at the Pod's address, and the API server's proxy for a person who may use neither.
+
+use super::files::Shell;
+use crate::agent::remote::Remote;
+use crate::cluster::objects::words;
+use crate::cluster::{Agent, Known, PodState, Server, Settings};
+use crate::kubectl::{Kubectl, Tunnel};
+use convene_consul::access::{Secret, Tls};
+use convene_consul::log::without_secrets;
+use convene_consul::{self as consul, rpc};
+use convene_kubernetes::{self as kubernetes, Kube};
+use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::jiff::Timestamp;
+use std::net::{IpAddr, SocketAddr};
+
+pub struct Asker {
+    pub kube: Kube,
+    pub kubectl: Kubectl,
+    pub token: Option<Secret>,
+}
+
+/// What stays the same while an agent runs.
+#[derive(Default)]
+pub struct Link {
+    /// When the container started in which the agent has answered.
+    started: Option<Timestamp>,
+    settings: Settings,
+    is_first_process: bool,
+    api_identity: Option<Secret>,
+    rpc_identity: Option<Secret>,
+    api: Option<Tunnel>,
+    rpc: Option<Tunnel>,
+}
+
+impl Link {
+    pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
+        let (address, is_tls) = (self.api.as_ref()?.address, self.settings.api_tls.is_some());
+        Remote::tunnel(address, is_tls, self.api_identity.as_ref(), token).ok()
+    }
+}
+
+impl Asker {
+    /// Fills in what the server's Pod answers. Takes the link of the last look, and returns the
+    /// next.
+    pub async fn ask(&self, server: &mut Server, container: &Container, mut link: Link) -> Link {
+        let pod = server.name.clone();
+        let runs = server.state == PodState::Running
+            || server.started.is_some() && server.state != PodState::OutOfReach;
+        if runs {
+            let shell = Shell {
+                kubectl: &self.kubectl,
+                pod: &pod,
+                container: &container.name,
+            };
+            link = self.ask_container(&shell, server, container, link).await;
+            self.ask_convene(server, container).await;
+            identify(server);
+        }
+        server.log = match server.state {
+            PodState::Running | PodState::Down(_) if runs || server.starts > 0 => {
+                let mut log = self.kube.log(&pod, &container.name).await;
+                for line in log.iter_mut().flatten() {
+                    line.text = without_secrets(&line.text);
+                }
+                log.into()
+            }
+            _ => Known::Is(Vec::new()),
+        };
+        link
+    }
+
+    async fn ask_container(
+        &self,
+        shell: &Shell<'_>,
+        server: &mut Server,
+        container: &Container,
+        mut link: Link,
+    ) -> Link {
+        let mut no_shell = None;
+        if link.started.is_none() || link.started != server.started {
+            link = Link::default();
+            match shell.settings().await {
+                Ok((settings, process)) => {
+                    link.settings = settings;
+                    link.is_first_process = process.as_deref() == Some("1");
+                    server.lacks_agent = process.is_none();
+                }
+                Err(error) => (link.settings, no_shell) = (of_manifest(container), Some(error)),
+            }
+            link.api_identity = shell.identity(link.settings.api_tls.as_ref()).await;
+        }
+        server.settings = link.settings.clone();
+        server.is_first_process = link.is_first_process;
+        let has_shell = no_shell.is_none();
+        let (disk, agent) = tokio::join!(
+            async {
+                match no_shell {
+                    Some(error) => Err(error),
+                    None => shell.disk(&server.settings).await,
+                }
+            },
+            self.ask_agent(shell, server, container, &mut link),
+        );
+        link.started = server.started.filter(|_| agent.is_ok() && has_shell);
+        (server.disk, server.agent) = (disk.into(), agent.into());
+        link
+    }
+
+    async fn ask_agent(
+        &self,
+        shell: &Shell<'_>,
+        server: &Server,
+        container: &Container,
+        link: &mut Link,
+    ) -> Result<Agent, String> {
+        if server.lacks_agent {
+            return Err("no agent runs in its container".to_owned());
+        }
+        let (settings, ip) = (&link.settings, server.addresses.first().copied());
+        let is_tls = settings.api_tls.is_some();
+        let mut by_http = reach(
+            shell,
+            ip,
+            settings.api_port,
+            &mut link.api,
+            async |address| {
+                let identity = link.api_identity.as_ref();
+                Agent::ask(&Remote::tunnel(
+                    address,
+                    is_tls,
+                    identity,
+                    self.token.as_ref(),
+                )?)
+                .await
+            },
+        )
+        .await;
+        // convene passes on two questions, if Consul's API is open only within its Pod.
+        let scheme = if is_tls { "https:" } else { "" };
+        let api = format!("{scheme}{}:{}", server.name, settings.api_port);
+        for pod in [Some(api), convene_port(server, container)]
+            .into_iter()
+            .flatten()
+        {
+            let kube = self.kube.clone();
+            if by_http.is_err()
+                && let Ok(agent) = Agent::ask(&Remote::Proxy { kube, pod }).await
+            {
+                by_http = Ok(agent);
+            }
+        }
+        if by_http.as_ref().is_ok_and(|agent| agent.log_end.is_some()) {
+            return by_http;
+        }
+        // The server port tells the end of the log without a token.
+        if link.rpc_identity.is_none() {
+            link.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
+        }
+        let by_rpc = reach(
+            shell,
+            ip,
+            settings.server_port,
+            &mut link.rpc,
+            async |address| {
+                let server = rpc::Connection::through_tunnel(address, link.rpc_identity.as_ref());
+                Agent::ask_by_rpc(server.await?).await
+            },
+        );
+        match (by_http, by_rpc.await) {
+            (Ok(agent), Ok(Agent { log_end, .. })) => Ok(Agent { log_end, ..agent }),
+            (Ok(agent), Err(_)) | (Err(_), Ok(agent)) => Ok(agent),
+            (Err(error), Err(_)) => Err(error),
+        }
+    }
+
+    async fn ask_convene(&self, server: &mut Server, container: &Container) {
+        let Some(pod) = convene_port(server, container) else {
+            return;
+        };
+        let metrics = self.kube.get_from_pod(&pod, "/metrics").await.ok();
+        server.is_unprotected =
+            metrics.map(|text| text.lines().any(|line| line == "convene_unprotected 1"));
+        if !server.is_ready
+            && server.is_unprotected.is_some()
+            && let Err(kubernetes::Error::Failed { message, .. }) =
+                self.kube.get_from_pod(&pod, "/ready").await
+        {
+            server.probe = Some(message.trim_matches('"').trim_end_matches("\\n").to_owned());
+        }
+    }
+}
+
+/// Asks through the tunnel of the last look, or else through a new one of each kind. Keeps the
+/// tunnel that works. An agent that is too slow would be so through any other.
+async fn reach(
+    shell: &Shell<'_>,
+    ip: Option<IpAddr>,
+    port: u16,
+    kept: &mut Option<Tunnel>,
+    ask: impl AsyncFn(SocketAddr) -> Result<Agent, consul::Error>,
+) -> Result<Agent, String> {
+    let Shell {
+        kubectl,
+        pod,
+        container,
+    } = *shell;
+    let mut why = None;
+    for attempt in 0..3 {
+        let tunnel = match (attempt, kept.take(), ip) {
+            (0, Some(tunnel), _) => Ok(tunnel),
+            (1, ..) => kubectl.forward(pod, port).await,
+            (2, _, Some(ip)) => kubectl.pipe(pod, container, ip, port).await,
+            _ => continue,
+        };
+        match tunnel {
+            Err(error) => _ = why.insert(error.to_string()),
+            Ok(tunnel) => match ask(tunnel.address).await {
+                Ok(agent) => {
+                    *kept = Some(tunnel);
+                    return Ok(agent);
+                }
+                Err(error @ consul::Error::Timeout { .. }) => return Err(error.to_string()),
+                Err(_) => {}
+            },
+        }
+    }
+    Err(why.unwrap_or(format!("nothing answers at port {port}")))
+}
+
+/// Notes the name, node ID and address by which the other servers know this one.
+fn identify(server: &mut Server) {
+    let (settings, agent) = (&server.settings, server.agent.get());
+    server.node_id = agent
+        .and_then(|agent| agent.node_id.clone())
+        .or(settings.node_id.clone())
+        .or_else(|| server.disk.get()?.node_id.clone());
+    let mut members = agent
+        .into_iter()
+        .flat_map(|agent| agent.members.iter().flatten());
+    let own = members.find(|one| one.is_alive() && one.tags.get("id") == server.node_id.as_ref());
+    if let Some(name) = own.map(|own| &own.name).or(settings.node_name.as_ref()) {
+        server.node_name.clone_from(name);
+    }
+    if let Some(address) = own
+        .and_then(|own| own.addr.parse().ok())
+        .or(settings.advertise)
+    {
+        server.addresses.insert(0, address);
+    }
+}
+
+/// Returns the settings of a container that cannot be asked: its flags, and the names of its ports.
+fn of_manifest(container: &Container) -> Settings {
+    let words = words(container);
+    let mut settings = Settings::read(words.split_whitespace(), []);
+    // The manifest can have variables.
+    settings.node_name = None;
+    match (port(container, "http"), port(container, "https")) {
+        (Some(port), _) => settings.api_port = port,
+        (None, Some(port)) => (settings.api_port, settings.api_tls) = (port, Some(Tls::default())),
+        (None, None) => {}
+    }
+    settings.server_port = port(container, "server").unwrap_or(settings.server_port);
+    settings
+}
+
+fn port(container: &Container, name: &str) -> Option<u16> {
+    let mut ports = container.ports.iter().flatten();
+    let port = ports.find(|port| port.name.as_deref() == Some(name))?;
+    port.container_port.try_into().ok()
+}
+
+/// Returns where the proxy finds convene. StatefulSets that an earlier `convene inject` made do not
+/// declare the port, but have the variable, which may have an address too.
+fn convene_port(server: &Server, container: &Container) -> Option<String> {
+    let port = port(container, "convene").or_else(|| {
+        let mut variables = container.env.iter().flatten();
+        let given = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;
+        given.value.as_ref()?.rsplit(':').next()?.parse().ok()
+    })?;
+    Some(format!("{}:{port}", server.name))
+}

@@ -1,0 +1,292 @@
+//! Reads the Kubernetes objects of a view.
+//!
+//! What can make a disk count as lost is read by its name, since a list can be cut off.
+
+use super::pod;
+use crate::cluster::objects::{Objects, is_temporary, own_claim};
+use crate::cluster::{Claim, ClusterView, Known, RescueNote, Rollout, Server, Storage};
+use convene_kubernetes::stateful_set::{marker_name, ordinals};
+use convene_kubernetes::{Error, Kube};
+use futures_util::future::{OptionFuture, join_all, try_join_all};
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use std::collections::BTreeSet;
+
+/// The labels of the CronJob of deploy/components/backup, and of the Pod of
+/// deploy/components/secure.
+const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
+const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
+/// The provisioner of a StorageClass whose volumes a person creates.
+const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+
+/// Returns the view that the StatefulSet alone gives.
+pub fn view_of(object: StatefulSet) -> ClusterView {
+    let (name, (first, replicas)) = (object.name_any(), ordinals(&object));
+    let status = object.status.clone().unwrap_or_default();
+    let objects = Objects::of(object);
+    let strategy = objects.stateful_set.update_strategy.clone();
+    let strategy = strategy.unwrap_or_default();
+    let has_claim_templates = objects.claim_templates().next().is_some();
+    ClusterView {
+        now: Timestamp::now(),
+        servers: (first..first.saturating_add(replicas))
+            .map(|ordinal| server(&name, ordinal))
+            .collect(),
+        first_ordinal: first,
+        has_claim_templates,
+        rollout: Rollout {
+            current: status.current_revision,
+            newest: status.update_revision,
+            is_manual: strategy.type_.as_deref() == Some("OnDelete"),
+            has_partition: strategy.rolling_update.and_then(|update| update.partition) > Some(0),
+            ..Rollout::default()
+        },
+        rescue: objects
+            .label(RescueNote::ANNOTATION)
+            .and_then(|note| serde_json::from_str(note).ok()),
+        name,
+        objects,
+        ..ClusterView::default()
+    }
+}
+
+fn server(stateful_set: &str, ordinal: u32) -> Server {
+    let name = format!("{stateful_set}-{ordinal}");
+    Server {
+        node_name: name.clone(),
+        name,
+        ordinal,
+        ..Server::default()
+    }
+}
+
+pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView, Error> {
+    let mut view = view_of(stateful_set);
+    let (name, objects) = (&view.name, &mut view.objects);
+    let (selector, marker, of_name) = (
+        objects.selector(),
+        marker_name(name),
+        format!("name={name}"),
+    );
+    let (pods, claims, revisions, marker, secure, events, headless, policies, classes) = tokio::join!(
+        kube.list::<Pod>(&selector, ""),
+        kube.list::<PersistentVolumeClaim>("", ""),
+        kube.list::<ControllerRevision>(&selector, ""),
+        kube.get::<ConfigMap>(&marker),
+        kube.list::<Pod>(SECURE_LABEL, ""),
+        warnings(kube, &of_name),
+        kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
+        kube.list("", ""),
+        kube.all(),
+    );
+    // Without these, a server that was scaled away would look as if it had never been there.
+    for error in [pods.as_ref().err(), claims.as_ref().err()]
+        .into_iter()
+        .flatten()
+    {
+        if !error.is_forbidden() {
+            return Err(error.clone());
+        }
+    }
+    (objects.claims, objects.events, objects.headless) = (claims.into(), events, headless.into());
+    (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
+    objects.has_secure = secure.is_ok_and(|pods| !pods.is_empty());
+    view.has_marker = marker.ok().map(|marker| marker.is_some());
+    view.rollout.numbers = revisions
+        .into_iter()
+        .flatten()
+        .filter(|revision| {
+            revision
+                .owner_references()
+                .iter()
+                .any(|owner| owner.name == *name)
+        })
+        .map(|revision| (revision.name_any(), revision.revision))
+        .collect();
+    view.extra = extra(&view, &pods.unwrap_or_default());
+    let servers = view.servers.iter_mut().chain(&mut view.extra);
+    try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
+    if let Some(rescue) = &view.rescue {
+        for server in &mut view.servers {
+            pod::note_restart(server, &view.objects.container.name, rescue.at);
+        }
+    }
+    Ok(view)
+}
+
+/// Returns the servers beyond the replicas that have a Pod or a claim.
+fn extra(view: &ClusterView, pods: &[Pod]) -> Vec<Server> {
+    let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
+    for template in view.objects.claim_templates() {
+        names.extend(view.objects.claims.seen().iter().filter_map(|claim| {
+            Some(
+                claim
+                    .name_any()
+                    .strip_prefix(&format!("{template}-"))?
+                    .to_owned(),
+            )
+        }));
+    }
+    let ordinals: BTreeSet<u32> = names
+        .iter()
+        .filter(|name| view.server(name).is_none())
+        .filter_map(|name| name.strip_prefix(&format!("{}-", view.name))?.parse().ok())
+        .collect();
+    ordinals
+        .into_iter()
+        .map(|ordinal| server(&view.name, ordinal))
+        .collect()
+}
+
+async fn read_server(
+    kube: &Kube,
+    server: &mut Server,
+    objects: &Objects,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let (pod, service) = tokio::join!(kube.get::<Pod>(&server.name), kube.get(&server.name));
+    (server.pod, server.service) = (pod?, service.into());
+    let Some(pod) = &server.pod else {
+        server.events = Known::Is(Vec::new());
+        return Ok(());
+    };
+    // Select by the UID, since an earlier Pod had the same name.
+    let of_uid = format!("uid={}", pod.uid().unwrap_or_default());
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+    let node = OptionFuture::from(node.map(|name| kube.get_global::<Node>(name)));
+    let (events, node) = tokio::join!(warnings(kube, &of_uid), node);
+    server.events = events;
+    pod::read(
+        server,
+        &objects.container.name,
+        node.and_then(Result::ok).as_ref(),
+        now,
+    );
+    Ok(())
+}
+
+/// Returns the warning Events of the object that `field` selects, the oldest first.
+async fn warnings(kube: &Kube, field: &str) -> Known<Vec<Event>> {
+    let fields = format!("involvedObject.{field},type=Warning");
+    let mut events = kube.list::<Event>("", &fields).await;
+    if let Ok(events) = &mut events {
+        events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+    }
+    events.into()
+}
+
+/// Finds out where the data of each server is. This needs the data directory, which an agent tells.
+pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
+    let servers = view.servers.iter_mut().chain(&mut view.extra);
+    join_all(
+        servers.map(async |server| server.storage = storage(kube, server, &view.objects).await),
+    )
+    .await;
+    read_replaceable(kube, view).await;
+}
+
+/// Finds out whether the servers that look empty would get volumes for new claims.
+async fn read_replaceable(kube: &Kube, view: &mut ClusterView) {
+    let mut empty: Vec<_> = view
+        .servers
+        .iter_mut()
+        .filter(|server| server.is_empty())
+        .collect();
+    let needed = empty.len();
+    for server in &mut empty {
+        if let Storage::Claim(claim) = &mut server.storage {
+            let offered = offers_volumes(kube, &view.objects, &claim.name, needed).await;
+            claim.is_replaceable = offered == Some(true);
+        }
+    }
+}
+
+/// Whether the StorageClass of a claim creates volumes, or has enough that wait for a claim.
+async fn offers_volumes(
+    kube: &Kube,
+    objects: &Objects,
+    claim: &str,
+    needed: usize,
+) -> Option<bool> {
+    let mut claims = objects.claims.seen().iter();
+    let claim = claims.find(|one| one.name_any() == claim)?;
+    let name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
+    let mut classes = objects.storage_classes.seen().iter();
+    if classes.find(|class| class.name_any() == *name)?.provisioner != NO_PROVISIONER {
+        return Some(true);
+    }
+    let volumes: Vec<PersistentVolume> = kube.all().await.ok()?;
+    let available = volumes
+        .into_iter()
+        .filter_map(|volume| volume.spec)
+        .filter(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(name));
+    Some(available.count() >= needed)
+}
+
+async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
+    let spec = server.pod.as_ref().and_then(|pod| pod.spec.clone());
+    let spec = spec.unwrap_or_else(|| objects.pod_spec_of(&server.name));
+    let volume = match objects.data_volume(&spec) {
+        None => return Storage::Container,
+        Some((_, volume)) if is_temporary(&volume) => return Storage::Pod,
+        Some((_, volume)) => volume,
+    };
+    let Some(name) = own_claim(&volume, &server.name) else {
+        return Storage::Volume;
+    };
+    let claim: PersistentVolumeClaim = match kube.get(&name).await {
+        Ok(Some(claim)) => claim,
+        Ok(None) => return Storage::ClaimGone,
+        Err(_) => return Storage::Unknown,
+    };
+    let created = claim.creation_timestamp().map(|time| time.0);
+    let spec = claim.spec.unwrap_or_default();
+    Storage::Claim(Claim {
+        name,
+        created: created.unwrap_or_default(),
+        has_source: spec.data_source.is_some() || spec.data_source_ref.is_some(),
+        nodes: match &spec.volume_name {
+            Some(volume) => kube.get_global(volume).await.map(nodes_of).into(),
+            None => Known::Is(None),
+        },
+        volume: spec.volume_name,
+        is_replaceable: false,
+    })
+}
+
+fn nodes_of(volume: PersistentVolume) -> Option<String> {
+    let rules: Vec<_> = (volume.spec?.node_affinity?.required?.node_selector_terms)
+        .into_iter()
+        .flat_map(|term| term.match_expressions.unwrap_or_default())
+        .map(|rule| {
+            let values = rule.values.unwrap_or_default().join(",");
+            format!("{} {} ({values})", rule.key, rule.operator.to_lowercase())
+        })
+        .collect();
+    Some(rules.join(", "))
+}
+
+/// Reads the objects that only `doctor` examines.
+pub async fn read_more(kube: &Kube) -> Objects {
+    let (ingresses, services, budgets, backups, nodes, all_pods) = tokio::join!(
+        kube.list("", ""),
+        kube.list("", ""),
+        kube.list("", ""),
+        kube.list(BACKUP_LABELS, ""),
+        kube.all(),
+        kube.all(),
+    );
+    Objects {
+        ingresses: ingresses.into(),
+        services: services.into(),
+        budgets: budgets.into(),
+        backups: backups.into(),
+        nodes: nodes.into(),
+        all_pods: all_pods.into(),
+        ..Objects::default()
+    }
+}

@@ -1,0 +1,156 @@
+//! What a server's Pod says about it.
+
+use crate::cluster::{PodState, Server};
+use crate::zones::ZONE;
+use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet};
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+/// How long a new Pod may wait for a node, for example while its volume is created.
+const SCHEDULING: SignedDuration = SignedDuration::from_secs(15);
+/// How long Kubernetes may need to start a Pod's container.
+const STARTING: SignedDuration = SignedDuration::from_secs(120);
+/// How long after the end of its grace period a kubelet has certainly ended a Pod.
+const STOPPING: SignedDuration = SignedDuration::from_secs(30);
+/// The exit codes of an agent that a rescue has ended, by SIGQUIT or by SIGKILL.
+const ENDED_BY_RESCUE: [i32; 2] = [2, 137];
+/// An agent that cannot start ends within this time.
+const CRASHING: SignedDuration = SignedDuration::from_secs(5);
+/// How far the end of an agent can be from the last note of the rescue that ended it.
+const SAME_RESCUE: SignedDuration = SignedDuration::from_secs(120);
+
+/// Fills in the plain facts of `server.pod`. `container` is the name of Consul's container.
+pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Timestamp) {
+    let Some(pod) = &server.pod else {
+        server.state = PodState::Missing;
+        return;
+    };
+    let statuses = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.container_statuses);
+    let status = statuses.flatten().find(|one| one.name == container);
+    let current = status.and_then(|status| status.state.as_ref());
+    server.created = pod.creation_timestamp().map(|time| time.0);
+    server.started = current.and_then(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
+    server.starts = status.map_or(0, |status| {
+        let has_started = status.container_id.is_some() || server.started.is_some();
+        status.restart_count + i32::from(has_started)
+    });
+    server.state = if node.is_some_and(|node| !responds(node)) || is_abandoned(pod, now) {
+        PodState::OutOfReach
+    } else {
+        state(
+            pod,
+            status,
+            now.duration_since(server.created.unwrap_or_default()),
+        )
+    };
+    server.is_ready = is_ready(pod);
+    server.node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+    server.zone = node.and_then(|node| node.labels().get(ZONE).cloned());
+    server.revision = revision(pod).map(str::to_owned);
+    server.addresses = addresses(pod);
+    let service = server.service.get().and_then(Option::as_ref);
+    server.addresses.extend(service.and_then(|service| {
+        service
+            .spec
+            .as_ref()?
+            .cluster_ip
+            .as_ref()?
+            .parse::<std::net::IpAddr>()
+            .ok()
+    }));
+}
+
+/// Notes that a container only waits for the kubelet, if a rescue has ended its agent. `noted` is
+/// the time of that rescue's last step.
+pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
+    let is_by_rescue = last_end(server, container).is_some_and(|ended| {
+        let times = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
+        ENDED_BY_RESCUE.contains(&ended.exit_code)
+            && !is_out_of_memory(ended)
+            && times.is_some_and(|(started, finished)| {
+                finished.0.duration_since(started.0) > CRASHING
+                    && finished.0.duration_since(noted).abs() < SAME_RESCUE
+            })
+    });
+    if is_by_rescue && matches!(server.state, PodState::Down(_)) {
+        server.state = PodState::Changing("restarts, since a rescue has ended its agent".into());
+    }
+}
+
+/// Returns how a container of a server's Pod ended the last time.
+pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a ContainerStateTerminated> {
+    let statuses = server.pod.as_ref()?.status.as_ref()?;
+    let mut statuses = statuses.container_statuses.iter().flatten();
+    let status = statuses.find(|one| one.name == container)?;
+    [&status.state, &status.last_state]
+        .into_iter()
+        .find_map(|state| state.as_ref()?.terminated.as_ref())
+}
+
+pub fn is_out_of_memory(ended: &ContainerStateTerminated) -> bool {
+    ended.reason.as_deref() == Some("OOMKilled")
+}
+
+fn responds(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| &status.conditions);
+    !conditions
+        .flatten()
+        .any(|one| one.type_ == "Ready" && one.status == "Unknown")
+}
+
+/// Whether the Pod itself shows that its kubelet is gone. Then Kubernetes marks the Pod as not
+/// ready, but not its containers.
+fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
+    let has_gates = pod
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.readiness_gates.is_some());
+    // With fast failover, the leader marks a Pod in the same way, also if its node works.
+    let is_marked_by_leader = unmet(pod, "Ready")
+        .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
+    match &pod.metadata.deletion_timestamp {
+        Some(end) => now.duration_since(end.0) > STOPPING,
+        None if has_gates || is_marked_by_leader => false,
+        None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
+    }
+}
+
+fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return PodState::Changing("terminates".to_owned());
+    }
+    if let Some(condition) = unmet(pod, "PodScheduled").filter(|_| age > SCHEDULING) {
+        let why = condition.message.as_deref().unwrap_or_default();
+        // What follows is about other Pods, which Kubernetes could end.
+        let why = why.split(" preemption:").next().unwrap_or_default();
+        return PodState::Unscheduled(format!("finds no node: {why}"));
+    }
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let state = status
+        .and_then(|status| status.state.clone())
+        .unwrap_or_default();
+    if state.running.is_some() || status.is_none() && phase == Some("Running") {
+        return PodState::Running;
+    }
+    if let Some(ended) = state.terminated {
+        let why = format!("ended with exit code {}", ended.exit_code);
+        return match status.map(|status| status.restart_count) {
+            Some(0) if phase == Some("Running") => PodState::Changing(why),
+            _ => PodState::Down(why),
+        };
+    }
+    match state.waiting.and_then(|waiting| waiting.reason).as_deref() {
+        None | Some("ContainerCreating" | "PodInitializing") if age < STARTING => {
+            PodState::Changing("starts".to_owned())
+        }
+        reason => PodState::Down(format!("is in {}", reason.unwrap_or("Pending"))),
+    }
+}

@@ -1,0 +1,194 @@
+//! What a person must know about the new manifest. Each warning has its reason in the old one.
+
+use super::{AgentRole, GRACE_PERIOD_S, Servers};
+use crate::inject::changes::Changes;
+use crate::inject::start::Placement;
+use crate::inject::values::{contains, name};
+use serde_json::Value;
+
+/// The port of gossip, which an agent needs to join.
+const GOSSIP_PORT: u16 = 8301;
+
+impl Servers<'_> {
+    /// Returns the warnings, and what to do next: one line each.
+    pub fn notes(&self, changes: &Changes) -> Vec<String> {
+        let warnings = [
+            self.assumed_role(),
+            self.missing_token(),
+            self.lost_pull_secrets(changes),
+            self.other_datacenters(),
+            self.agents_outside(),
+            self.other_containers(),
+            self.missing_volume(),
+        ];
+        warnings
+            .into_iter()
+            .flatten()
+            .map(|warning| format!("warning: {warning}"))
+            .chain(self.next_steps().iter().map(|step| format!("next: {step}")))
+            .collect()
+    }
+
+    fn assumed_role(&self) -> Option<String> {
+        (self.role() == AgentRole::AssumedServer).then(|| {
+            "assuming that these are servers, since their configuration is not in this manifest: \
+             if they are clients, add the flag -server=false to Consul's command"
+                .to_owned()
+        })
+    }
+
+    fn missing_token(&self) -> Option<String> {
+        self.lacks_token().then(|| {
+            "ACLs are on, but this manifest shows no token for convene. Without one, writes pause \
+             when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
+             docs/how-it-works.md#tokens"
+                .to_owned()
+        })
+    }
+
+    fn missing_volume(&self) -> Option<String> {
+        (!self.keeps_data()).then(|| {
+            "each server loses its data with its Pod, since no lasting volume has the data \
+             directory: add volumeClaimTemplates, as in deploy/server/statefulset.yaml"
+                .to_owned()
+        })
+    }
+
+    /// Pods without `imagePullSecrets` get those of their ServiceAccount, which is now another one.
+    fn lost_pull_secrets(&self, changes: &Changes) -> Option<String> {
+        if !changes.has("serviceAccountName") || !self.pod()["imagePullSecrets"].is_null() {
+            return None;
+        }
+        let default_has_secrets = self.all.iter().any(|object| {
+            object["kind"] == "ServiceAccount"
+                && name(object) == "default"
+                && !object["imagePullSecrets"].is_null()
+        });
+        let image = self
+            .containers()
+            .filter_map(|container| container["image"].as_str())
+            .find(|image| default_has_secrets || names_registry(image))?;
+        let account = self.account();
+        Some(format!(
+            "the Pods now use the ServiceAccount {account}: if {image} needs the imagePullSecrets \
+             of the ServiceAccount default, add them to {account}"
+        ))
+    }
+
+    fn other_datacenters(&self) -> Option<String> {
+        if !self.shares_address_with_wan()
+            || self.uses_host_network()
+            || self.start == Placement::Prepared
+        {
+            return None;
+        }
+        let Some(service) = self.first_service() else {
+            return Some(
+                "other datacenters cannot reach a ClusterIP, so with retry_join_wan the servers \
+                 get no Services, keep their Pods' addresses, and leave at each restart: set \
+                 advertise_addr_wan to give them Services"
+                    .to_owned(),
+            );
+        };
+        (service["spec"]["type"] != "LoadBalancer").then(|| {
+            format!(
+                "with retry_join_wan, other datacenters get the ClusterIP of the Service {}, \
+                 which they cannot reach: set advertise_addr_wan",
+                name(service)
+            )
+        })
+    }
+
+    /// Agents outside of Kubernetes cannot reach the ClusterIPs that the servers advertise from
+    /// now.
+    fn agents_outside(&self) -> Option<String> {
+        if self.start == Placement::Prepared
+            || !self.needs_services()
+            || self.first_service().is_some()
+        {
+            return None;
+        }
+        let labels = &self.set["spec"]["template"]["metadata"]["labels"];
+        let exposed = self
+            .all
+            .iter()
+            .find(|object| exposes_gossip(object) && contains(labels, &object["spec"]["selector"]));
+        let reason = match exposed {
+            Some(service) => format!("the Service {} opens port {GOSSIP_PORT}", name(service)),
+            None if self.joins_cloud() => "retry_join names a cloud provider".to_owned(),
+            None => return None,
+        };
+        let set = name(self.set);
+        Some(format!(
+            "{reason}, but agents outside of Kubernetes cannot reach the servers' new ClusterIPs: \
+             if you have such agents, delete the Services {set}-0, {set}-1 and so on from the \
+             output"
+        ))
+    }
+
+    /// Kubernetes waits for each container of a Pod until the grace period ends.
+    fn other_containers(&self) -> Option<String> {
+        let given = self.given_grace_period();
+        if given >= GRACE_PERIOD_S || self.start == Placement::Prepared {
+            return None;
+        }
+        if let Some(container) = self.container_that_ignores_sigterm() {
+            return Some(format!(
+                "the container {container} ignores SIGTERM, so terminationGracePeriodSeconds \
+                 stays {given}, and a server may not wait long enough for another one's restart: \
+                 let it end on SIGTERM, and run `convene inject` again"
+            ));
+        }
+        let names: Vec<&str> = self
+            .sidecars()
+            .filter_map(|container| container["name"].as_str())
+            .collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "terminationGracePeriodSeconds is now {GRACE_PERIOD_S}: if the container {} \
+                 ignores SIGTERM, each stop takes {GRACE_PERIOD_S} s instead of {given} s",
+                names.join(" or ")
+            )
+        })
+    }
+
+    fn next_steps(&self) -> Vec<String> {
+        let mut steps = Vec::new();
+        if !matches!(self.start, Placement::Present | Placement::Prepared) {
+            let namespace = self.set["metadata"]["namespace"]
+                .as_str()
+                .map(|name| format!(" -n {name}"))
+                .unwrap_or_default();
+            // Kubernetes cannot change podManagementPolicy. `kubectl apply` does not remove the
+            // fields of an object that another program created, such as Helm.
+            steps.push(format!(
+                "if the StatefulSet exists, first delete it without its Pods: kubectl delete \
+                 statefulset {} --cascade=orphan{namespace}",
+                name(self.set)
+            ));
+        }
+        if self.set["spec"]["updateStrategy"]["type"] == "OnDelete" {
+            steps.push(
+                "the updateStrategy is OnDelete: after `kubectl apply`, delete the Pods yourself, \
+                 one at a time"
+                    .to_owned(),
+            );
+        }
+        steps
+    }
+}
+
+/// Whether an image is from another registry than Docker Hub.
+fn names_registry(image: &str) -> bool {
+    image
+        .split_once('/')
+        .is_some_and(|(host, _)| host.contains(['.', ':']) && host != "docker.io")
+}
+
+fn exposes_gossip(object: &Value) -> bool {
+    let spec = &object["spec"];
+    let mut ports = spec["ports"].as_array().into_iter().flatten();
+    object["kind"] == "Service"
+        && (spec["type"] == "LoadBalancer" || spec["type"] == "NodePort")
+        && ports.any(|port| port["port"] == GOSSIP_PORT || port["targetPort"] == GOSSIP_PORT)
+}

@@ -1,0 +1,14 @@
+//! The tools that a person runs. A server needs none of them to start or to stop.
+//!
+//! `collect` fills one [`cluster::ClusterView`]. `problems`, `rescue` and `show` read nothing else.
+
+mod agent;
+pub mod cluster;
+pub mod collect;
+pub mod inject;
+pub mod kubectl;
+pub mod problems;
+
+pub mod rescue;
+pub mod show;
+mod zones;

@@ -1,0 +1,203 @@
+//! Checks that use the answers of the servers' agents.
+
+use super::check::Finding;
+use super::logged::last_errors;
+use super::pods::volumes_empty;
+use super::services::keep_addresses;
+use super::setup;
+use crate::cluster::{ClusterView, Server, Voter, Writes, names};
+use convene_consul::log::Logged;
+use convene_consul::quorum::{is_majority, needed};
+
+/// These versions of Consul end a connection between two agents after a few seconds without a
+/// request, and the next write on that connection fails. For 2.1.0 this is assumed, since its
+/// release notes name no fix.
+const END_IDLE_CONNECTIONS: [&str; 2] = ["2.0.4", "2.1.0"];
+/// Consul's default for `suspicion_mult` (1.22.6).
+const SUSPICION_MULT: u64 = 4;
+
+pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
+    let clusters = view.clusters().ok().filter(|all| all.len() > 1)?;
+    let details: Vec<_> = clusters.into_iter().map(names).collect();
+    Some(view.finding(details.join(" | "), view.rescue_command()))
+}
+
+pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
+    view.best().filter(|(server, _)| !server.sees_leader())?;
+    let (answering, voters) = (view.with_data().count(), view.voters().len());
+    // A server that could not be asked may well work.
+    let unknown = view.names(|server| server.agent.get().is_none() && !server.is_down());
+    if is_majority(answering + unknown.len(), voters) {
+        return None;
+    }
+    let needed = needed(voters);
+    let mut details =
+        format!("{answering} of {voters} voters answer, but an election needs {needed}");
+    let empty = view.names(Server::is_empty);
+    if !empty.is_empty() {
+        details += &format!(". These servers have no data: {}", empty.join(" and "));
+    }
+    Some(view.finding(details, view.rescue_command()))
+}
+
+pub fn no_leader(view: &ClusterView) -> Option<Finding> {
+    let is_led = match view.writes() {
+        Writes::Accepted => true,
+        Writes::Refused | Writes::SeveralLeaders => false,
+        // If no server could be asked, the leader is unknown.
+        Writes::Unknown => view.agents().next().is_none(),
+    };
+    // These findings say more.
+    let others = [two_clusters, quorum_lost, not_bootstrapped, volumes_empty];
+    if is_led || view.servers.is_empty() || others.iter().any(|other| other(view).is_some()) {
+        return None;
+    }
+    let mut details = last_errors(view);
+    details.extend(
+        view.agents()
+            .filter_map(|(server, agent)| Some(format!("{} sees {}", server.name, agent.leader?))),
+    );
+    let mut fix = view.rescue_command();
+    if !view.changing().is_empty() {
+        fix.insert_str(
+            0,
+            "# some servers have just started, so first wait a minute\n",
+        );
+    }
+    Some(view.finding(details.join("\n"), fix))
+}
+
+pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
+    let (server, _) = view.agents().next()?;
+    // A new cluster needs some time until all servers run and have found each other.
+    if view.best().is_some() || !view.changing().is_empty() {
+        return None;
+    }
+    let replicas = view.servers.len();
+    // convene's flag comes before that of Consul.
+    let expect = setup::option(&view.objects, "expect").pop();
+    if let Some(expect) =
+        expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
+    {
+        return Some(view.finding(
+            format!("--expect waits for {expect} servers, but there are only {replicas}"),
+            format!("give convene --expect={replicas}, and delete the Pods that wait. Or set replicas: {expect}"),
+        ));
+    }
+    let expect = view.objects.flag("-bootstrap-expect");
+    if let Some(expect) =
+        expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
+    {
+        let patch = view.replace_flag(
+            &format!("-bootstrap-expect={expect}"),
+            &[&format!("-bootstrap-expect={replicas}")],
+        );
+        return Some(view.finding(
+            format!("-bootstrap-expect waits for {expect} servers, but there are only {replicas}"),
+            view.chart_value_or(&format!("server.bootstrapExpect: {replicas}"), patch),
+        ));
+    }
+    let error = view.refused_server(|line| Logged::JoinFailed.is_in(line));
+    let (count, error) = (view.agents().count(), error.unwrap_or_default());
+    Some(view.finding(
+        format!("{count} of {replicas} servers answer. {error}"),
+        format!(
+            "# a new cluster forms only when all servers run\n{}",
+            view.logs(&server.name)
+        ),
+    ))
+}
+
+/// Finds lost voters: no live server has the voter's node ID, and no stopped server of the
+/// StatefulSet could be the voter.
+pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
+    let (_, agent) = view.best().filter(|(server, _)| server.sees_leader())?;
+    let alive: Vec<_> = agent
+        .members
+        .as_ref()?
+        .iter()
+        .filter(|member| member.is_alive())
+        .collect();
+    let stopped = view.names(|server| alive.iter().all(|member| member.name != server.node_name));
+    let dead: Vec<Voter> = view
+        .voters()
+        .into_iter()
+        .filter(|voter| {
+            alive
+                .iter()
+                .all(|member| member.tags.get("id") != voter.id.as_ref())
+        })
+        // A voter without a known name could be any server: after a restart, an agent learns the
+        // servers' names only by gossip.
+        .filter(|voter| {
+            voter
+                .name
+                .as_deref()
+                .map_or(stopped.is_empty(), |name| !stopped.contains(&name))
+        })
+        .collect();
+    let (mut details, mut fix) = (Vec::new(), Vec::new());
+    for Voter { id, address, name } in dead {
+        details.push(format!(
+            "{} at {address}",
+            name.as_deref().unwrap_or("a server")
+        ));
+        fix.push(view.consul_cli(&match name {
+            // With `remove-peer` alone, the leader could add the server again, since gossip still
+            // knows it.
+            Some(name) => format!("force-leave {name}"),
+            None => format!("operator raft remove-peer -id={}", id?),
+        }));
+    }
+    (agent.raft.is_some() && !fix.is_empty())
+        .then(|| view.finding(details.join(", "), fix.join("\n")))
+}
+
+pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
+    view.best().filter(|(server, _)| server.sees_leader())?;
+    let voters = view.voters().len();
+    let fix = format!(
+        "# check again after 25 s: a server does not vote at once after it has joined\n{}",
+        view.rescue_command()
+    );
+    (voters < view.servers.len()).then(|| view.finding(format!("voters: {voters}"), fix))
+}
+
+pub fn autopilot_cleanup(view: &ClusterView) -> Option<Finding> {
+    view.agents().find(|(_, agent)| {
+        agent.cleans_up == Some(true)
+            && agent.tuning.iter().any(|tuning| tuning.lets_convene_remove)
+    })?;
+    let fix = view.consul_cli("operator autopilot set-config -cleanup-dead-servers=false");
+    (keep_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
+}
+
+pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
+    let tuning = view
+        .agents()
+        .flat_map(|(_, agent)| &agent.tuning)
+        .find(|tuning| {
+            END_IDLE_CONNECTIONS.contains(&tuning.version.as_str())
+                && tuning.handshake_timeout != "0s"
+        })?;
+    let details = format!(
+        "Consul {} ends idle connections between agents after {}",
+        tuning.version, tuning.handshake_timeout
+    );
+    let fix = "add this to the configuration of all servers, and restart them: \
+               limits { rpc_handshake_timeout = \"0s\" }";
+    Some(view.finding(details, fix))
+}
+
+/// The first member whose patience ends declares a server failed for all others.
+pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
+    let clients = view
+        .agents()
+        .flat_map(|(_, agent)| &agent.tuning)
+        .filter(|tuning| tuning.suspicion_mult > Some(SUSPICION_MULT))
+        .filter_map(|tuning| tuning.alive?.checked_sub(view.servers.len()))
+        .find(|clients| *clients > 0)?;
+    let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \
+               remove suspicion_mult, or components/locks";
+    Some(view.finding(format!("clients: {clients}"), fix))
+}

@@ -1,0 +1,40 @@
+//! Checks of the CronJob that saves backups: see deploy/components/backup.
+
+use super::check::Finding;
+use crate::cluster::ClusterView;
+use k8s_openapi::jiff::SignedDuration;
+use kube::ResourceExt;
+use serde_json::json;
+
+/// How long a Job may run, as in `deploy/components/backup`.
+const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(30);
+
+/// Finds a CronJob that is suspended, or whose last run did not succeed.
+pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
+    view.objects.backups.seen().iter().find_map(|backup| {
+        let object = format!("cronjob/{}", backup.name_any());
+        if backup.spec.as_ref()?.suspend == Some(true) {
+            let resume = view.patch(&object, &json!({"spec": {"suspend": false}}));
+            return Some(Finding::new(object, "the CronJob is suspended", resume));
+        }
+        let status = backup.status.as_ref()?;
+        let scheduled = status.last_schedule_time.as_ref()?.0;
+        let success = status.last_successful_time.as_ref().map(|time| time.0);
+        let runs = status.active.iter().flatten().next().is_some()
+            && view.now.duration_since(scheduled) < RUN_TIMEOUT;
+        if runs || success >= Some(scheduled) {
+            return None;
+        }
+        let last = success.map_or("there is no backup".to_owned(), |time| {
+            format!("the last backup is from {time}")
+        });
+        // The last line of a log says why that step failed.
+        let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
+                    --all-containers --ignore-errors --prefix --tail=1";
+        Some(Finding::new(
+            object,
+            format!("the last run failed, and {last}"),
+            view.kubectl(logs),
+        ))
+    })
+}

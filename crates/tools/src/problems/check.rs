@@ -1,0 +1,160 @@
+//! A check, and its answer: no, yes or unknown.
+
+use crate::cluster::{ClusterView, PodState, Server};
+use serde::Serialize;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The cluster or one of its servers does not work, or a setting exposes or loses its data.
+    Error,
+    /// The cluster may lose its quorum or its data.
+    Warning,
+}
+
+/// What a problem has to do with an outage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Consul accepts no writes.
+    Outage,
+    /// It keeps a server from working, and waiting does not help.
+    Cause,
+    /// It may matter in an outage.
+    Related,
+    /// It can wait until an outage is over.
+    Later,
+}
+
+#[derive(Debug)]
+pub struct Finding {
+    /// The objects as `kubectl` names them, such as `statefulset/consul-server`.
+    pub object: String,
+    /// The check's description, and then details of this problem. The checks return only the
+    /// details, which may be empty.
+    pub message: String,
+    pub fix: String,
+}
+
+#[derive(Debug)]
+pub enum Verdict {
+    No,
+    Yes(Finding),
+    /// Nothing was found, but these facts are missing.
+    Unknown(Vec<String>),
+}
+
+/// The facts without which a check cannot say no.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Need {
+    /// The answers that each agent gives without a token.
+    Agents,
+    /// The answers that ACLs can hide.
+    Token,
+    Files,
+    Logs,
+    Events,
+    Services,
+    Ingresses,
+    /// The variables that `envFrom` sets.
+    Variables,
+    Budgets,
+    Claims,
+    Volumes,
+    Nodes,
+    AllPods,
+    Backups,
+}
+
+#[derive(Debug)]
+pub struct Check {
+    /// The name of the check. It does not change between versions.
+    pub reason: &'static str,
+    pub severity: Severity,
+    pub kind: Kind,
+    /// What is wrong, and what the consequence is. Each finding and the documentation show this
+    /// text.
+    pub description: &'static str,
+    pub(super) needs: &'static [Need],
+    pub(super) find: fn(&ClusterView) -> Option<Finding>,
+}
+
+impl Check {
+    pub fn run(&self, view: &ClusterView) -> Verdict {
+        if let Some(mut finding) = (self.find)(view) {
+            let message = format!("{}\n{}", self.description, finding.message);
+            message.trim_end().clone_into(&mut finding.message);
+            return Verdict::Yes(finding);
+        }
+        let missing: Vec<_> = self
+            .needs
+            .iter()
+            .filter_map(|need| need.missing(view))
+            .collect();
+        if missing.is_empty() {
+            Verdict::No
+        } else {
+            Verdict::Unknown(missing)
+        }
+    }
+}
+
+impl Need {
+    /// Says why these facts are unknown.
+    fn missing(self, view: &ClusterView) -> Option<String> {
+        let objects = &view.objects;
+        let mut running = view
+            .servers
+            .iter()
+            .filter(|server| server.state == PodState::Running);
+        let why = match self {
+            Self::Agents => {
+                let server =
+                    running.find(|server| server.agent.get().is_none() && !server.is_down())?;
+                return Some(format!("{} {}", server.name, view.role_text(server)));
+            }
+            Self::Files => {
+                let why = running.find_map(|server| server.disk.why_unknown())?;
+                return Some(format!("the files in the servers' containers: {why}"));
+            }
+            Self::Token => view.best()?.1.withheld.as_deref(),
+            Self::Logs => running.find_map(|server| server.log.why_unknown()),
+            Self::Events => objects.events.why_unknown(),
+            Self::Services => objects
+                .services
+                .why_unknown()
+                .or(objects.headless.why_unknown()),
+            Self::Ingresses => objects.ingresses.why_unknown(),
+            Self::Variables => {
+                objects.container.env_from.as_ref()?;
+                return Self::Files.missing(view);
+            }
+            Self::Budgets => objects.budgets.why_unknown(),
+            Self::Claims => objects.claims.why_unknown(),
+            Self::Volumes => view.servers.iter().find_map(volume_of_waiting),
+            Self::Nodes => objects.nodes.why_unknown(),
+            Self::AllPods => objects.all_pods.why_unknown(),
+            Self::Backups => objects.backups.why_unknown(),
+        };
+        why.map(str::to_owned)
+    }
+}
+
+/// Says why it is unknown where the volume of a Pod without a node can be used.
+fn volume_of_waiting(server: &Server) -> Option<&str> {
+    let claim = server.claim().filter(|_| server.node.is_none())?;
+    claim.nodes.why_unknown()
+}
+
+impl Finding {
+    pub(super) fn new(
+        object: impl Into<String>,
+        details: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
+        Self {
+            object: object.into(),
+            message: details.into(),
+            fix: fix.into(),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Why a container has ended: for want of memory, or for a reason that its last lines name.
+
+use super::check::Finding;
+use super::diagnosis::probe_kills_servers;
+use super::fixes::doubled;
+use crate::cluster::{ClusterView, PodState, Server};
+use crate::collect::pod::{is_out_of_memory, last_end};
+use convene_consul::log::Logged;
+use k8s_openapi::jiff::SignedDuration;
+use serde_json::json;
+
+/// For this long, an end for want of memory is not over. The kubelet forgets a crash after the same
+/// time.
+const REMEMBERED: SignedDuration = SignedDuration::from_mins(10);
+/// How many lines of a log are quoted at most.
+const LINES: usize = 4;
+/// What an agent logs if it does not start although its data is intact, and what that means.
+const HARMLESS: [(Logged, &str); 3] = [
+    (Logged::NoSpace, "its disk is full"),
+    (Logged::FileForbidden, "it may not open a file"),
+    (Logged::BadSetting, "Consul refuses a setting"),
+];
+
+pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
+    let resources = view.objects.container.resources.clone().unwrap_or_default();
+    let limit = resources.limits.unwrap_or_default().remove("memory");
+    let advice = "see docs/runbook.md#how-much-memory-and-disk";
+    let (details, fix) = match limit.and_then(|limit| Some((doubled(&limit.0)?, limit.0))) {
+        Some((more, limit)) => (
+            format!("OOMKilled, with a memory limit of {limit}"),
+            format!(
+                "# twice the memory may not be enough: {advice}\n{}",
+                view.patch_container("resources", &json!({"limits": {"memory": more}}))
+            ),
+        ),
+        None => (
+            "OOMKilled".to_owned(),
+            format!("request more memory for the servers, or give them larger nodes: {advice}"),
+        ),
+    };
+    view.each("pod", |server| {
+        lacks_memory(view, server).then(|| (details.clone(), fix.clone()))
+    })
+}
+
+/// Whether the kernel has ended the server's container for want of memory, and that is not over.
+pub(super) fn lacks_memory(view: &ClusterView, server: &Server) -> bool {
+    last_end(server, &view.objects.container.name).is_some_and(|ended| {
+        let is_recent = (ended.finished_at.iter()).any(|end| view.is_within(REMEMBERED, end.0));
+        is_out_of_memory(ended) && (is_recent || server.state != PodState::Running)
+    })
+}
+
+/// Says why a server does not answer, if that is known, and has nothing to do with its data.
+pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> {
+    if server.agent.get().is_some() {
+        return None;
+    }
+    if lacks_memory(view, server) {
+        return Some("it ran out of memory");
+    }
+    let PodState::Down(why) = &server.state else {
+        return None;
+    };
+    if why.contains("Image") || why.contains("CreateContainer") {
+        return Some("its container cannot be created");
+    }
+    let mut harmless = HARMLESS.into_iter();
+    if let Some((_, cause)) = harmless.find(|(logged, _)| server.has_logged(*logged)) {
+        return Some(cause);
+    }
+    let mut events = server.events.seen().iter();
+    let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
+    (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe ends it")
+}
+
+/// Returns the lines of a container's log that say why it has ended, as one line.
+pub(super) fn last_words(log: &str) -> String {
+    let lines: Vec<_> = log
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
+    // A long trace of the stack follows a panic.
+    if let Some(panic) = lines.iter().rfind(|line| Logged::is_panic(line)) {
+        return (*panic).to_owned();
+    }
+    let last = lines
+        .iter()
+        .rposition(|line| Logged::Error.is_in(line) || Logged::BadSetting.is_in(line));
+    let Some((first, rest)) = last.and_then(|at| lines.get(at..)?.split_first()) else {
+        return lines.rchunks(3).next().unwrap_or_default().join(" ");
+    };
+    // An error can continue on further lines, each after a bar or a star.
+    let rest = rest
+        .iter()
+        .take_while(|line| line.starts_with(['|', '*']) || line.starts_with("error="));
+    let quoted: Vec<_> = [first]
+        .into_iter()
+        .chain(rest)
+        .take(LINES)
+        .copied()
+        .collect();
+    quoted.join(" ")
+}

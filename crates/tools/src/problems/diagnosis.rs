@@ -1,0 +1,408 @@
+//! Why servers that have their data do not work. Each check shows its evidence, and needs no token.
+
+use super::check::Finding;
+use super::fixes::{commented_out, doubled};
+use super::logs::wrong_datacenter;
+use super::manifests::{needs_leader, selects};
+use crate::cluster::{ClusterView, PodState, Server, Writes, names};
+use convene_consul::log::Logged;
+use convene_network::tls::AUTHORITY_WARNING;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::jiff::SignedDuration;
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// A disk is nearly full from here on, in per cent.
+const NEARLY_FULL: u8 = 90;
+/// How long after a container's start its server port is certainly open. This includes Raft's own
+/// timeout of 10 s, after which it logs a connection that it began before.
+const PORT_OPEN: SignedDuration = SignedDuration::from_secs(20);
+/// For this long, a failed liveness probe explains a restart. The kubelet can wait five minutes.
+const PROBE_FAILED: SignedDuration = SignedDuration::from_mins(6);
+/// After so many failures of a liveness probe, Kubernetes restarts a container by default.
+const FAILURE_THRESHOLD: i32 = 3;
+
+pub fn disk_full(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        Some((why_full(view, server)?, more_space(view, server)))
+    })
+}
+
+fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
+    match (view.latest(server, Logged::NoSpace), used(server)) {
+        (Some(line), _) => Some(line.text.clone()),
+        (None, Some(100)) => Some("the disk is 100% full".to_owned()),
+        (None, _) => None,
+    }
+}
+
+fn used(server: &Server) -> Option<u8> {
+    server.disk.get()?.used
+}
+
+pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let used =
+            used(server).filter(|used| *used >= NEARLY_FULL && why_full(view, server).is_none())?;
+        Some((
+            format!("the disk is {used}% full"),
+            more_space(view, server),
+        ))
+    })
+}
+
+/// A snapshot needs space on the same disk, but an export of the keys does not.
+fn more_space(view: &ClusterView, server: &Server) -> String {
+    let (name, data) = (view.answering(), view.objects.data_path());
+    let save = format!(
+        "# first save the keys and the data, and delete no Pod\n{} >{name}-keys.json\n{} \
+         >{name}.tar.gz",
+        view.manage(name, "consul kv export -stale"),
+        view.exec(name, &format!("tar cz -C {data} raft")),
+    );
+    let mut claims = view.objects.claims.seen().iter();
+    let claim = claims.find(|listed| {
+        server
+            .claim()
+            .is_some_and(|own| own.name == listed.name_any())
+    });
+    let size = claim.and_then(|claim| {
+        claim
+            .spec
+            .as_ref()?
+            .resources
+            .as_ref()?
+            .requests
+            .as_ref()?
+            .get("storage")
+    });
+    let Some((claim, size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
+        let then = if server.keeps_data() {
+            "then free space on this volume"
+        } else {
+            "then give the StatefulSet a larger volume. The new Pods have no data, so import the keys: \
+             consul kv import @FILE"
+        };
+        return format!("{save}\n# {then}");
+    };
+    let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+    let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
+    format!("{save}\n# then enlarge the claims: docs/runbook.md#larger-disks\n{enlarge}")
+}
+
+pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
+    // Certificates contain the name of the datacenter.
+    if wrong_datacenter(view).is_some() {
+        return None;
+    }
+    // While certificates are renewed, a cluster that works can log this for a moment.
+    let line = match view.writes() {
+        Writes::Accepted => view.repeated(|line| Logged::CertificateRejected.is_in(line)),
+        _ => view.servers.iter().find_map(|server| {
+            Some(
+                view.latest(server, Logged::CertificateRejected)?
+                    .text
+                    .as_str(),
+            )
+        }),
+    };
+    let ended = view.servers.iter().find_map(|server| {
+        let end = server
+            .disk
+            .get()?
+            .certificate_end
+            .filter(|end| *end < view.now)?;
+        Some(format!("the certificate of {} ended at {end}", server.name))
+    });
+    let details: Vec<_> = ended.as_deref().into_iter().chain(line).collect();
+    details.first()?;
+    let fix = if view.objects.has_secure {
+        let delete = view.kubectl(
+            "delete secret -l app.kubernetes.io/managed-by=consul-secure \
+             --field-selector metadata.name=consul-server-tls",
+        );
+        format!(
+            "# consul-secure creates a new certificate within a minute, and the servers load \
+             it\n{delete}\n\
+             # if this does not help: consul-secure says here what it waits for\n{}",
+            view.secure_log()
+        )
+    } else {
+        let suspects = suspects(view);
+        format!(
+            "# put a valid certificate into {}, from an authority that all servers trust. With \
+             its files at hand, this makes one: consul tls cert create -server\n\
+             # then restart the servers that use it\n{}",
+            certificate_places(view, &suspects),
+            view.delete_pods_of(&suspects)
+        )
+    };
+    Some(view.finding(details.join("\n"), fix))
+}
+
+/// Returns the servers whose certificates may be wrong. Beside a leader, these are the ones that it
+/// does not reach.
+fn suspects(view: &ClusterView) -> Vec<&Server> {
+    let suspects: Vec<_> = view
+        .servers
+        .iter()
+        .filter(|server| {
+            let end = server.disk.get().and_then(|disk| disk.certificate_end);
+            !server.sees_leader() || end.is_some_and(|end| end < view.now)
+        })
+        .collect();
+    if suspects.is_empty() {
+        return view.servers.iter().collect();
+    }
+    suspects
+}
+
+fn certificate_places(view: &ClusterView, servers: &[&Server]) -> String {
+    let places: BTreeSet<_> = servers
+        .iter()
+        .filter_map(|server| certificate_place(view, server))
+        .collect();
+    if places.is_empty() {
+        return format!("the files of {}", names(servers.iter().copied()));
+    }
+    Vec::from_iter(places).join(", ")
+}
+
+/// Names the file of a server's certificate, and its Secret.
+fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
+    let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
+    let secret = view
+        .objects
+        .container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter(|mount| file.starts_with(Path::new(&mount.mount_path)))
+        .find_map(|mount| {
+            let mut volumes = view.objects.pod_spec.volumes.iter().flatten();
+            volumes
+                .find(|volume| volume.name == mount.name)?
+                .secret
+                .clone()?
+                .secret_name
+        });
+    let secret = secret.map(|name| format!(" of the Secret {name}"));
+    Some(format!(
+        "the file {}{}",
+        file.display(),
+        secret.unwrap_or_default()
+    ))
+}
+
+pub fn authority_ends(view: &ClusterView) -> Option<Finding> {
+    let end = view
+        .servers
+        .iter()
+        .filter_map(|server| server.disk.get()?.authority_end)
+        .min()
+        .filter(|end| end.duration_since(view.now) < AUTHORITY_WARNING)?;
+    Some(view.finding(
+        format!("it ends at {end}"),
+        "replace it while it is valid: docs/runbook.md#a-new-certificate-authority",
+    ))
+}
+
+pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
+    if view.accepts_writes() {
+        return None;
+    }
+    // Only a line about the present address of a server that runs counts.
+    let (line, port) = (view.servers.iter().flat_map(Server::unsolved).rev())
+        .filter(|line| view.is_recent(line.time) && Logged::VoteNotDelivered.is_in(&line.text))
+        .find_map(|line| {
+            let (_, error) = line.text.split_once("error")?;
+            let target = view.with_data().find(|server| {
+                let port = server.settings.server_port;
+                let address = server
+                    .addresses
+                    .first()
+                    .map(|ip| std::net::SocketAddr::new(*ip, port));
+                address.is_some_and(|address| error.contains(&format!("{address}: ")))
+                    && server
+                        .started
+                        .is_some_and(|started| line.time.duration_since(started) > PORT_OPEN)
+            })?;
+            Some((&line.text, target.settings.server_port))
+        })?;
+    let labels = view.objects.pod_labels();
+    let fixes: Vec<_> = view
+        .objects
+        .policies
+        .seen()
+        .iter()
+        .filter(|policy| {
+            let selector = policy
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.pod_selector.as_ref());
+            selector.is_none_or(|selector| selects(&selector.match_labels, &labels))
+        })
+        .map(|policy| allow_servers(view, policy))
+        .collect();
+    let fix = match view.objects.policies.why_unknown() {
+        Some(why) => {
+            format!("open port {port} between the servers. NetworkPolicies were not checked: {why}")
+        }
+        None if fixes.is_empty() => {
+            format!(
+                "no NetworkPolicy selects the servers: open port {port} in the firewall between \
+                 their nodes"
+            )
+        }
+        None => fixes.join("\n"),
+    };
+    Some(view.finding(line, fix))
+}
+
+/// Returns the command after which a policy lets the servers reach each other.
+fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
+    let spec = json!(policy.spec);
+    let mut change = serde_json::Map::new();
+    // Rules for a direction that the policy does not list have no effect.
+    for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+        let rules = spec
+            .get(direction)
+            .and_then(|rules| rules.as_array().cloned());
+        let mut rules = rules.unwrap_or_default();
+        rules.push(json!({peers: [{"podSelector": view.objects.stateful_set.selector}]}));
+        change.insert(direction.to_owned(), rules.into());
+    }
+    view.patch(
+        &format!("networkpolicy/{}", policy.name_any()),
+        &json!({ "spec": change }),
+    )
+}
+
+/// Returns the line that says that an agent may not open its data.
+pub fn forbidden_data<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
+    let data = view.objects.data_path();
+    let mut lines = server.unsolved().iter().map(|line| line.text.as_str());
+    let line = lines.rfind(|line| Logged::FileForbidden.is_in(line) && line.contains(&data));
+    line.filter(|_| server.agent.get().is_none())
+}
+
+pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
+    let objects = &view.objects;
+    let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
+    let own = objects
+        .container
+        .security_context
+        .clone()
+        .unwrap_or_default();
+    let pod = objects
+        .pod_spec
+        .security_context
+        .clone()
+        .unwrap_or_default();
+    // Without a setting, this is the user of Consul's image.
+    let user = own.run_as_user.or(pod.run_as_user).unwrap_or(100);
+    let chown = json!({
+        "name": "own-data",
+        "image": objects.container.image,
+        "command": ["chown", "-R", user.to_string(), objects.data_path()],
+        "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
+        "volumeMounts": [mount],
+    });
+    let fix = format!(
+        "# an init container gives the files to this user. Remove it when all servers work\n{}",
+        view.patch_pods(&json!({"spec": {"initContainers": [chown]}}))
+    );
+    view.each("pod", |server| {
+        let line = forbidden_data(view, server)?;
+        Some((format!("runs as user {user}: {line}"), fix.clone()))
+    })
+}
+
+pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
+    // A probe that needs a leader fails in each outage, and works again after it.
+    let needs_leader = needs_leader(&view.objects.container.liveness_probe);
+    let liveness = view.objects.container.liveness_probe.as_ref()?;
+    let threshold = liveness.failure_threshold.unwrap_or(FAILURE_THRESHOLD);
+    let none_is_ready = view.servers.iter().all(|server| !server.is_ready);
+    let said = view
+        .servers
+        .iter()
+        .filter(|server| server.starts > 1)
+        .find_map(|server| {
+            server.events.seen().iter().rev().find_map(|event| {
+                let (said, time) = (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
+                // A server that hangs deserves its restart. But then its probe does not fail while
+                // it answers.
+                let fails_again = server.agent.get().is_some()
+                    && Some(time) > server.started
+                    && view.is_recent(time);
+                // A probe can fail once or twice during any restart.
+                let is_cause = said.starts_with("Liveness probe failed")
+                    && event.count.unwrap_or(1) >= threshold
+                    && (Logged::Denied.is_in(said) || !needs_leader)
+                    && (fails_again || none_is_ready && view.is_within(PROBE_FAILED, time));
+                is_cause.then_some(said)
+            })
+        })?;
+    let port = view.servers.first()?.settings.server_port;
+    let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});
+    let mut container = json!({"name": view.objects.container.name, "livenessProbe": probe});
+    let mut fix = String::new();
+    if Logged::Denied.is_in(said) {
+        fix = format!(
+            "# ACLs refuse the probes. If nobody has a token yet, create the first one, and keep \
+             it\n{}\n",
+            view.consul_cli("acl bootstrap")
+        );
+        container
+            .as_object_mut()?
+            .insert("readinessProbe".into(), probe);
+    }
+    fix += "# this probe needs neither a token nor a leader\n";
+    fix += &view.patch_pods(&json!({"spec": {"containers": [container]}}));
+    Some(view.finding(said.trim(), fix))
+}
+
+/// Returns the nodes to which the volume of a Pod without a node is tied, if another server's is
+/// too.
+pub fn shared_nodes<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a String> {
+    let PodState::Unscheduled(why) = &server.state else {
+        return None;
+    };
+    let own = server.claim()?.nodes.get()?.as_ref()?;
+    let mut others = view.servers.iter().filter(|other| other.node.is_some());
+    let is_shared = others
+        .any(|other| other.claim().and_then(|claim| claim.nodes.get()?.as_ref()) == Some(own));
+    (is_shared && why.contains("anti-affinity")).then_some(own)
+}
+
+pub fn volumes_on_one_node(view: &ClusterView) -> Option<Finding> {
+    let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
+    let patch = view.patch_pods(&json!({"spec": {"affinity": rule}}));
+    let fix = format!(
+        "# let the servers share the node. Later, move one at a time: \
+         docs/runbook.md#a-disk-or-node-is-gone-for-ever\n{patch}"
+    );
+    view.each("pod", |server| {
+        let nodes = shared_nodes(view, server)?;
+        Some((format!("its volume needs a node with {nodes}"), fix.clone()))
+    })
+}
+
+pub fn data_diverged(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let (own, leaders) = (server.log_end()?, view.leader()?.log_end()?);
+        let give_up = format!("{} --lost={}", view.rescue_command(), server.name);
+        let fix = format!(
+            "# save its keys, and compare them with those of the leader\n{} >{}-keys.json\n\
+             # only then give up its data\n{}",
+            view.manage(&server.name, "consul kv export -stale"),
+            server.name,
+            commented_out(&give_up)
+        );
+        let details = format!("its log ends at (term, index) {own:?}, the leader's at {leaders:?}");
+        view.has_diverged(server).then_some((details, fix))
+    })
+}

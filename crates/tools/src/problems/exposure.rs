@@ -1,0 +1,136 @@
+//! Checks whether Consul accepts requests without a token from outside of the Kubernetes cluster.
+
+use super::check::Finding;
+use super::manifests::selects;
+use crate::cluster::ClusterView;
+use convene_consul::access::HTTP_PORT;
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use serde_json::json;
+
+/// Parts of the annotations by which an Ingress asks for a login, or admits only some networks.
+const GUARDS: [&str; 7] = [
+    "auth",
+    "whitelist",
+    "allowlist",
+    "allow-list",
+    "inbound-cidrs",
+    "middlewares",
+    "client-ca",
+];
+const SECURE: &str =
+    "# or let ACLs deny requests without a token: docs/install.md#turn-on-security";
+
+/// Finds a way in that admits everybody who reaches it.
+pub fn open_api(view: &ClusterView) -> Option<Finding> {
+    open_service(view, |spec| !limits_networks(spec)).or_else(|| open_ingress(view))
+}
+
+pub fn open_to_some_networks(view: &ClusterView) -> Option<Finding> {
+    open_service(view, limits_networks).filter(|_| open_api(view).is_none())
+}
+
+fn limits_networks(spec: &ServiceSpec) -> bool {
+    let ranges = spec.load_balancer_source_ranges.as_deref();
+    let ranges = ranges.unwrap_or_default();
+    !ranges.is_empty() && !ranges.iter().any(|range| range.trim().ends_with("/0"))
+}
+
+fn open_service(view: &ClusterView, counts: fn(&ServiceSpec) -> bool) -> Option<Finding> {
+    let service = view.objects.services.seen().iter().find(|service| {
+        service.spec.as_ref().is_some_and(|spec| {
+            let is_outside = matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
+                || spec.external_ips.iter().flatten().count() > 0;
+            is_outside && counts(spec) && open_ports(view, service).next().is_some()
+        })
+    })?;
+    let object = format!("service/{}", service.name_any());
+    // A server may advertise the address of the load balancer that has its name.
+    let close = if view.server(&service.name_any()).is_some() {
+        "# the servers may need this load balancer, so let only your own networks reach it"
+            .to_owned()
+    } else {
+        let inside =
+            json!({"type": "ClusterIP", "externalIPs": null, "loadBalancerSourceRanges": null});
+        view.patch(&object, &json!({ "spec": inside }))
+    };
+    Some(Finding::new(object, "", format!("{close}\n{SECURE}")))
+}
+
+fn open_ingress(view: &ClusterView) -> Option<Finding> {
+    let ingress = view.objects.ingresses.seen().iter().find(|ingress| {
+        let mut annotations = ingress.annotations().keys();
+        let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
+        !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
+    })?;
+    let fix =
+        format!("# let this Ingress ask for a login, or remove its rule for Consul\n{SECURE}");
+    let object = format!("ingress/{}", ingress.name_any());
+    Some(Finding::new(object, "", fix))
+}
+
+fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
+    let spec = ingress.spec.iter();
+    spec.clone()
+        .flat_map(|spec| spec.rules.iter().flatten())
+        .flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths))
+        .map(|path| &path.backend)
+        .chain(spec.flat_map(|spec| &spec.default_backend))
+        .flat_map(|backend| &backend.service)
+}
+
+fn is_open(view: &ClusterView, backend: &IngressServiceBackend) -> bool {
+    let wanted = backend.port.clone().unwrap_or_default();
+    let services = view.objects.services.seen().iter();
+    services
+        .filter(|service| service.name_any() == backend.name)
+        .flat_map(|service| open_ports(view, service))
+        .any(|port| {
+            wanted.number == Some(port.port) || wanted.name.is_some() && wanted.name == port.name
+        })
+}
+
+/// Returns the ports of a Service behind which a request without a token may do everything.
+fn open_ports<'a>(
+    view: &'a ClusterView,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a ServicePort> {
+    let mut tunings = view.agents().flat_map(|(_, agent)| &agent.tuning);
+    let tuning = tunings.find(|tuning| tuning.is_open);
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
+    ports.filter(move |port| {
+        let Some((tuning, target)) = tuning.zip(target(view, port)) else {
+            return false;
+        };
+        if selects_servers(view, service) {
+            tuning.ports_without_certificate.contains(&target)
+        } else {
+            // Only Consul uses this port, and its clients pass each request on to the servers.
+            target == HTTP_PORT
+        }
+    })
+}
+
+fn selects_servers(view: &ClusterView, service: &Service) -> bool {
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
+    let mut pods = view.servers.iter().flat_map(|server| &server.pod);
+    selector.is_some() && pods.any(|pod| selects(&selector, pod.labels()))
+}
+
+/// Returns the Pod's port to which a Service's port leads.
+fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
+    let mut declared = view.objects.container.ports.iter().flatten();
+    let number = match &port.target_port {
+        Some(IntOrString::Int(number)) => *number,
+        Some(IntOrString::String(name)) => declared
+            .find(|declared| declared.name.as_ref() == Some(name))
+            .map_or(port.port, |declared| declared.container_port),
+        None => port.port,
+    };
+    number.try_into().ok()
+}

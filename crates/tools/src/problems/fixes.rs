@@ -1,0 +1,311 @@
+//! The commands of which fixes are made.
+//!
+//! A comment is always a line of its own, and has no quotes. Otherwise zsh, which knows no comments
+//! by default, would take its words for arguments of the command.
+
+use super::check::Finding;
+use crate::cluster::objects::own_claim;
+use crate::cluster::{ClusterView, Server, Writes};
+use crate::kubectl::quoted;
+use convene_kubernetes::this_pod::is_in_pod;
+use k8s_openapi::api::core::v1::Container;
+use serde_json::{Value, json};
+use std::path::Path;
+
+/// The comment of each command that changes a setting.
+pub const IN_MANIFEST: &str = "change your manifest too, or the next kubectl apply may undo this";
+
+/// Puts a `#` in front of each command. Use this for commands that can destroy data, so that
+/// nothing happens if somebody pastes a whole fix.
+pub fn commented_out(commands: &str) -> String {
+    commands
+        .lines()
+        .map(|line| format!("# {}", line.trim_start_matches("# ")))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// Returns twice a quantity of Kubernetes, such as `1.5Gi`.
+pub fn doubled(quantity: &str) -> Option<String> {
+    let unit = quantity.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
+    let number: f64 = quantity.strip_suffix(unit)?.parse().ok()?;
+    Some(format!("{}{unit}", 2.0 * number))
+}
+
+/// Returns the command by which the user calls this program. A server's container has no `kubectl`,
+/// so its program is needed on the user's machine.
+fn program() -> String {
+    let called = std::env::args().next().unwrap_or_default();
+    if Path::new(&called).ends_with("kubectl-convene") {
+        "kubectl convene".to_owned()
+    } else if Path::new(&called).ends_with("convene") && !is_in_pod() {
+        quoted(&called)
+    } else {
+        "convene".to_owned()
+    }
+}
+
+impl ClusterView {
+    pub(super) fn finding(&self, details: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding::new(self.object(), details, fix)
+    }
+
+    /// Returns one finding for all servers for which `problem` returns details and a fix.
+    pub(super) fn each(
+        &self,
+        kind: &str,
+        problem: impl Fn(&Server) -> Option<(String, String)>,
+    ) -> Option<Finding> {
+        let (mut objects, mut details, mut fixes) = (Vec::new(), Vec::new(), Vec::<String>::new());
+        for server in &self.servers {
+            let Some((detail, fix)) = problem(server) else {
+                continue;
+            };
+            objects.push(format!("{kind}/{}", server.name));
+            details.push(format!("{}: {detail}", server.name));
+            // The fixes of several servers often have lines in common.
+            let known = fixes.clone();
+            fixes.extend(
+                fix.lines()
+                    .map(str::to_owned)
+                    .filter(|line| !known.contains(line)),
+            );
+        }
+        objects.first()?;
+        Some(Finding::new(
+            objects.join(" "),
+            details.join("\n"),
+            fixes.join("\n"),
+        ))
+    }
+
+    pub(super) fn object(&self) -> String {
+        format!("statefulset/{}", self.name)
+    }
+
+    pub(super) fn kubectl(&self, arguments: &str) -> String {
+        format!(
+            "{} -n {} {arguments}",
+            self.plain_kubectl(),
+            self.kubectl.namespace
+        )
+    }
+
+    /// Returns `kubectl` for this cluster, without a namespace.
+    pub(super) fn plain_kubectl(&self) -> String {
+        let flags = if self.kubectl.is_chosen {
+            self.cluster_flags()
+        } else {
+            String::new()
+        };
+        format!("kubectl{flags}")
+    }
+
+    fn cluster_flags(&self) -> String {
+        self.kubectl
+            .cluster_flags()
+            .iter()
+            .map(|flag| format!(" {}", quoted(flag)))
+            .collect()
+    }
+
+    /// Returns the command that runs `command` in the Consul container of a server.
+    pub(super) fn exec(&self, server: &str, command: &str) -> String {
+        self.kubectl(&format!(
+            "exec {server} -c {} -- {command}",
+            self.objects.container.name
+        ))
+    }
+
+    /// Returns the command that runs `command` in the Consul container of a server, with the
+    /// management token if its Secret is known.
+    pub(super) fn manage(&self, server: &str, command: &str) -> String {
+        if !self.objects.has_secure {
+            return self.exec(server, command);
+        }
+        let read = "get secret consul-management-acl -o jsonpath='{.data.token}'";
+        let with_token = format!("env CONSUL_HTTP_TOKEN_FILE=/dev/stdin {command}");
+        format!(
+            "{} | base64 -d | {}",
+            self.kubectl(read),
+            self.exec(&format!("-i {server}"), &with_token)
+        )
+    }
+
+    /// Returns the command that runs Consul's CLI in a server's Pod. Chooses a server whose agent
+    /// answers.
+    pub(super) fn consul_cli(&self, arguments: &str) -> String {
+        self.manage(self.answering(), &format!("consul {arguments}"))
+    }
+
+    /// Returns the name of the server that knows most, or else of any that answers.
+    pub(super) fn answering(&self) -> &str {
+        let server = self.best().or(self.agents().next());
+        server.map_or("POD", |(server, _)| &server.name)
+    }
+
+    /// Returns the command that prints a plan, by which Consul accepts writes again.
+    pub fn rescue_command(&self) -> String {
+        let (flags, namespace) = (self.cluster_flags(), &self.kubectl.namespace);
+        format!(
+            "{} rescue{flags} --namespace={namespace} {}",
+            program(),
+            self.name
+        )
+    }
+
+    pub(super) fn secure_log(&self) -> String {
+        self.kubectl("logs deployment/consul-secure --tail=3")
+    }
+
+    pub(super) fn logs(&self, pod: &str) -> String {
+        // Show all containers, since convene may wait in an init container.
+        self.kubectl(&format!(
+            "logs {pod} --all-containers --ignore-errors --tail=20"
+        ))
+    }
+
+    pub(super) fn scale(&self, replicas: usize) -> String {
+        let scale = self.kubectl(&format!("scale {} --replicas={replicas}", self.object()));
+        let policy = &self
+            .objects
+            .stateful_set
+            .persistent_volume_claim_retention_policy;
+        let when = policy
+            .as_ref()
+            .and_then(|policy| policy.when_scaled.as_deref());
+        if replicas < self.servers.len() && when == Some("Delete") {
+            return format!("{}\n{scale}", self.keep_claims());
+        }
+        scale
+    }
+
+    /// Returns the command after which no claim is deleted with its server.
+    pub(super) fn keep_claims(&self) -> String {
+        let policy = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
+        let change = json!({"spec": {"persistentVolumeClaimRetentionPolicy": policy}});
+        self.patch(&self.object(), &change)
+    }
+
+    /// Returns the command that changes an object in Kubernetes.
+    pub(super) fn patch(&self, object: &str, change: &Value) -> String {
+        // A single quote would end the shell's word, and JSON allows this way to write it.
+        let change = change.to_string().replace('\'', "\\u0027");
+        let patch = self.kubectl(&format!("patch {object} -p '{change}'"));
+        format!("# {IN_MANIFEST}\n{patch}")
+    }
+
+    pub(super) fn publish_not_ready(&self, service: &str) -> String {
+        self.patch(
+            &format!("service/{service}"),
+            &json!({"spec": {"publishNotReadyAddresses": true}}),
+        )
+    }
+
+    /// Returns the commands that save all data of a server, and copy it to the user's machine.
+    /// Without `-stale`, Consul would ask the leader, which may be that of another cluster.
+    pub(super) fn save(&self, server: &str) -> String {
+        let (file, container) = (format!("{server}.snap"), &self.objects.container.name);
+        format!(
+            "{} &&\n{}",
+            self.manage(server, &format!("consul snapshot save -stale /tmp/{file}")),
+            self.kubectl(&format!("cp -c {container} {server}:/tmp/{file} {file}"))
+        )
+    }
+
+    pub(super) fn patch_pods(&self, change: &Value) -> String {
+        let patch = self.patch(&self.object(), &json!({"spec": {"template": change}}));
+        if !self.objects.keeps_data() {
+            return commented_out(&format!(
+                "# first save a snapshot: the servers lose their data with their Pods\n{patch}"
+            ));
+        }
+        let works =
+            self.writes() != Writes::Refused && self.servers.iter().any(|server| server.is_ready);
+        if works || !self.has_claim_templates || self.servers.is_empty() {
+            return patch;
+        }
+        format!(
+            "{patch}\n# restart the servers: a rollout would wait for the first one, which needs \
+             the others\n{}",
+            self.delete_pods()
+        )
+    }
+
+    pub(super) fn delete_pods(&self) -> String {
+        self.delete_pods_of(&Vec::from_iter(&self.servers))
+    }
+
+    /// Returns the command that replaces these Pods. While Consul works, it replaces only one, and
+    /// not the leader. Only a comment if the Pods have the data.
+    pub(super) fn delete_pods_of(&self, servers: &[&Server]) -> String {
+        if !self.objects.keeps_data() {
+            return "# restart the agents in their containers. Do not delete the Pods, since they \
+                have the data"
+                .to_owned();
+        }
+        let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
+        if names.len() < 2 || self.writes() == Writes::Refused {
+            return self.kubectl(&format!("delete pod {}", names.join(" ")));
+        }
+        let leader = self.leader().map(|leader| leader.name.as_str());
+        names.sort_by_key(|name| Some(*name) == leader);
+        format!(
+            "# one at a time, each when the previous one votes again: {}\n{}",
+            names.join(", "),
+            self.kubectl(&format!("delete pod {}", names.first().unwrap_or(&"POD")))
+        )
+    }
+
+    pub(super) fn patch_container(&self, key: &str, value: &Value) -> String {
+        self.patch_pods(
+            &json!({"spec": {"containers": [{"name": self.objects.container.name, key: value}]}}),
+        )
+    }
+
+    pub(super) fn replace_flag(&self, flag: &str, by: &[&str]) -> String {
+        let Container { command, args, .. } = &self.objects.container;
+        let (key, words) = if args.is_some() {
+            ("args", args)
+        } else {
+            ("command", command)
+        };
+        let mut new: Vec<String> = Vec::new();
+        for word in words.iter().flatten() {
+            if word == flag {
+                new.extend(by.iter().map(ToString::to_string));
+            } else {
+                // This word may be a whole shell script that contains the flag.
+                new.push(word.replace(&format!(" {flag}"), &format!(" {}", by.join(" "))));
+            }
+        }
+        if words.as_ref().is_none_or(|words| *words == new) {
+            let edit = self.kubectl(&format!("edit {}", self.object()));
+            return format!("# replace {flag} with: {}\n{edit}", by.join(" "));
+        }
+        self.patch_container(key, &json!(new))
+    }
+
+    /// Returns the command that deletes a server's data, so that it joins the cluster as an empty
+    /// server.
+    pub(super) fn empty(&self, server: &str) -> String {
+        let volume = self.objects.data_volume(&self.objects.pod_spec_of(server));
+        let claim = volume.and_then(|(_, volume)| own_claim(&volume, server));
+        let claim = claim.map(|name| format!("pvc/{name} ")).unwrap_or_default();
+        self.kubectl(&format!("delete --ignore-not-found {claim}pod/{server}"))
+    }
+
+    pub(super) fn is_hashicorps_chart(&self) -> bool {
+        self.objects.label("chart") == Some("consul-helm")
+    }
+
+    /// The fix as a value of HashiCorp's Helm chart, if this chart installed the servers: `helm
+    /// upgrade` would undo a patch.
+    pub(super) fn chart_value_or(&self, value: &str, otherwise: String) -> String {
+        let release = self.objects.label("release");
+        match release.filter(|_| self.is_hashicorps_chart()) {
+            Some(release) => format!("change the values of the Helm release {release}: {value}"),
+            None => otherwise,
+        }
+    }
+}

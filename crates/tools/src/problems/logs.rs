@@ -1,0 +1,173 @@
+//! Checks that search the logs of the servers' agents. They find mistakes that neither Kubernetes
+//! nor Consul's API reports.
+
+use super::check::Finding;
+use super::fixes::commented_out;
+use crate::cluster::ClusterView;
+use crate::cluster::objects::runs_consul;
+use convene_consul::log::{self, Logged, sender};
+use convene_kubernetes::pod::addresses;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The Secret of deploy/components/gossip-encryption. Its key `gossip.json` has the agents' setting
+/// `encrypt`.
+const GOSSIP_SECRET: &str = "consul-gossip";
+
+pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
+    let (_, line) = refused_member(view, Logged::WrongDatacenter)?;
+    let fix = format!(
+        "{}\n# if the servers never had the same datacenter: set the original name on all, since \
+         Consul cannot rename a datacenter",
+        view.rescue_command()
+    );
+    Some(view.finding(line, fix))
+}
+
+/// Returns a server that the others refuse for this reason, and the line that says so. Ignores
+/// clients, which do not endanger the quorum.
+fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
+    view.servers.iter().find_map(|server| {
+        let line = view.refused_server(|line| {
+            reason.is_in(line) && log::refused_member(line) == Some(&server.node_name)
+        })?;
+        Some((server.name.as_str(), line))
+    })
+}
+
+fn is_server(view: &ClusterView, address: IpAddr) -> bool {
+    view.all().any(|server| server.addresses.contains(&address))
+}
+
+pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
+    let line = view.refused_server(|line| {
+        Logged::GossipKeyDiffers.is_in(line)
+            && sender(line).is_none_or(|address| is_server(view, address))
+    })?;
+    Some(view.finding(line, view.rescue_command()))
+}
+
+fn mounts_gossip_secret(view: &ClusterView) -> bool {
+    let volumes = json!(view.objects.pod_spec.volumes).to_string();
+    volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
+}
+
+/// Finds clients that cannot join, since the servers cannot read their messages.
+pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
+    let (mut objects, mut copies, mut restarts) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for address in refused_clients(view) {
+        let Some(pod) = client_at(view, address) else {
+            objects.push(format!("agent/{address}"));
+            restarts.push(format!(
+                "# give the agent at {address} the gossip key of the servers, and restart it"
+            ));
+            continue;
+        };
+        let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+        if mounts_gossip_secret(view) && namespace != view.kubectl.namespace {
+            copies.insert(copy_gossip_secret(view, &namespace));
+        }
+        objects.push(format!("pod/{name}"));
+        restarts.push(format!(
+            "{} -n {namespace} delete pod {name}",
+            view.plain_kubectl()
+        ));
+    }
+    objects.first()?;
+    let fixes: Vec<_> = copies.into_iter().chain(restarts).collect();
+    let fix = format!(
+        "{}\n# if this does not help, the servers still use an older key than their Secret has: \
+         see docs/runbook.md#a-new-gossip-key",
+        fixes.join("\n")
+    );
+    Some(Finding::new(objects.join(" "), "", fix))
+}
+
+/// Returns the addresses of agents that are no servers and have another gossip key.
+fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
+    let mut senders: BTreeSet<_> = view
+        .servers
+        .iter()
+        .flat_map(|server| server.log.seen())
+        .filter(|line| Logged::GossipKeyDiffers.is_in(&line.text))
+        .filter_map(|line| sender(&line.text))
+        .collect();
+    senders.retain(|from| {
+        let line = view.refused(client_at(view, *from), |line| {
+            Logged::GossipKeyDiffers.is_in(line) && sender(line) == Some(*from)
+        });
+        !is_server(view, *from) && line.is_some()
+    });
+    senders
+}
+
+fn client_at(view: &ClusterView, address: IpAddr) -> Option<&Pod> {
+    view.objects.all_pods.seen().iter().find(|pod| {
+        let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        // With `hostNetwork`, several Pods have the node's address.
+        addresses(pod).contains(&address) && containers.any(runs_consul)
+    })
+}
+
+fn copy_gossip_secret(view: &ClusterView, namespace: &str) -> String {
+    let read = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
+    // With these three fields, the API server would refuse the copy.
+    let drop = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
+    let kubectl = view.plain_kubectl();
+    format!("{read} | {drop} | {kubectl} -n {namespace} apply --server-side --force-conflicts -f -")
+}
+
+pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
+    let (name, line) = refused_member(view, Logged::SameNodeId)?;
+    let fix = match view.objects.flag("-node-id") {
+        Some(id) => view.replace_flag(&format!("-node-id={id}"), &[]),
+        None => commented_out(&format!(
+            "# only if the other server still has its data: this volume is a copy, and this \
+             server then joins as an empty one\n{}",
+            view.empty(name)
+        )),
+    };
+    Some(view.finding(line, fix))
+}
+
+pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
+    // A server that has not joined the others knows no tokens at all.
+    if view.agents().any(|(_, agent)| agent.leader.is_none()) {
+        return None;
+    }
+    let line = view.repeated(|line| Logged::TokenUnknown.is_in(line))?;
+    let mut variables = view.objects.container.env.iter().flatten();
+    let file = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
+    let fix = if view.objects.has_secure {
+        let restart = view.kubectl(&format!("rollout restart {}", view.object()));
+        format!(
+            "# consul-secure creates this token in Consul, and says here what it waits for\n\
+             {}\n\
+             # if Consul does not know the token of consul-secure either\n\
+             {restart}",
+            view.secure_log()
+        )
+    } else if let Some(file) = file.and_then(|variable| variable.value.as_ref()) {
+        let create = format!(
+            "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
+             unset CONSUL_HTTP_TOKEN_FILE; \
+             consul acl token create -policy-name=consul-server -secret=\"$(cat {file})\" >/dev/null"
+        );
+        format!(
+            "# this creates the token of the servers again. deploy/policies/server.hcl has its \
+             policy\n{}",
+            view.exec(
+                &format!("-it {}", view.answering()),
+                &format!("sh -c '{create}'")
+            )
+        )
+    } else {
+        "give the servers a token that Consul knows, as acl.tokens.agent. After you restore a \
+         snapshot, these are only the tokens in that snapshot"
+            .to_owned()
+    };
+    Some(view.finding(line, fix))
+}

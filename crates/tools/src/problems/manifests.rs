@@ -1,0 +1,364 @@
+//! Checks of the StatefulSet and its PodDisruptionBudget.
+
+use super::check::Finding;
+use super::fixes::{IN_MANIFEST, commented_out};
+use super::setup::Setup;
+use crate::cluster::ClusterView;
+use crate::cluster::objects::{is_temporary, words};
+use crate::kubectl::quoted;
+use convene_consul::quorum::is_majority;
+use k8s_openapi::api::core::v1::Probe;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// After this time in seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
+const VOTES_AFTER_S: i32 = 30;
+/// The paths of the probes of `convene run` that show whether the server votes. Like `/joined`,
+/// they fail without a leader.
+const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
+/// The lowest CPU limit that is not reported, in thousandths of a core. Below that, a leader can be
+/// too slow for its heartbeats.
+const CPU_LIMIT: u32 = 1000;
+
+type Labels = BTreeMap<String, String>;
+
+/// Whether a selector matches these labels. A selector without labels may select by other rules, so
+/// treat it as one that matches.
+pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
+    selector
+        .iter()
+        .flatten()
+        .all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// Whether there is more than one server. A single server has no others that could keep the quorum.
+pub fn has_quorum(view: &ClusterView) -> bool {
+    view.servers.len() > 1
+}
+
+pub fn updates_paused(view: &ClusterView) -> Option<Finding> {
+    let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
+    let patch = view.kubectl(&format!("patch {} -p '{change}'", view.object()));
+    Some(view.finding("", format!("# when all servers vote\n{patch}")))
+}
+
+/// Returns the command or the URL path of a probe.
+fn question(probe: &Option<Probe>) -> String {
+    let command = probe
+        .iter()
+        .filter_map(|probe| probe.exec.as_ref()?.command.as_ref())
+        .flatten();
+    let path = probe
+        .iter()
+        .filter_map(|probe| probe.http_get.as_ref()?.path.as_ref());
+    command
+        .chain(path)
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Whether a probe fails if there is no leader. An HTTP probe of `/v1/status/leader` never fails
+/// for this reason, since Consul always answers with the status 200. Only a command can read the
+/// answer and fail.
+pub fn needs_leader(probe: &Option<Probe>) -> bool {
+    let question = question(probe);
+    let is_command = ["leader", "check ready", "check joined"]
+        .iter()
+        .any(|word| question.contains(word));
+    let reads_answer = !question.starts_with("/v1/");
+    question.contains("operator")
+        || is_command && reads_answer
+        || VOTER_PROBES.contains(&question.as_str())
+        || question == "/joined"
+}
+
+pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
+    let is_parallel =
+        view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
+    if is_parallel || !needs_leader(&view.objects.container.readiness_probe) || !has_quorum(view) {
+        return None;
+    }
+    // Replace the StatefulSet, since Kubernetes cannot change this policy in an existing one. The
+    // Pods keep running meanwhile.
+    let get = view.kubectl(&format!("get {} -o yaml", view.object()));
+    let replace = view.kubectl("replace --force --cascade=orphan -f -");
+    Some(view.finding(
+        "",
+        format!(
+            "# set podManagementPolicy in your manifest too, or the next kubectl apply can \
+             fail\n{get} | sed 's/Policy: OrderedReady/Policy: Parallel/' | {replace}"
+        ),
+    ))
+}
+
+pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
+    let probe = question(&view.objects.container.readiness_probe);
+    let tells_vote = ["check ready", "operator"]
+        .iter()
+        .any(|word| probe.contains(word))
+        || VOTER_PROBES.contains(&probe.as_str());
+    let waits = view
+        .objects
+        .stateful_set
+        .min_ready_seconds
+        .unwrap_or_default()
+        >= VOTES_AFTER_S;
+    // With convene, an early restart is no risk: the next server waits until the previous one votes
+    // again, whatever the probe says.
+    if tells_vote || waits || view.has_marker != Some(false) || !has_quorum(view) {
+        return None;
+    }
+    let fix = view.patch(
+        &view.object(),
+        &json!({"spec": {"minReadySeconds": VOTES_AFTER_S}}),
+    );
+    Some(view.finding("", fix))
+}
+
+pub fn probe_port(view: &ClusterView) -> Option<Finding> {
+    let probes = [
+        &view.objects.container.liveness_probe,
+        &view.objects.container.readiness_probe,
+    ];
+    let get = probes
+        .into_iter()
+        .flatten()
+        .find_map(|probe| probe.http_get.as_ref())?;
+    let path = get.path.as_deref()?;
+    let asks_convene = (path == "/live" || VOTER_PROBES.contains(&path))
+        && words(&view.objects.container).contains("convene");
+    if asks_convene && Setup::of(&view.objects).ends_early() {
+        return Some(view.finding(
+            "after init or run --exec, no convene runs that could answer",
+            "use exec probes with convene check, as in \
+             deploy/examples/init-container-selector.yaml",
+        ));
+    }
+    let IntOrString::Int(port) = get.port else {
+        return None;
+    };
+    // Any of these can set the port.
+    let settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
+    let manifest = json!(view.objects.container).to_string();
+    let is_set = settings.iter().any(|setting| manifest.contains(setting));
+    let fix = view.patch_container(
+        "env",
+        &json!([{"name": settings[0], "value": port.to_string()}]),
+    );
+    (asks_convene && !is_set).then(|| view.finding("", fix))
+}
+
+pub fn liveness_probe(view: &ClusterView) -> Option<Finding> {
+    let fix = view.patch_container("livenessProbe", &json!(null));
+    needs_leader(&view.objects.container.liveness_probe).then(|| view.finding("", fix))
+}
+
+pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
+    // Read the limit of a Pod, since a LimitRange can set a limit that the StatefulSet does not
+    // have.
+    let containers = view
+        .servers
+        .iter()
+        .filter_map(|server| server.pod.as_ref()?.spec.as_ref())
+        .flat_map(|pod| &pod.containers);
+    let mut consul = containers.filter(|container| container.name == view.objects.container.name);
+    let limit =
+        consul.find_map(|container| container.resources.as_ref()?.limits.as_ref()?.get("cpu"))?;
+    // Kubernetes writes each limit below one core in thousandths, such as `500m`.
+    let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
+    let patch = view.patch_container("resources", &json!({"limits": {"cpu": "2"}}));
+    let fix = view.chart_value_or("server.resources.limits.cpu: null", patch);
+    (limit < CPU_LIMIT).then(|| view.finding("", fix))
+}
+
+pub fn host_network_dns(view: &ClusterView) -> Option<Finding> {
+    let policy = view
+        .objects
+        .pod_spec
+        .dns_policy
+        .as_deref()
+        .unwrap_or("ClusterFirst");
+    let fix = view.patch_pods(&json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}));
+    (view.objects.pod_spec.host_network == Some(true) && policy == "ClusterFirst")
+        .then(|| view.finding("", fix))
+}
+
+pub fn even_servers(view: &ClusterView) -> Option<Finding> {
+    let replicas = view.servers.len();
+    // With fewer replicas, Kubernetes removes the last server.
+    let runs = view
+        .servers
+        .iter()
+        .take_while(|server| server.node.is_some());
+    let odd = match runs.count() {
+        runs if runs > 1 && runs + 1 == replicas => runs,
+        _ => replicas + 1,
+    };
+    let scale = format!("# {IN_MANIFEST}\n{}", view.scale(odd));
+    let fix = view.chart_value_or(&format!("server.replicas: {odd}"), scale);
+    (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
+}
+
+/// Finds servers that have a PersistentVolumeClaim, and write their data somewhere else. Their owner
+/// believes that the data is safe.
+pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
+    let objects = &view.objects;
+    let data = objects
+        .data_directory()
+        .filter(|data| data.starts_with('/') && !objects.is_in_memory())?;
+    let (pod, raft) = (objects.pod_spec_of(""), Path::new(&data).join("raft"));
+    let mounts = || objects.container.volume_mounts.iter().flatten();
+    let claim = mounts().find(|mount| objects.claim_templates().any(|name| name == mount.name))?;
+    let mut volumes = pod.volumes.iter().flatten();
+    let is_persistent = mounts()
+        .filter(|mount| raft.starts_with(&mount.mount_path))
+        .max_by_key(|mount| mount.mount_path.len())
+        .and_then(|mount| volumes.find(|volume| volume.name == mount.name))
+        .is_some_and(|volume| !is_temporary(volume));
+    let (raft, volume, path) = (raft.display(), &claim.name, &claim.mount_path);
+    let fix = format!(
+        "save the data with consul snapshot save\n\
+         set data_dir or -data-dir to {path}, and mount no other volume below it. In the Helm chart \
+         of convene, remove data_dir from extraConfig and extraArgs\n\
+         restore the data with consul snapshot restore"
+    );
+    let details = format!("the data is in {raft}, but the volume {volume} is mounted at {path}");
+    (!is_persistent).then(|| view.finding(details, fix))
+}
+
+pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
+    if view.objects.keeps_data() || data_beside_volume(view).is_some() {
+        return None;
+    }
+    if view.objects.is_in_memory() {
+        return Some(keeps_data_in_memory(view));
+    }
+    let data = view.objects.data_directory();
+    let data = data.as_deref().unwrap_or("the data directory of Consul");
+    let fix = format!(
+        "save the data with consul snapshot save\n\
+         mount a persistent volume at {data}. If you have none, create the StatefulSet again, with \
+         volumeClaimTemplates as in deploy/server/statefulset.yaml\n\
+         restore the data with consul snapshot restore"
+    );
+    Some(view.finding(format!("no persistent volume is mounted at {data}"), fix))
+}
+
+fn keeps_data_in_memory(view: &ClusterView) -> Finding {
+    let expect = format!("-bootstrap-expect={}", view.servers.len());
+    let join = format!(
+        "-retry-join={}",
+        view.objects
+            .stateful_set
+            .service_name
+            .as_ref()
+            .unwrap_or(&view.name)
+    );
+    let steps = [
+        view.replace_flag("-dev", &["-server", &expect, &join]),
+        view.delete_pods(),
+        view.kubectl(&format!("rollout status {}", view.object())),
+    ];
+    let fix = format!(
+        "{}\n{}\n# restore the data with consul snapshot restore",
+        view.save(view.answering()),
+        commented_out(&steps.join("\n"))
+    );
+    view.finding("with -dev, Consul keeps all data only in memory", fix)
+}
+
+pub fn claims_deleted(view: &ClusterView) -> Option<Finding> {
+    let policy = view
+        .objects
+        .stateful_set
+        .persistent_volume_claim_retention_policy
+        .as_ref()?;
+    [&policy.when_scaled, &policy.when_deleted]
+        .into_iter()
+        .flatten()
+        .find(|when| *when == "Delete")?;
+    let patch = view.keep_claims();
+    Some(view.finding(
+        "",
+        view.chart_value_or("server.persistentVolumeClaimRetentionPolicy: null", patch),
+    ))
+}
+
+pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
+    let budgets = view.objects.budgets.get().filter(|_| has_quorum(view))?;
+    let labels = view.objects.pod_labels();
+    let found: Vec<_> = budgets
+        .iter()
+        .filter(|budget| {
+            let selector = budget.spec.clone().and_then(|spec| spec.selector);
+            selector
+                .and_then(|selector| Selector::try_from(selector).ok())
+                .is_some_and(|selector| selector.matches(&labels))
+        })
+        .collect();
+    if found.len() > 1 {
+        let names: Vec<_> = found.iter().map(|budget| budget.name_any()).collect();
+        // Delete one that a command created. `kubectl apply` would bring back one of a manifest.
+        let applied = "kubectl.kubernetes.io/last-applied-configuration";
+        let needless = found
+            .iter()
+            .find(|object| !object.annotations().contains_key(applied));
+        let needless = needless.or(found.last())?.name_any();
+        return Some(view.finding(
+            format!(
+                "{} select the servers, and Kubernetes stops no Pod with several",
+                names.join(" and ")
+            ),
+            view.kubectl(&format!("delete poddisruptionbudget {needless}")),
+        ));
+    }
+    let Some(budget) = found.first() else {
+        let selector = Selector::try_from(view.objects.stateful_set.selector.clone()).ok()?;
+        let (name, selector) = (&view.name, quoted(&selector.to_string()));
+        let create =
+            format!("create poddisruptionbudget {name} --max-unavailable=1 --selector={selector}");
+        let fix = view.chart_value_or(
+            "server.disruptionBudget.enabled: true",
+            format!("# add it to your manifest too\n{}", view.kubectl(&create)),
+        );
+        return Some(view.finding("no PodDisruptionBudget selects the servers", fix));
+    };
+    let status = budget
+        .status
+        .as_ref()
+        .filter(|status| status.expected_pods > 0)?;
+    let (servers, stay) = (status.expected_pods, status.desired_healthy);
+    let stop = servers - stay;
+    if stop == 1
+        || stop > 1
+            && is_majority(
+                stay.unsigned_abs() as usize,
+                servers.unsigned_abs() as usize,
+            )
+    {
+        return None;
+    }
+    let object = format!("poddisruptionbudget/{}", budget.name_any());
+    // Keep the manifest's key: with both keys, the next `kubectl apply` would fail.
+    let has_minimum = budget
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.min_available.is_some());
+    let limit = if has_minimum {
+        json!({"minAvailable": servers - 1})
+    } else {
+        json!({"maxUnavailable": 1})
+    };
+    let patch = view.patch(&object, &json!({ "spec": limit }));
+    let fix = view.chart_value_or("server.disruptionBudget.maxUnavailable: 1", patch);
+    Some(Finding::new(
+        object,
+        format!("this PodDisruptionBudget lets {stop} of {servers} servers stop at once"),
+        fix,
+    ))
+}

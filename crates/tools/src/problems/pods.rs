@@ -1,0 +1,450 @@
+//! Checks of the servers' Pods.
+
+use super::check::Finding;
+use super::crashes::{lacks_memory, last_words};
+use super::diagnosis::{forbidden_data, shared_nodes};
+use super::fixes::commented_out;
+use super::logged::{LASTING, not_ready_since};
+use super::zones;
+use crate::cluster::{ClusterView, PodState, RaftRole, Server};
+use convene_consul::log::without_secrets;
+use convene_kubernetes::pod;
+use convene_kubernetes::stateful_set::marker_name;
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::ContainerStatus;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+/// The reasons for which a container waits during a normal start.
+const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+/// Parts of the messages of Kubernetes and of crashed containers, each with the fix.
+const KNOWN_ERRORS: [(&str, &str); 5] = [
+    (
+        "ImagePull",
+        "set an image that the node can pull, such as the previous one",
+    ),
+    (
+        "security context constraint",
+        "remove runAsUser, runAsGroup and fsGroup. In the chart of HashiCorp, set \
+         global.openshift.enabled: true",
+    ),
+    (
+        "violates PodSecurity \"restricted",
+        "copy the securityContext of the Pods and of their containers from \
+         deploy/server/statefulset.yaml",
+    ),
+    (
+        "permission denied",
+        "let the user of the container access this path. If the path is on a volume, run this in \
+         an init container as root: chown -R 100 PATH",
+    ),
+    (
+        "\" not found",
+        "create the missing object, or correct its name in the StatefulSet",
+    ),
+];
+/// What the scheduler says if a PersistentVolumeClaim has no volume yet.
+const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
+/// The annotation of the StorageClass for PersistentVolumeClaims without `storageClassName`.
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+/// For each service mesh: the name of its container, and the annotation and value that keep this
+/// container out of a Pod.
+pub const SIDECARS: [(&str, &str, &str); 3] = [
+    ("istio-proxy", "sidecar.istio.io/inject", "false"),
+    ("linkerd-proxy", "linkerd.io/inject", "disabled"),
+    (
+        "consul-dataplane",
+        "consul.hashicorp.com/connect-inject",
+        "false",
+    ),
+];
+
+pub fn not_running(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        // These findings say more.
+        if forbidden_data(view, server).is_some()
+            || shared_nodes(view, server).is_some()
+            || lacks_memory(view, server)
+        {
+            return None;
+        }
+        let why = why_not_running(view, server)?;
+        // The first text is from Kubernetes before 1.34, the second from newer versions.
+        let lost_volume = [
+            "volume node affinity conflict",
+            "PersistentVolume's node affinity",
+        ];
+        let fix = if why.contains("anti-affinity") {
+            find_node(view)
+        } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
+            (*fix).to_owned()
+        } else if why.contains(NO_VOLUME) {
+            return Some(why_no_volume(view));
+        } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
+            let empty = view.empty(&server.name);
+            commented_out(&format!(
+                "# only if the node or zone of this volume is permanently lost. The server \
+                 then joins as an empty one\n{empty}"
+            ))
+        } else {
+            view.kubectl(&format!("describe {} pod/{}", view.object(), server.name))
+        };
+        Some((why, fix))
+    })
+}
+
+pub fn claim_terminating(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let mut claims = view.objects.claims.seen().iter();
+        let claim = claims.find(|claim| {
+            claim.metadata.deletion_timestamp.is_some()
+                && (server.pod.iter().flat_map(|pod| &pod.spec))
+                    .any(|pod| pod::mounts_claim(pod, &claim.name_any()))
+        })?;
+        let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
+        let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+        let mut fix = format!(
+            "# keep the volume, even if its claim is deleted\n{} patch pv {volume} -p '{retain}'",
+            view.plain_kubectl()
+        );
+        if view.servers.len() > 2 {
+            let replace = commented_out(&view.kubectl(&format!("delete pod {}", server.name)));
+            fix += &format!(
+                "\n# then, while all other servers work: this server gets a new volume, \
+                 and copies its data from them\n{replace}"
+            );
+        }
+        Some((claim.name_any(), fix))
+    })
+}
+
+/// Returns the fix for a Pod that no node accepts, since each has a server already.
+fn find_node(view: &ClusterView) -> String {
+    // With fewer replicas, Kubernetes removes the last servers. Without a leader, their data may be
+    // needed.
+    let are_last = view
+        .servers
+        .is_sorted_by_key(|server| server.node.is_none());
+    if !are_last || !view.accepts_writes() {
+        return "add a node. Do not reduce the number of replicas, since that could remove a \
+            server that Consul needs"
+            .to_owned();
+    }
+    if !zones::prefers_spread(&view.objects.pod_spec, zones::HOST) {
+        return "add a node, or reduce the number of replicas. To let servers share a node: first \
+            reduce the replicas until no Pod is pending, then remove the required podAntiAffinity \
+            or apply deploy/components/one-node, and then increase the replicas again"
+            .to_owned();
+    }
+    // deploy/components/one-node lets servers share nodes, but a rule in the object forbids it.
+    // Such a rule comes from an earlier patch, and `kubectl apply` does not remove it.
+    let affinity =
+        json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
+    // The rule of the Pods that run also keeps new Pods away. So first replace these Pods.
+    let steps = [
+        "# add a node, or let servers share a node".to_owned(),
+        view.scale(view.names(|server| server.node.is_some()).len()),
+        view.patch_pods(&json!({"spec": {"affinity": affinity}})),
+        view.kubectl(&format!("rollout status {}", view.object())),
+        view.scale(view.servers.len()),
+    ];
+    steps.join("\n")
+}
+
+fn why_no_volume(view: &ClusterView) -> (String, String) {
+    let unknown = (
+        "no volume was created for the PersistentVolumeClaim".to_owned(),
+        view.kubectl("describe pvc"),
+    );
+    let Some(classes) = view.objects.storage_classes.get() else {
+        return unknown;
+    };
+    let has_default = classes.iter().any(|class| {
+        class
+            .annotations()
+            .get(DEFAULT_CLASS)
+            .is_some_and(|value| value == "true")
+    });
+    let claims = view
+        .objects
+        .stateful_set
+        .volume_claim_templates
+        .iter()
+        .flatten();
+    let mut wanted = claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
+    let missing = wanted.find(|wanted| match wanted {
+        // With an empty name, a person creates the volume.
+        Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
+        None => !has_default,
+    });
+    let Some(missing) = missing else {
+        return unknown;
+    };
+    let names: Vec<_> = classes.iter().map(ResourceExt::name_any).collect();
+    let existing = format!("Existing StorageClasses: {}", names.join(", "));
+    if let Some(name) = missing {
+        return (
+            format!("StorageClass {name} does not exist. {existing}"),
+            "create this StorageClass, since a PersistentVolumeClaim cannot change to another one"
+                .to_owned(),
+        );
+    }
+    let name = names.first().map_or("NAME", String::as_str);
+    let fix = format!(
+        "{} annotate storageclass {name} {DEFAULT_CLASS}=true --overwrite",
+        view.plain_kubectl()
+    );
+    (format!("no StorageClass is the default. {existing}"), fix)
+}
+
+fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
+    if server.pod.is_none() {
+        // Kubernetes reports the cause only for the first missing Pod.
+        let mut causes = view
+            .objects
+            .events
+            .seen()
+            .iter()
+            .filter_map(|event| event.message.as_ref()?.split_once("failed error: "));
+        if let Some((_, cause)) = causes.next_back() {
+            return Some(format!("the Pod cannot be created: {cause}"));
+        }
+        // Kubernetes may be creating the Pods one after the other at this moment.
+        let is_missing = view.changing().is_empty();
+        return is_missing.then(|| "the Pod does not exist".to_owned());
+    }
+    // A new Pod can wait for its volume, or for a Secret that another Pod creates.
+    let is_new = view.has_changed(server);
+    if matches!(server.state, PodState::Unscheduled(_)) && !is_new {
+        return Some(server.state.text().to_owned());
+    }
+    let status = server.pod.as_ref()?.status.as_ref()?;
+    let mut containers = status
+        .init_container_statuses
+        .iter()
+        .chain(&status.container_statuses)
+        .flatten();
+    containers.find_map(|container| why_waiting(view, container, server, is_new))
+}
+
+fn why_waiting(
+    view: &ClusterView,
+    container: &ContainerStatus,
+    server: &Server,
+    is_new: bool,
+) -> Option<String> {
+    let state = container.state.as_ref()?;
+    // Between two crashes, a container can also stay as it ended.
+    let ended = state.terminated.as_ref();
+    let ended = ended.filter(|ended| ended.exit_code != 0 && container.restart_count > 0);
+    let waiting = state.waiting.clone().unwrap_or_default();
+    let reason = waiting
+        .reason
+        .as_deref()
+        .or(ended.map(|_| "CrashLoopBackOff"))?;
+    if STARTING.contains(&reason) {
+        // These reasons are normal during a start. But a container can also have one of them
+        // because a Secret or a ConfigMap is missing.
+        let said = server.events.seen().last()?.message.as_deref()?;
+        return (said.contains("\" not found") && !is_new).then(|| said.to_owned());
+    }
+    // How the last container ended does not say why the next one cannot be created.
+    let last = ended
+        .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
+        .filter(|_| reason == "CrashLoopBackOff");
+    let code = last
+        .map(|last| format!(" (exit code {})", last.exit_code))
+        .unwrap_or_default();
+    let log = server.log.seen().iter().map(|line| line.text.as_str());
+    let texts = [
+        last.and_then(|last| last.message.as_deref().map(without_secrets)),
+        last.filter(|_| container.name == view.objects.container.name)
+            .map(|_| log.collect::<Vec<_>>().join("\n")),
+        waiting.message.clone(),
+    ];
+    let text = texts
+        .into_iter()
+        .flatten()
+        .find(|text| !text.trim().is_empty())
+        .unwrap_or_default();
+    let last_lines = last_words(&text);
+    Some(format!(
+        "container {} is in {reason}{code}: {last_lines}",
+        container.name
+    ))
+}
+
+pub fn not_deleted(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let late = view
+            .now
+            .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
+        let node = server.node.as_deref()?;
+        // With this taint, Kubernetes releases the node's volumes at once. After `kubectl delete
+        // --force`, the release takes six minutes.
+        let taint = format!(
+            "{} taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+            view.plain_kubectl()
+        );
+        let fix = commented_out(&format!(
+            "# only if this node is switched off. Remove the taint when the node returns\n{taint}"
+        ));
+        (late > LASTING).then(|| {
+            (
+                format!(
+                    "stuck for {} min, since its node does not respond",
+                    late.as_mins()
+                ),
+                fix,
+            )
+        })
+    })
+}
+
+pub fn not_ready(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let pod = server
+            .pod
+            .as_ref()
+            .filter(|pod| !pod::is_terminating(pod))?;
+        if why_not_running(view, server).is_some() {
+            return None;
+        }
+        let waited = view.now.duration_since(not_ready_since(pod)?);
+        let event = server.events.seen().last();
+        let event = event.and_then(|event| {
+            Some(format!(
+                "{}: {}",
+                event.reason.as_ref()?,
+                event.message.as_ref()?
+            ))
+        });
+        let why = server.probe.clone().or(event).unwrap_or_default();
+        (waited > LASTING).then(|| {
+            (
+                format!("not ready for {} min. {why}", waited.as_mins()),
+                view.logs(&server.name),
+            )
+        })
+    })
+}
+
+pub fn unprotected(view: &ClusterView) -> Option<Finding> {
+    let reason = Reason::ConfigurationUnclear.to_string();
+    view.each("pod", |server| {
+        let mut events = server.events.seen().iter();
+        let event = events.rfind(|event| event.reason.as_ref() == Some(&reason));
+        // The container may have restarted since the Event, with a repaired configuration.
+        let is_unprotected = server.is_unprotected.unwrap_or(event.is_some());
+        let why = event.and_then(|event| event.message.clone());
+        let logs = format!(
+            "logs {} -c {} | grep {reason}",
+            server.name, view.objects.container.name
+        );
+        is_unprotected.then(|| (why.unwrap_or_default(), view.kubectl(&logs)))
+    })
+}
+
+/// Whether convene waits for this reason before it starts the agent. Its last Event says so.
+fn waits_because(server: &Server, reason: Reason) -> bool {
+    let last = server.events.seen().iter().rfind(|event| {
+        event
+            .source
+            .iter()
+            .any(|source| source.component.as_deref() == Some("convene"))
+    });
+    server.agent.get().is_none()
+        && last.is_some_and(|event| event.reason == Some(reason.to_string()))
+}
+
+pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
+    let empty = view.names(|server| waits_because(server, Reason::ClusterMarkerExists));
+    if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
+        return None;
+    }
+    let marker = marker_name(&view.name);
+    let fix = format!(
+        "# bring back the volumes that have the data of the cluster\n\
+         # only if the data is permanently lost. This ConfigMap says that a cluster exists. \
+         Without it, a new cluster forms, and you can restore a snapshot there\n\
+         # {}",
+        view.kubectl(&format!("delete configmap {marker}"))
+    );
+    Some(Finding::new(format!("configmap/{marker}"), "", fix))
+}
+
+pub fn same_node(view: &ClusterView) -> Option<Finding> {
+    let (node, servers) = zones::crowded(view, |server| server.node.as_ref())?;
+    let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {
+        move_server(view, &servers)
+    } else {
+        view.patch_pods(&json!({"spec": {"affinity": prefer_other_hosts(view)}}))
+    };
+    let fix = view.chart_value_or(
+        "remove server.affinity. By default, the chart keeps servers on different nodes",
+        fix,
+    );
+    Some(Finding::new(
+        format!("node/{node}"),
+        servers.join(" and "),
+        fix,
+    ))
+}
+
+/// Returns a rule that spreads the servers over nodes. It cannot block a Pod if there are more
+/// servers than nodes. And it leaves the spreading over zones to Kubernetes, unlike a constraint.
+fn prefer_other_hosts(view: &ClusterView) -> Value {
+    let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
+    let rules = affinity.pod_anti_affinity.unwrap_or_default();
+    let term =
+        json!({"topologyKey": zones::HOST, "labelSelector": view.objects.stateful_set.selector});
+    // A patch replaces the whole list.
+    let mut preferred = rules
+        .preferred_during_scheduling_ignored_during_execution
+        .map_or_else(Vec::new, |rules| {
+            rules.iter().map(|rule| json!(rule)).collect()
+        });
+    preferred.push(json!({"weight": 100, "podAffinityTerm": term}));
+    json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}})
+}
+
+/// Returns the command after which Kubernetes chooses a node again for one of these servers. The
+/// manifest already spreads the servers, but nothing moves a Pod that runs.
+fn move_server(view: &ClusterView, servers: &[&str]) -> String {
+    let follower = servers.iter().rfind(|name| {
+        view.server(name)
+            .is_some_and(|server| view.role(server) != RaftRole::Leader)
+    });
+    let name = follower.copied().unwrap_or_default();
+    let delete = view.kubectl(&format!("delete pod {name}"));
+    if !view.objects.keeps_data() {
+        return commented_out(&format!(
+            "# first save a snapshot: the server loses its data with its Pod\n{delete}"
+        ));
+    }
+    format!(
+        "# Kubernetes starts this server again on another node, if there is one and the volume \
+         can move there\n{delete}"
+    )
+}
+
+pub fn sidecar(view: &ClusterView) -> Option<Finding> {
+    // Search the init containers too, since Kubernetes can run a sidecar as an init container.
+    let pods = view
+        .servers
+        .iter()
+        .filter_map(|server| server.pod.as_ref()?.spec.as_ref());
+    let mut containers = pods.flat_map(|pod| {
+        pod.containers
+            .iter()
+            .chain(pod.init_containers.iter().flatten())
+    });
+    let (name, annotation, value) = containers
+        .find_map(|container| SIDECARS.iter().find(|(name, ..)| container.name == *name))?;
+    let patch = view.patch_pods(&json!({"metadata": {"annotations": {*annotation: value}}}));
+    let fix = view.chart_value_or(
+        &format!("server.annotations: '{annotation}: \"{value}\"'"),
+        patch,
+    );
+    Some(view.finding(format!("its container is {name}"), fix))
+}

@@ -1,0 +1,234 @@
+//! Checks of the Services by which the servers find and reach each other.
+
+use super::check::Finding;
+use super::manifests::{has_quorum, needs_leader, selects};
+use super::setup::{self, Setup};
+use crate::cluster::objects::words;
+use crate::cluster::{ClusterView, Server};
+use convene_consul::source::Source;
+use convene_kubernetes::pod::{REACHABLE, addresses, is_terminating};
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt;
+use serde_json::json;
+
+fn shows_not_ready(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.publish_not_ready_addresses)
+        == Some(true)
+}
+
+fn is_headless(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
+}
+
+/// Returns the Service that gives a server an address of its own. For a server without convene, it
+/// does not if it selects the label that convene sets, or if the server advertises its Pod.
+fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
+    let service = server.service.get()?.as_ref()?;
+    let Some(pod) = &server.pod else {
+        return Some(service);
+    };
+    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
+    let is_unused = if selector.any(|labels| labels.contains_key(REACHABLE)) {
+        !pod.labels().contains_key(REACHABLE)
+    } else {
+        let advertised = server.addresses.first();
+        Setup::of(&view.objects) == Setup::Plain
+            && server.agent.get().is_some()
+            && advertised.is_some_and(|address| addresses(pod).contains(address))
+    };
+    (!is_unused).then_some(service)
+}
+
+/// Whether the address of each server stays the same when the server restarts.
+pub fn keep_addresses(view: &ClusterView) -> bool {
+    view.servers
+        .iter()
+        .all(|server| own_service(view, server).is_some())
+}
+
+/// How the servers depend on a Service to find each other.
+enum Lookup {
+    /// The manifest names this Service.
+    Named(String),
+    /// The manifest leaves it to a default, a variable or a file. These usually mean the
+    /// StatefulSet's own Service.
+    Likely,
+    /// The servers ask the Kubernetes API or a cloud, or have names of no Service.
+    Elsewhere,
+}
+
+fn lookup(view: &ClusterView) -> Lookup {
+    let sources = setup::sources(&view.objects);
+    let own = view.objects.stateful_set.service_name.as_deref();
+    let services = view.objects.services.seen();
+    // A Service of other Pods can lead to another StatefulSet of the same cluster.
+    let labels = view.objects.pod_labels();
+    let is_service = |name: &&str| {
+        own == Some(*name)
+            || services
+                .iter()
+                .filter(|service| service.name_any() == *name)
+                .flat_map(|service| &service.spec)
+                .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
+    };
+    let names = sources
+        .iter()
+        .filter(|source| !source.contains('=') && !matches!(source.parse(), Ok(Source::Pods(_))))
+        .flat_map(|source| {
+            let hosts = ["dns:", "srv:", "static:"]
+                .iter()
+                .find_map(|kind| source.strip_prefix(kind));
+            hosts.unwrap_or(source).split(',')
+        });
+    // A name is `[POD.]SERVICE[.NAMESPACE…]`. That of an SRV record begins with a port and a protocol.
+    let mut named = names.filter_map(|name| {
+        name.split(['.', ':'])
+            .find(|label| !label.starts_with('_') && view.server(label).is_none())
+    });
+    if let Some(name) = named.find(is_service) {
+        return Lookup::Named(name.to_owned());
+    }
+    let is_default = |source: &String| source == "statefulset" || source.contains('$');
+    if sources.is_empty() || sources.iter().any(is_default) {
+        Lookup::Likely
+    } else {
+        Lookup::Elsewhere
+    }
+}
+
+pub fn headless_service(view: &ClusterView) -> Option<Finding> {
+    let objects = &view.objects;
+    let own = objects.stateful_set.service_name.as_deref();
+    let lookup = lookup(view);
+    let name = match &lookup {
+        _ if !has_quorum(view) => return None,
+        Lookup::Named(name) => name,
+        Lookup::Likely => own?,
+        Lookup::Elsewhere => return None,
+    };
+    let service = if own == Some(name) {
+        objects.headless.get()?.as_ref()
+    } else {
+        let mut services = objects.services.seen().iter();
+        services.find(|service| service.name_any() == name)
+    };
+    let headless = format!(
+        "with clusterIP: None, publishNotReadyAddresses: true, and the selector {}",
+        objects.selector()
+    );
+    let (details, fix) = match service {
+        None => (
+            "this Service does not exist",
+            format!("create this Service, {headless}"),
+        ),
+        Some(service)
+            if shows_not_ready(service) || !needs_leader(&objects.container.readiness_probe) =>
+        {
+            return None;
+        }
+        Some(service) if is_headless(service) => (
+            "",
+            format!(
+                "# if applications use this Service, first give them one of their own\n{}",
+                view.publish_not_ready(name)
+            ),
+        ),
+        // Applications use such a Service, and it must not send them to servers that are not ready.
+        Some(_) if matches!(lookup, Lookup::Named(_)) => (
+            "this Service is not headless, and leads only to servers that are ready",
+            format!(
+                "leave this Service to your applications. Create another one, {headless}, and let \
+                 the servers join its name"
+            ),
+        ),
+        Some(_) => return None,
+    };
+    Some(Finding::new(format!("service/{name}"), details, fix))
+}
+
+pub fn server_service(view: &ClusterView) -> Option<Finding> {
+    view.each("service", |server| {
+        let (service, pod) = (own_service(view, server)?, server.pod.as_ref()?);
+        // Ignore a Pod that is being deleted, since a server removes itself from its Service before
+        // it stops.
+        if !selects(&service.spec.as_ref()?.selector, pod.labels()) && !is_terminating(pod) {
+            let show = view.kubectl(&format!(
+                "get service,pod {} --show-labels -o wide",
+                server.name
+            ));
+            let fix = format!(
+                "# correct the selector. If you use namePrefix of kustomize, use a namespace \
+                 instead\n{show}"
+            );
+            let details = "the Service's selector does not match the labels of the server's Pod";
+            return Some((details.to_owned(), fix));
+        }
+        let details = "the Service hides a server that is not ready, but a server becomes ready \
+                       only if the other servers can reach it";
+        (!shows_not_ready(service))
+            .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
+    })
+}
+
+pub fn server_address(view: &ClusterView) -> Option<Finding> {
+    let servers =
+        view.names(|server| server.service.get().is_some() && own_service(view, server).is_none());
+    if servers.is_empty() || !has_quorum(view) {
+        return None;
+    }
+    let fix = match Setup::of(&view.objects) {
+        Setup::Plain => add_convene(view),
+        _ if view.is_hashicorps_chart() => {
+            "create the Services and the Role: docs/install.md#hashicorps-chart".to_owned()
+        }
+        _ if servers.len() < view.servers.len() => {
+            "give each of these servers a Service with the name of its Pod, as the other servers \
+             have"
+                .to_owned()
+        }
+        // convene lets such a server leave the cluster, and join again at its new address.
+        _ if setup::convene_stops(&view.objects) => return None,
+        _ => "add convene leave as the preStop hook, as in \
+              deploy/examples/init-container-selector.yaml"
+            .to_owned(),
+    };
+    let objects: Vec<_> = servers.iter().map(|name| format!("pod/{name}")).collect();
+    Some(Finding::new(objects.join(" "), "", fix))
+}
+
+fn add_convene(view: &ClusterView) -> String {
+    // Older versions of HashiCorp's chart start Consul without the image's entrypoint. But that
+    // entrypoint starts convene.
+    let is_old = words(&view.objects.container).contains("exec /bin/consul agent");
+    let upgrade = if is_old {
+        ". First upgrade the chart to 0.33.0 or newer"
+    } else {
+        ""
+    };
+    view.chart_value_or(
+        &format!(
+            "set server.image to an image that contains convene, as in \
+            docs/install.md#hashicorps-chart{upgrade}"
+        ),
+        "run the servers with convene, and give each a Service: \
+         docs/install.md#your-own-statefulset"
+            .to_owned(),
+    )
+}
+
+pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
+    let hook = setup::pre_stop(&view.objects)?;
+    let leaves = hook.contains("consul leave") && keep_addresses(view) && has_quorum(view);
+    let fix = if Setup::of(&view.objects).ends_early() {
+        "replace consul leave by convene leave, as in \
+         deploy/examples/init-container-selector.yaml"
+            .to_owned()
+    } else {
+        view.patch_container("lifecycle", &json!({"preStop": null}))
+    };
+    leaves.then(|| view.finding("", fix))
+}

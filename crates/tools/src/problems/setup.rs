@@ -1,0 +1,232 @@
+//! How a StatefulSet uses convene, and checks of that.
+
+use super::check::Finding;
+use crate::cluster::objects::{Objects, image, words};
+use crate::cluster::{ClusterView, Settings};
+use convene_consul::agent_config::parse_bool;
+use convene_consul::entrypoint::ignored_in;
+use k8s_openapi::api::core::v1::Container;
+use std::path::Path;
+
+/// The variables from which convene takes its token.
+const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
+
+/// How convene starts the servers, as far as the manifest shows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setup {
+    /// The manifest does not show convene.
+    Plain,
+    /// `convene run`, which also stops the agent.
+    Run,
+    /// `convene run --exec`.
+    Exec,
+    /// `convene init`.
+    Init,
+}
+
+impl Setup {
+    pub fn of(objects: &Objects) -> Self {
+        let container = &objects.container;
+        let arguments = arguments(container);
+        if calls(&arguments, "run") {
+            let is_exec = arguments.iter().any(|word| word == "--exec")
+                || variable(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
+            return if is_exec { Self::Exec } else { Self::Run };
+        }
+        if init_container(objects).is_some() {
+            return Self::Init;
+        }
+        // In this image, the entrypoint is convene.
+        let uses_entrypoint =
+            container.command.is_none() || words(container).contains("docker-entrypoint.sh");
+        if image(container).0 == "consul-convene" && uses_entrypoint {
+            return Self::Run;
+        }
+        Self::Plain
+    }
+
+    /// Whether convene ends before the agent starts. Then it answers no HTTP probes, and needs a
+    /// preStop hook.
+    pub fn ends_early(self) -> bool {
+        matches!(self, Self::Exec | Self::Init)
+    }
+}
+
+/// Returns the words of a container's command, which may be a script.
+fn arguments(container: &Container) -> Vec<String> {
+    split(&words(container))
+}
+
+fn split(command: &str) -> Vec<String> {
+    command
+        .replace(['"', '\'', '\\'], "")
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
+}
+
+fn calls(words: &[String], subcommand: &str) -> bool {
+    words.windows(2).any(|pair| {
+        matches!(pair, [program, word] if Path::new(program).ends_with("convene") && word == subcommand)
+    })
+}
+
+/// Returns the container of `convene init`. convene's own image needs no program in its command.
+fn init_container(objects: &Objects) -> Option<&Container> {
+    let mut containers = objects.pod_spec.init_containers.iter().flatten();
+    containers.find(|container| {
+        let words = arguments(container);
+        let has = |wanted: &str| words.iter().any(|word| word == wanted);
+        calls(&words, "init")
+            || words.first().is_some_and(|word| word == "init") && has("--") && has("agent")
+    })
+}
+
+fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
+    let mut variables = container.env.iter().flatten();
+    let variable = variables.rfind(|variable| variable.name == name)?;
+    // Name a value from another object as a command would, so that it counts as a variable there.
+    let unknown = variable.value_from.as_ref().map(|_| "$VALUE");
+    variable.value.as_deref().or(unknown)
+}
+
+/// Returns the values of a flag, such as `retry-join`.
+fn values(container: &Container, flag: &str) -> Vec<String> {
+    let words = arguments(container);
+    let mut values = Vec::new();
+    for (at, word) in words
+        .iter()
+        .enumerate()
+        .filter(|(_, word)| word.starts_with('-'))
+    {
+        match word.trim_start_matches('-').split_once('=') {
+            Some((name, value)) if name == flag => values.push(value.to_owned()),
+            None if word.trim_start_matches('-') == flag => {
+                values.extend(words.get(at + 1).cloned());
+            }
+            _ => {}
+        }
+    }
+    values
+}
+
+/// Returns the values of one of convene's flags, or else of its variable.
+pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
+    let container = init_container(objects).unwrap_or(&objects.container);
+    let given = values(container, flag);
+    if !given.is_empty() {
+        return given;
+    }
+    let name = format!("CONVENE_{}", flag.to_uppercase());
+    let listed = variable(container, &name).unwrap_or_default().split(';');
+    listed
+        .filter(|value| !value.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns where the manifest tells a server to look for the others. Empty if only a file or a
+/// default says that.
+pub fn sources(objects: &Objects) -> Vec<String> {
+    let mut sources = option(objects, "discover");
+    if sources.is_empty() {
+        sources.extend(values(&objects.container, "retry-join"));
+        sources.extend(values(&objects.container, "join"));
+    }
+    sources
+}
+
+/// Whether convene decides what a server does when its Pod stops.
+pub fn convene_stops(objects: &Objects) -> bool {
+    match Setup::of(objects) {
+        Setup::Plain => false,
+        Setup::Run => true,
+        // A script of the user's may call `convene leave`.
+        Setup::Exec | Setup::Init => pre_stop(objects)
+            .is_some_and(|hook| calls(&split(&hook), "leave") || hook.ends_with(".sh")),
+    }
+}
+
+/// Returns the command of the preStop hook, in one line.
+pub fn pre_stop(objects: &Objects) -> Option<String> {
+    let hook = objects.container.lifecycle.as_ref()?.pre_stop.as_ref()?;
+    Some(hook.exec.as_ref()?.command.as_ref()?.join(" "))
+}
+
+/// Returns the names of Consul's variables that `envFrom` may have set. `None` if they are unknown.
+fn inherited(view: &ClusterView) -> Option<&[String]> {
+    if view.objects.container.env_from.iter().flatten().count() == 0 {
+        return Some(&[]);
+    }
+    let disk = view.servers.iter().find_map(|server| server.disk.get())?;
+    Some(&disk.variables)
+}
+
+pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
+    let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
+    // No command does this, since a rollout with other settings can split the cluster.
+    let fix = "remove these variables, or write their settings as flags or into a configuration \
+               file. The servers do not have these settings yet: another datacenter or data \
+               directory would break the cluster, and ACLs, TLS and gossip encryption need several \
+               steps";
+    (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
+}
+
+pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
+    let replicas = view.servers.len();
+    if Setup::of(&view.objects) != Setup::Init || replicas < 2 {
+        return None;
+    }
+    // Read the command as it is, which keeps the text of `-hcl` whole, and also as a script.
+    let container = &view.objects.container;
+    let whole = container.command.iter().chain(&container.args).flatten();
+    let script = arguments(container);
+    let is_set = Settings::read(whole.map(String::as_str), []).bootstraps_alone
+        || Settings::read(script.iter().map(String::as_str), []).bootstraps_alone;
+    let fix = format!(
+        "# remove -bootstrap and -bootstrap-expect=1 from both containers, also in your manifest. \
+         Give convene init --expect={replicas} instead\n{}",
+        view.kubectl(&format!("edit {}", view.object()))
+    );
+    is_set.then(|| view.finding("", fix))
+}
+
+pub fn token_missing(view: &ClusterView) -> Option<Finding> {
+    let (objects, container) = (&view.objects, &view.objects.container);
+    // In HashiCorp's chart, convene reads the chart's own token.
+    if Setup::of(objects) == Setup::Plain || view.is_hashicorps_chart() || view.servers.len() < 2 {
+        return None;
+    }
+    view.agents().find(|(server, agent)| {
+        let denies = agent
+            .tuning
+            .as_ref()
+            .map_or(agent.is_denied, |tuning| !tuning.is_open);
+        denies && !server.settings.has_default_token
+    })?;
+    let inherited = inherited(view)?;
+    let scripts = format!(
+        "{} {}",
+        words(container),
+        pre_stop(objects).unwrap_or_default()
+    );
+    let has_token = TOKENS.iter().any(|name| {
+        variable(container, name).is_some_and(|value| !value.is_empty())
+            || inherited.iter().any(|other| other == name)
+            || scripts.contains(name)
+    });
+    let details = "without operator:write, a leader cannot transfer its leadership and so leaves \
+                   last, and convene cannot remove the Raft peer of a lost server\n\
+                   without operator:read, convene cannot see whether a server votes\n\
+                   without agent:write, convene cannot make a server join the others again";
+    let containers = match init_container(objects) {
+        Some(init) => format!("the containers {} and {}", container.name, init.name),
+        None => format!("the container {}", container.name),
+    };
+    let fix = format!(
+        "create a token with the rules of deploy/policies/server.hcl, for the names of your \
+         servers. Keep it in a Secret, and set CONSUL_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN in \
+         {containers}: docs/how-it-works.md#tokens"
+    );
+    (!has_token).then(|| view.finding(details, fix))
+}

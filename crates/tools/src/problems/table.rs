@@ -1,0 +1,206 @@
+//! The table of all problems.
+
+use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
+use super::{
+    agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods, services,
+    setup, zones,
+};
+use crate::cluster::ClusterView;
+
+macro_rules! checks {
+    ($($reason:ident $severity:ident $kind:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
+        /// All checks, the most urgent first.
+        pub const CHECKS: &[Check] = &[$(Check {
+            reason: stringify!($reason),
+            severity: Severity::$severity,
+            kind: Kind::$kind,
+            description: $description,
+            needs: &[$(Need::$need),*],
+            find: $find,
+        },)+];
+    };
+}
+
+checks! {
+    TwoClusters Error Outage [Agents] agents::two_clusters,
+        "The servers belong to different clusters.";
+    DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
+        "A server's disk is full, so it can neither vote nor save a write.";
+    OutOfMemory Error Cause [] crashes::out_of_memory,
+        "The kernel has killed a server, since it needed more memory than it may have.";
+    CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
+        "The servers do not accept each other's certificates.";
+    ServerPortClosed Error Cause [Logs] diagnosis::server_port_closed,
+        "The servers run, but cannot connect to each other's server port.";
+    DataNotReadable Error Cause [Logs] diagnosis::data_not_readable,
+        "The agent may not open its own data, so it does not start.";
+    ProbeKillsServers Error Cause [Events] diagnosis::probe_kills_servers,
+        "Kubernetes restarts servers that work, since their liveness probe fails.";
+    VolumesOnOneNode Error Cause [Volumes] diagnosis::volumes_on_one_node,
+        "The volumes of several servers belong to one node, but the servers may not share a node.";
+    DataDiverged Error Cause [Agents] diagnosis::data_diverged,
+        "A server has data that the leader lacks. This happens if old disks return after a recovery.";
+    QuorumLost Error Outage [Agents] agents::quorum_lost,
+        "So few voters answer that they cannot elect a leader.";
+    NoLeader Error Outage [Agents] agents::no_leader,
+        "The servers have no common leader, so Consul accepts no writes: they start, an election \
+         is in progress, or they cannot reach each other.";
+    NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
+        "The servers answer, but none of them has ever been part of a cluster.";
+    WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
+        "The servers are configured for different datacenters, so they do not join each other.";
+    GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
+        "The servers have different gossip keys, so they do not join each other.";
+    SameNodeId Error Cause [Logs] logs::same_node_id,
+        "Two servers have the same node ID, so they do not join.";
+    TokenUnknown Error Related [Logs] logs::token_unknown,
+        "Consul does not know the ACL token that its servers use.";
+    VolumesEmpty Error Outage [Events] pods::volumes_empty,
+        "All volumes are empty, although a cluster had already formed. So the servers wait, and \
+         do not form a new cluster.";
+    PodNotRunning Error Cause [Events] pods::not_running,
+        "A server's Pod is missing, or does not start.";
+    PodNotDeleted Error Cause [] pods::not_deleted,
+        "A server's Pod is stuck while it terminates, so Kubernetes cannot start the new Pod.";
+    PodNotReady Error Related [] pods::not_ready,
+        "A server has been unready for over a minute, which is longer than a normal start.";
+    ProbePort Error Related [] manifests::probe_port,
+        "The probes use a port that `convene run` does not open.";
+    ServerService Error Related [Services] services::server_service,
+        "A server cannot be reached through its own Service.";
+    BootstrapForced Error Related [] setup::bootstrap_flag,
+        "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
+         override. A server with an empty disk would form a second cluster, so it cannot start.";
+    DataNotPersistent Error Related [] manifests::data_beside_volume,
+        "The servers have persistent volumes, but keep their data elsewhere. They lose it when \
+         their Pods are deleted.";
+    OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
+        "Consul's API can be reached from outside of the Kubernetes cluster, without a token.";
+    DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
+        "A server's disk is nearly full. A server with a full disk stops working.";
+    AuthorityEnds Warning Later [Files] diagnosis::authority_ends,
+        "The certificate authority ends within 90 days. Then the servers refuse each other.";
+    UpdatesPaused Warning Later [] manifests::updates_paused,
+        "A rescue has left the update strategy at `OnDelete`, so a rollout replaces no Pod.";
+    Unprotected Warning Related [Events] pods::unprotected,
+        "convene could not read a server's settings. So it started the agent unchanged, and does \
+         not protect this server when it starts or stops.";
+    VariableIgnored Warning Related [Variables] setup::variable_ignored,
+        "Variables have no effect, since only the entrypoint of Consul's image reads them, and \
+         the container's command goes around it.";
+    TokenMissing Warning Later [Token, Variables] setup::token_missing,
+        "Consul has ACLs, but convene has no token. Servers still start and leave, but with less \
+         protection.";
+    HeadlessService Warning Related [Services] services::headless_service,
+        "The servers cannot find each other through their Service before they are ready.";
+    ReadinessProbe Warning Later [] manifests::readiness_probe,
+        "During a rollout, Kubernetes restarts a server before the previous one votes again.";
+    HostNetworkDns Warning Related [] manifests::host_network_dns,
+        "Servers with `hostNetwork` cannot resolve the names of Services.";
+    OrderedStart Warning Related [] manifests::ordered_start,
+        "Kubernetes starts the servers one after another, but the first one cannot become ready \
+         without the others.";
+    LivenessProbe Warning Related [] manifests::liveness_probe,
+        "The liveness probe fails without a leader, so Kubernetes restarts the servers before \
+         they can elect one.";
+    Sidecar Warning Related [] pods::sidecar,
+        "A service mesh accepts connections for a server even if it does not run, so the other \
+         servers wait in vain for an answer.";
+    DeadVoter Warning Later [Token] agents::dead_voter,
+        "A server is permanently lost, but Consul still counts this server as a voter.";
+    VoterMissing Warning Later [Token] agents::voter_missing,
+        "Some servers of the StatefulSet do not vote.";
+    EvenServers Warning Later [] manifests::even_servers,
+        "The number of servers is even, so one of them adds no safety: four servers survive one \
+         failure, just like three.";
+    DataNotPersistent Warning Related [] manifests::data_not_persistent,
+        "The servers lose their data when their Pods are deleted.";
+    ClaimsDeleted Warning Later [] manifests::claims_deleted,
+        "Kubernetes deletes the volumes when the StatefulSet is scaled down or deleted.";
+    ClaimTerminating Warning Related [Claims] pods::claim_terminating,
+        "Somebody has deleted the PersistentVolumeClaim of a running server, which loses its data \
+         when its Pod stops.";
+    SameNode Warning Later [] pods::same_node,
+        "Too many servers run on one node: if that node fails, the cluster loses its quorum.";
+    SameZone Warning Related [Nodes] zones::same_zone,
+        "Most servers run in one zone, although there are others: if that zone fails, the cluster \
+         loses its quorum.";
+    ServerAddress Warning Later [Services] services::server_address,
+        "A server gets a new address at each restart, which changes the Raft membership.";
+    AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
+        "Consul's autopilot can remove a server from the cluster while that server only restarts.";
+    GossipKeyDiffers Warning Later [Logs] logs::clients_gossip_key,
+        "Clients have another gossip key than the servers, so they cannot join.";
+    WritesFail Warning Later [Token] agents::writes_fail,
+        "With this version of Consul, some writes of applications fail with the status 500.";
+    LocksWithClients Warning Later [Token] agents::locks_with_clients,
+        "Applications still lose their locks when a server restarts slowly: the servers' \
+         `suspicion_mult` has no effect while clients are members too.";
+    PreStopLeave Warning Later [] services::pre_stop_leave,
+        "A server leaves the cluster at each restart, although its address stays the same.";
+    DisruptionBudget Warning Later [Budgets] manifests::disruption_budget,
+        "When nodes are drained, too many servers can stop at once, or no server can stop at all.";
+    BackupOverdue Warning Later [Backups] backups::backup_overdue,
+        "Backups have stopped, so a restore would lose everything since the last backup.";
+    OpenApi Warning Later [Token, Services] exposure::open_to_some_networks,
+        "A load balancer lets some networks outside of the Kubernetes cluster use Consul's API \
+         without a token.";
+    NotSynced Warning Later [AllPods] applications::not_synced,
+        "Pods with annotations for Consul run on nodes without `convene sync`.";
+    CpuLimit Warning Later [] manifests::cpu_limit,
+        "A low CPU limit throttles the leader, which then loses its leadership.";
+}
+
+#[derive(Debug, Default)]
+pub struct Report {
+    pub findings: Vec<(&'static Check, Finding)>,
+    /// Why checks have no answer, each reason once.
+    pub not_checked: Vec<String>,
+}
+
+pub fn examine(view: &ClusterView) -> Report {
+    let mut report = Report::default();
+    for check in CHECKS {
+        match check.run(view) {
+            Verdict::No => {}
+            Verdict::Yes(finding) => report.findings.push((check, finding)),
+            Verdict::Unknown(reasons) => report.not_checked.extend(reasons),
+        }
+    }
+    let changing = view.changing().join(", ");
+    if !changing.is_empty() {
+        report.not_checked.push(format!(
+            "{changing} started or failed less than a minute ago: run this again in a minute"
+        ));
+    }
+    report.not_checked.sort();
+    report.not_checked.dedup();
+    let findings = &mut report.findings;
+    // During an outage, advice for later only distracts.
+    if findings.iter().any(|(check, _)| check.kind == Kind::Outage) {
+        findings.retain(|(check, _)| check.kind != Kind::Later);
+    }
+    // While there are two clusters, each restart can destroy data.
+    if findings
+        .iter()
+        .any(|(check, _)| check.reason == "TwoClusters")
+    {
+        findings.truncate(1);
+    }
+    report
+}
+
+/// Runs only the check with this reason.
+pub fn is_found(view: &ClusterView, reason: &str) -> bool {
+    CHECKS
+        .iter()
+        .any(|check| check.reason == reason && (check.find)(view).is_some())
+}
+
+/// Returns the findings that keep a server from working, whatever the time.
+pub fn causes(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
+    let mut findings = examine(view).findings;
+    // Empty volumes are an outage and its cause at once.
+    findings.retain(|(check, _)| check.kind == Kind::Cause || check.reason == "VolumesEmpty");
+    findings
+}

@@ -1,0 +1,240 @@
+//! Tries the checks on the manifests of `deploy/examples`, and on what people change in them.
+
+use super::{acls, agents, disk, findings, manifests, reasons, running, set_variable, typed};
+use crate::cluster::ClusterView;
+use serde_json::{Value, json};
+
+const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
+const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
+
+/// Texts of a manifest, each with its replacement.
+type Changes<'a> = &'a [(&'a str, &'a str)];
+
+const ONE: (&str, &str) = ("replicas: 3", "replicas: 1");
+const FIVE: (&str, &str) = ("replicas: 3", "replicas: 5");
+const ORDERED: (&str, &str) = ("Policy: Parallel", "Policy: OrderedReady");
+const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
+const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
+const HIDES: (&str, &str) = ("Addresses: true", "Addresses: false");
+const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
+const BY_COMMAND: (&str, &str) = (
+    "readinessProbe:",
+    "readinessProbe: {exec: {command: [/convene/convene, check, ready]}}\n          old:",
+);
+const HTTP_PROBE: &str = "httpGet: {path: /ready, port: 8510}";
+const EXEC_PROBE: &str = "exec: {command: [/convene/convene, check, ready]}";
+const HOOK: (&str, &str) = (
+    "          resources: {requests: {cpu",
+    "          lifecycle: {preStop: {exec: {command: [/convene/convene, leave]}}}
+          resources: {requests: {cpu",
+);
+const SELECTOR: &str = "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
+const LAST_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
+
+fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
+    let mut text = manifest.to_owned();
+    for (old, new) in changes {
+        assert!(text.contains(old), "{old}");
+        text = text.replace(old, new);
+    }
+    let objects: Vec<Value> = manifests(&text);
+    let of_kind = |kind: &'static str| {
+        let found = objects.iter().filter(move |object| object["kind"] == kind);
+        found.cloned()
+    };
+    running(
+        of_kind("StatefulSet").next().unwrap(),
+        of_kind("Service").map(typed).collect(),
+        of_kind("PodDisruptionBudget").map(typed).collect(),
+    )
+}
+
+#[test]
+fn the_examples_have_no_findings_with_harmless_changes() {
+    let renamed = [
+        ("{name: consul}", "{name: kv}"),
+        ("\n  name: consul", "\n  name: store"),
+        ("serviceName: consul", "serviceName: kv"),
+        ("app.kubernetes.io/name: consul", "app: kv"),
+        ("app.kubernetes.io/component: server", "tier: db"),
+    ];
+    for manifest in [RUN, INIT] {
+        for changes in [
+            &[][..],
+            &[ONE],
+            &[FIVE],
+            &renamed,
+            &[ONE, ORDERED, NO_BUDGET],
+        ] {
+            let found = reasons(&example(manifest, changes));
+            assert_eq!(found, [""; 0], "{changes:?}");
+        }
+    }
+    let cases: [(&str, Changes<'_>); 6] = [
+        (RUN, &[EXEC, BY_COMMAND, HOOK]),
+        (RUN, &[("serviceName: consul", "serviceName: none")]),
+        (RUN, &[("dns:consul", "k8s:app=consul"), HIDES]),
+        (RUN, &[ONE, HIDES]),
+        (INIT, &[NO_SERVICE]),
+        (INIT, &[(SELECTOR, "statefulset")]),
+    ];
+    for (manifest, changes) in cases {
+        let found = reasons(&example(manifest, changes));
+        assert_eq!(found, [""; 0], "{changes:?}");
+    }
+}
+
+#[test]
+fn a_harmful_change_of_an_example_has_its_finding() {
+    let other_pods = "spec:\n  maxUnavailable: 1\n  selector: {matchExpressions: [{key: app, \
+                      operator: In, values: [web]}]}\nold:\n  maxUnavailable";
+    let cases: [(&str, Changes<'_>, &str); 13] = [
+        (RUN, &[ORDERED], "OrderedStart"),
+        (INIT, &[ORDERED], "OrderedStart"),
+        (RUN, &[NO_BUDGET], "DisruptionBudget"),
+        (
+            INIT,
+            &[("spec:\n  maxUnavailable", other_pods)],
+            "DisruptionBudget",
+        ),
+        (RUN, &[NO_SERVICE], "HeadlessService"),
+        (RUN, &[HIDES], "HeadlessService"),
+        (
+            RUN,
+            &[HIDES, ("dns:consul", "srv:_http._tcp.consul.default.svc")],
+            "HeadlessService",
+        ),
+        (
+            RUN,
+            &[HIDES, ("serviceName: consul", "serviceName: none")],
+            "HeadlessService",
+        ),
+        (INIT, &[(SELECTOR, "dns:consul")], "HeadlessService"),
+        (RUN, &[EXEC, HOOK], "ProbePort"),
+        (INIT, &[(EXEC_PROBE, HTTP_PROBE)], "ProbePort"),
+        (RUN, &[EXEC, BY_COMMAND], "ServerAddress"),
+        (
+            INIT,
+            &[("[/convene/convene, leave]", "[sleep, '5']")],
+            "ServerAddress",
+        ),
+    ];
+    for (manifest, changes, reason) in cases {
+        let found = reasons(&example(manifest, changes));
+        assert_eq!(found, [reason], "{changes:?}");
+    }
+}
+
+#[test]
+fn no_fix_sends_applications_to_servers_that_are_not_ready() {
+    let is_patched = |manifest: &str, changes: Changes<'_>| {
+        let fix = findings(&example(manifest, changes)).remove(0).1.fix;
+        fix.contains("patch service/consul ")
+    };
+    assert!(is_patched(RUN, &[HIDES]));
+    assert!(!is_patched(INIT, &[(SELECTOR, "dns:consul")]));
+}
+
+#[test]
+fn a_service_for_applications_gives_plain_consul_no_address() {
+    let mut view = example(
+        INIT,
+        &[
+            ("initContainers:", "other:"),
+            ("[/convene/convene, leave]", "[consul, leave]"),
+        ],
+    );
+    for server in &mut view.servers {
+        let selector = json!({"statefulset.kubernetes.io/pod-name": server.name});
+        let service = typed(json!({"spec": {"selector": selector}}));
+        *super::known(&mut server.service) = Some(service);
+    }
+    assert_eq!(reasons(&view), ["ServerAddress"]);
+}
+
+#[test]
+fn a_bootstrap_flag_is_found_only_after_init_and_beside_other_servers() {
+    for (flags, is_found) in [
+        ("-bootstrap", true),
+        ("-bootstrap-expect=1", true),
+        ("--bootstrap-expect, '1'", true),
+        ("'-hcl=bootstrap_expect = 1'", true),
+        ("-bootstrap=false", false),
+        ("-bootstrap-expect=3", false),
+    ] {
+        let with_flags = format!("{flags}, {LAST_FLAG}");
+        let change = (LAST_FLAG, with_flags.as_str());
+        let found = reasons(&example(INIT, &[change]));
+        assert_eq!(found.contains(&"BootstrapForced"), is_found, "{flags}");
+        assert_eq!(reasons(&example(INIT, &[change, ONE])), [""; 0]);
+        // `run` overrides the flag.
+        let with_flags = format!("-server, {flags},");
+        let found = reasons(&example(RUN, &[("-server,", &with_flags)]));
+        assert_eq!(found, [""; 0], "{flags}");
+    }
+}
+
+#[test]
+fn an_expect_above_the_replicas_is_named() {
+    for manifest in [RUN, INIT] {
+        let mut view = example(manifest, &[ONE]);
+        agents(&mut view).for_each(|agent| *agent = super::Agent::default());
+        let (check, finding) = findings(&view).remove(0);
+        assert_eq!(check.reason, "NotBootstrapped");
+        assert!(finding.fix.contains("--expect=1"), "{finding:?}");
+    }
+}
+
+fn inherit(view: &mut ClusterView, name: &str) {
+    let source = json!({"secretRef": {"name": "settings"}});
+    view.objects.container.env_from = Some(vec![typed(source)]);
+    disk(view, 0).variables = vec![name.to_owned()];
+}
+
+#[test]
+fn ignored_variables_are_named_without_their_values() {
+    for manifest in [RUN, INIT] {
+        let mut view = example(manifest, &[]);
+        set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"encrypt": "s3cret"}"#);
+        inherit(&mut view, "CONSUL_BIND_INTERFACE");
+        assert_eq!(reasons(&view), ["VariableIgnored"]);
+        let text = format!("{:?}", findings(&view));
+        assert!(text.contains("CONSUL_LOCAL_CONFIG, CONSUL_BIND_INTERFACE"));
+        assert!(!text.contains("s3cret"));
+    }
+    let mut view = example(RUN, &[("args: [consul, agent", "args: [agent")]);
+    set_variable(&mut view, "CONSUL_LOCAL_CONFIG", r#"{"ui": true}"#);
+    assert_eq!(reasons(&view), [""; 0]);
+}
+
+#[test]
+fn a_missing_token_is_found_with_and_without_the_persons_token() {
+    let cases: [(super::Change, bool); 6] = [
+        (|_| (), true),
+        // ACLs hide the agent's settings from the person too.
+        (
+            |view| agents(view).for_each(|agent| (agent.tuning, agent.is_denied) = (None, true)),
+            true,
+        ),
+        (|view| inherit(view, "CONSUL_CACERT"), true),
+        (|view| inherit(view, "CONSUL_HTTP_TOKEN"), false),
+        (|view| view.servers.truncate(1), false),
+        (
+            |view| {
+                for server in &mut view.servers {
+                    server.settings.has_default_token = true;
+                }
+            },
+            false,
+        ),
+    ];
+    for (number, (change, is_found)) in cases.into_iter().enumerate() {
+        for manifest in [RUN, INIT] {
+            let mut view = example(manifest, &[]);
+            acls(&mut view);
+            change(&mut view);
+            let found = reasons(&view).contains(&"TokenMissing");
+            assert_eq!(found, is_found, "case {number}");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Tries the checks for values of the chart that open Consul, or lose its data.
+
+use super::{agents, deploy_server, findings, known, typed, volume};
+use crate::cluster::ClusterView;
+use crate::problems::Severity::{self, Error, Warning};
+use serde_json::{Value, json};
+
+fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
+    let found = findings(view).into_iter();
+    found
+        .inspect(|(check, _)| assert_eq!(check.reason, reason))
+        .map(|(check, _)| check.severity)
+        .collect()
+}
+
+/// Servers without ACLs whose API is at the port 9501, and a Service with this specification.
+fn with_service(mut spec: Value) -> ClusterView {
+    let mut view = deploy_server(3);
+    for agent in agents(&mut view) {
+        agent.tuning.as_mut().unwrap().ports_without_certificate = vec![9501];
+    }
+    let port = json!({"name": "api", "containerPort": 9501});
+    view.objects.container.ports = Some(vec![typed(port)]);
+    if spec["selector"].is_null() {
+        spec["selector"] = json!({"app.kubernetes.io/name": "consul"});
+    }
+    let service = json!({"metadata": {"name": "outside"}, "spec": spec});
+    known(&mut view.objects.services).push(typed(service));
+    view
+}
+
+#[test]
+fn a_service_is_judged_by_the_port_that_it_reaches() {
+    let api = json!([{"port": 9501}]);
+    let (balancer, ranges) = ("LoadBalancer", "loadBalancerSourceRanges");
+    let web = json!({"app": "web"});
+    let cases: [(Value, &[Severity]); 11] = [
+        (json!({"type": balancer, "ports": api}), &[Error]),
+        (json!({"type": "NodePort", "ports": api}), &[Error]),
+        (
+            json!({"externalIPs": ["192.0.2.1"], "ports": api}),
+            &[Error],
+        ),
+        (
+            json!({"type": balancer, "ports": [{"port": 443, "targetPort": 9501}]}),
+            &[Error],
+        ),
+        (
+            json!({"type": balancer, "ports": [{"port": 443, "targetPort": "api"}]}),
+            &[Error],
+        ),
+        (
+            json!({"type": balancer, "ports": api, ranges: ["0.0.0.0/0"]}),
+            &[Error],
+        ),
+        (
+            json!({"type": balancer, "ports": api, ranges: ["10.0.0.0/8"]}),
+            &[Warning],
+        ),
+        // This Service leads to clients.
+        (
+            json!({"type": balancer, "ports": [{"port": 8500}], "selector": web}),
+            &[Error],
+        ),
+        (
+            json!({"type": balancer, "ports": api, "selector": web}),
+            &[],
+        ),
+        (
+            json!({"type": balancer, "ports": [{"port": 8500}, {"port": 8600}]}),
+            &[],
+        ),
+        (json!({"ports": api}), &[]),
+    ];
+    for (spec, expected) in cases {
+        let view = with_service(spec.clone());
+        assert_eq!(severities(&view, "OpenApi"), expected, "{spec}");
+    }
+}
+
+#[test]
+fn an_ingress_is_open_unless_it_asks_for_a_login() {
+    let login = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    let cases: [(Value, Value, &[Severity]); 4] = [
+        (json!({"name": "ui"}), json!({}), &[Error]),
+        (json!({"number": 80}), json!({}), &[Error]),
+        (json!({"number": 53}), json!({}), &[]),
+        (json!({"name": "ui"}), login, &[]),
+    ];
+    for (port, annotations, expected) in cases {
+        let ports = json!([{"name": "ui", "port": 80, "targetPort": "api"}, {"port": 53}]);
+        let mut view = with_service(json!({ "ports": ports }));
+        let backend = json!({"service": {"name": "outside", "port": port}});
+        let rules = json!([{"http": {"paths": [{"pathType": "Prefix", "backend": backend}]}}]);
+        let ingress = json!({"metadata": {"annotations": annotations}, "spec": {"rules": rules}});
+        known(&mut view.objects.ingresses).push(typed(ingress));
+        assert_eq!(severities(&view, "OpenApi"), expected, "{port}");
+    }
+}
+
+#[test]
+fn data_beside_a_persistent_volume_is_an_error() {
+    let cases: [(&[&str], &[Severity]); 5] = [
+        (&[r#"-hcl={"data_dir":"/tmp/consul"}"#], &[Error]),
+        (&["-hcl", r#"data_dir = "/var/consul""#], &[Error]),
+        (
+            &[r#"-hcl=data_dir="/tmp""#, "-data-dir=/consul/data"],
+            &[Error],
+        ),
+        (&[r#"-hcl={"data_dir":"/consul/data/deeper"}"#], &[]),
+        (&[r#"-hcl={"log_level":"debug"}"#], &[]),
+    ];
+    for (flags, expected) in cases {
+        let mut view = deploy_server(3);
+        let args = view.objects.container.args.as_mut().unwrap();
+        args.extend(flags.iter().map(ToString::to_string));
+        assert_eq!(
+            severities(&view, "DataNotPersistent"),
+            expected,
+            "{flags:?}"
+        );
+    }
+
+    // A file sets the directory, so only the agent shows it.
+    let mut view = deploy_server(3);
+    view.objects.data_dir = Some("/tmp/consul".to_owned());
+    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
+
+    let mut view = deploy_server(3);
+    let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
+    mounts.push(typed(
+        json!({"name": "tmp", "mountPath": "/consul/data/raft"}),
+    ));
+    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
+
+    // Without a claim, the data may be meant to go.
+    let mut view = deploy_server(3);
+    volume(&mut view, json!({"name": "data", "emptyDir": {}}));
+    assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
+}

@@ -1,0 +1,105 @@
+//! Checks whether the loss of one zone would cost the quorum, and which rules spread the servers.
+
+use super::check::Finding;
+use crate::cluster::{ClusterView, Server};
+use crate::zones::{ZONE, constraint};
+use convene_consul::quorum::is_majority;
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+use kube::ResourceExt;
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// The labels of the nodes by which Kubernetes spreads Pods.
+pub const HOST: &str = "kubernetes.io/hostname";
+/// With fewer zones, one of them always has a majority of the servers or half of them.
+const ENOUGH_ZONES: usize = 3;
+
+/// Whether the Pods prefer nodes that differ in this label, but can also run without such a node.
+pub fn prefers_spread(pod: &PodSpec, label: &str) -> bool {
+    let mut constraints = pod.topology_spread_constraints.iter().flatten();
+    let rules = pod
+        .affinity
+        .iter()
+        .filter_map(|affinity| affinity.pod_anti_affinity.as_ref());
+    let mut preferred = rules.flat_map(|rules| {
+        rules
+            .preferred_during_scheduling_ignored_during_execution
+            .iter()
+            .flatten()
+    });
+    constraints.any(|rule| rule.topology_key == label)
+        || preferred.any(|rule| rule.pod_affinity_term.topology_key == label)
+}
+
+/// Whether any rule spreads the Pods by this label.
+pub fn spreads(pod: &PodSpec, label: &str) -> bool {
+    let affinity = pod.affinity.as_ref();
+    let required = affinity
+        .and_then(|affinity| affinity.pod_anti_affinity.as_ref())
+        .and_then(|rules| {
+            rules
+                .required_during_scheduling_ignored_during_execution
+                .as_ref()
+        });
+    prefers_spread(pod, label)
+        || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == label))
+}
+
+/// Returns a node or a zone whose loss would cost the quorum, with its servers.
+pub fn crowded(
+    view: &ClusterView,
+    place_of: fn(&Server) -> Option<&String>,
+) -> Option<(&String, Vec<&str>)> {
+    let replicas = view.servers.len();
+    view.servers.iter().filter_map(place_of).find_map(|place| {
+        let servers = view.names(|server| place_of(server) == Some(place));
+        let here = servers.len();
+        // If half of an even number is too many, moving a server may not help: see `EvenServers`.
+        let is_too_many =
+            here > 1 && 2 * here != replicas && !is_majority(replicas - here, replicas);
+        is_too_many.then_some((place, servers))
+    })
+}
+
+pub fn same_zone(view: &ClusterView) -> Option<Finding> {
+    let zones: BTreeSet<_> = view
+        .objects
+        .nodes
+        .seen()
+        .iter()
+        .filter(|node| accepts(view, node))
+        .filter_map(|node| node.labels().get(ZONE))
+        .collect();
+    if zones.len() < ENOUGH_ZONES || view.servers.len() < ENOUGH_ZONES {
+        return None;
+    }
+    let (zone, servers) = crowded(view, |server| server.zone.as_ref())?;
+    let rule = constraint(&view.objects.stateful_set.selector);
+    let move_one = "# a volume stays in its zone. While all servers work, replace the volume of \
+        one server in this zone: docs/runbook.md#a-disk-or-node-is-gone-for-ever";
+    let fix = if spreads(&view.objects.pod_spec, ZONE) {
+        move_one.to_owned()
+    } else {
+        let patch = view.patch_pods(&json!({"spec": {"topologySpreadConstraints": [rule]}}));
+        let value = format!("add to server.topologySpreadConstraints: {rule}");
+        format!("{}\n{move_one}", view.chart_value_or(&value, patch))
+    };
+    Some(Finding::new(
+        format!("zone/{zone}"),
+        servers.join(" and "),
+        fix,
+    ))
+}
+
+/// Whether the servers could run on a node. Nodes with a taint are for other Pods.
+fn accepts(view: &ClusterView, node: &Node) -> bool {
+    let spec = node.spec.clone().unwrap_or_default();
+    let selector = view.objects.pod_spec.node_selector.iter().flatten();
+    spec.taints
+        .iter()
+        .flatten()
+        .all(|taint| taint.effect == "PreferNoSchedule")
+        && selector
+            .into_iter()
+            .all(|(key, value)| node.labels().get(key) == Some(value))
+}

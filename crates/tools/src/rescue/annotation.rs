@@ -1,0 +1,80 @@
+//! Writes the annotation that tells other people of a rescue, and lets a later run finish it.
+
+use super::action::Noted;
+use crate::cluster::{ClusterView, RescueNote};
+use crate::collect::view_of;
+use convene_kubernetes::{Error, Kube};
+use convene_report::Failure;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::jiff::SignedDuration;
+use serde_json::{Value, json};
+
+/// After so long, another person's rescue has ended without a word.
+const ABANDONED: SignedDuration = SignedDuration::from_secs(600);
+/// How often to write the annotation, which fails if the StatefulSet changes at the same time.
+const TRIES: usize = 5;
+
+/// Notes who rescues the cluster, and what is about to happen. Returns the name of another person
+/// who is at it instead.
+pub async fn write(
+    kube: &Kube,
+    name: &str,
+    noted: Option<Noted>,
+) -> Result<Option<String>, Failure> {
+    let mut tries = 1;
+    loop {
+        match try_write(kube, name, noted).await {
+            Err(error) if tries < TRIES && !error.is_forbidden() => tries += 1,
+            written => return Ok(written?),
+        }
+    }
+}
+
+async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Option<String>, Error> {
+    let missing = Error::Missing {
+        name: name.to_owned(),
+    };
+    let view = view_of(kube.get(name).await?.ok_or(missing)?);
+    let mut note = view.rescue.clone().unwrap_or_default();
+    if note.by != person() && view.is_within(ABANDONED, note.at) {
+        return Ok(Some(note.by));
+    }
+    // The person may have changed the strategy since an earlier run.
+    if view.paused_strategy().is_none() {
+        note.strategy = json!(view.objects.stateful_set.update_strategy);
+    }
+    (note.by, note.at) = (person(), view.now);
+    note.done.extend(noted.map(Noted::word));
+    let version = &view.objects.metadata.resource_version;
+    patch(
+        kube,
+        &view,
+        &json!(json!(note).to_string()),
+        version.as_deref(),
+    )
+    .await?;
+    Ok(None)
+}
+
+pub async fn remove(kube: &Kube, view: &ClusterView) -> Result<(), Error> {
+    patch(kube, view, &Value::Null, None).await
+}
+
+async fn patch(
+    kube: &Kube,
+    view: &ClusterView,
+    note: &Value,
+    version: Option<&str>,
+) -> Result<(), Error> {
+    let metadata =
+        json!({"resourceVersion": version, "annotations": {RescueNote::ANNOTATION: note}});
+    kube.patch::<StatefulSet>(&view.name, &json!({ "metadata": metadata }))
+        .await
+}
+
+/// Returns the person and the machine that run this program.
+fn person() -> String {
+    let user = std::env::var("USER").unwrap_or_else(|_| nix::unistd::getuid().to_string());
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    format!("{user}@{}", host.to_string_lossy())
+}

@@ -1,0 +1,493 @@
+//! What each action runs. The plan prints these commands, and `execute.rs` runs the same ones.
+
+use super::action::Action;
+use super::history::{History, Request};
+use super::manager::Manager;
+use super::rules::with_expect;
+use crate::cluster::{ClusterView, Server};
+use crate::kubectl::quoted;
+use crate::problems::SIDECARS;
+use convene_consul::percent_encoded;
+use convene_kubernetes::stateful_set::marker_name;
+use k8s_openapi::api::core::v1::Container;
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// The agent's process ID, for a shell.
+const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
+/// Between two commands of a script, so that each has a line of its own in the plan.
+const AND: &str = " &&\n       ";
+
+#[derive(Debug, Clone)]
+pub enum Command {
+    /// `kubectl`, with the file for its standard input.
+    Kubectl {
+        arguments: Vec<String>,
+        input: Option<PathBuf>,
+    },
+    /// Saves the data of servers, all at the same time.
+    Save(Vec<Archive>),
+    /// `kubectl` pauses the program that manages the StatefulSet. The rescue goes on if it may not.
+    Pause(Vec<String>),
+    /// Something that only the person can do.
+    Hint(String),
+    /// Writes a file for the next command.
+    Write {
+        file: PathBuf,
+        about: String,
+        content: Value,
+    },
+    /// A call of a server's HTTP API, with the person's token.
+    Call {
+        server: String,
+        method: Method,
+        path: String,
+        body: String,
+    },
+    /// Sends a snapshot to a server.
+    Restore { server: String, file: PathBuf },
+    /// Reads the gossip keys of one server, and installs them on another one. They are never shown.
+    CopyKeys { from: String, to: String },
+    /// Asks for a management token. If there was one, `reset` runs first, with Consul's reset index
+    /// as its last argument.
+    NewToken {
+        server: String,
+        reset: Vec<String>,
+        file: PathBuf,
+    },
+}
+
+/// A file for one server's data.
+#[derive(Debug, Clone)]
+pub struct Archive {
+    /// The arguments of the `kubectl` that prints the file's content.
+    pub arguments: Vec<String>,
+    pub file: PathBuf,
+    /// The size of the data in bytes, before any compression.
+    pub size: Option<u64>,
+}
+
+/// What the commands are made from. `directory` gets the files of this rescue.
+pub struct Commands<'a> {
+    pub view: &'a ClusterView,
+    pub request: &'a Request,
+    pub history: &'a History,
+    pub directory: &'a Path,
+}
+
+impl Commands<'_> {
+    /// Returns `None` if the view lacks a server or a fact that the action needs.
+    pub fn of(&self, action: &Action) -> Option<Vec<Command>> {
+        let view = self.view;
+        let set = format!("statefulset/{}", view.name);
+        let aside = format!("raft.before-rescue-{}", view.now.as_second());
+        let leader = view.leader().map(|leader| leader.name.as_str());
+        Some(match action {
+            Action::Save(servers) => vec![Command::Save(
+                servers.iter().map(|server| self.save(server)).collect(),
+            )],
+            Action::Adopt {
+                servers,
+                stopped,
+                source,
+            } => self.adopt(servers, stopped, source, &aside),
+            Action::RemoveFile { server, file } => {
+                self.on_disk(server, &format!("rm -f {file}"))?
+            }
+            Action::CreatePod(server) => self.create_pod(view.server(server)?),
+            Action::Place { server, node } => {
+                let binding = json!({
+                    "apiVersion": "v1", "kind": "Binding", "metadata": {"name": server},
+                    "target": {"kind": "Node", "name": node},
+                });
+                self.apply(
+                    "create -f",
+                    server,
+                    &format!("binds {server} to {node}"),
+                    binding,
+                )
+            }
+            Action::Scale(count) => self.change(vec![
+                self.kubectl(&format!("scale {set} --replicas={count}")),
+            ]),
+            Action::Join { servers, to } => servers
+                .iter()
+                .map(|server| call(server, Method::PUT, &format!("/v1/agent/join/{to}"), ""))
+                .collect(),
+            Action::ShareKeys { servers, with } => servers
+                .iter()
+                .flat_map(|server| [(with, server), (server, with)])
+                .map(|(from, to)| Command::CopyKeys {
+                    from: from.clone(),
+                    to: to.clone(),
+                })
+                .collect(),
+            Action::Undo {
+                revision, servers, ..
+            } => self.change(vec![
+                self.kubectl(&format!("rollout undo {set} --to-revision={revision}")),
+                self.kubectl(&format!("delete pod {}", servers.join(" "))),
+            ]),
+            Action::SetAside(server) => {
+                self.on_disk(server, &format!("{{ [ ! -e raft ] || mv raft {aside}; }}"))?
+            }
+            Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
+            Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
+            Action::RemoveMarker => {
+                vec![self.kubectl(&format!("delete configmap {}", marker_name(&view.name)))]
+            }
+            Action::CorrectExpect => {
+                // A rollout would replace the leader, whether or not the others vote.
+                let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
+                let correct = match with_expect(view) {
+                    Some(template) => self.apply(
+                        &format!("patch {set} --type=merge --patch-file"),
+                        "expect",
+                        "has the new template of the Pods",
+                        json!({"spec": {"template": template}}),
+                    ),
+                    None => vec![self.kubectl(&format!("rollout undo {set}"))],
+                };
+                self.change([vec![pause], correct].concat())
+            }
+            Action::Renew(server) => vec![self.kubectl(&format!("delete pod {server}"))],
+            Action::Resume => vec![self.strategy(view.paused_strategy()?)],
+            Action::RemovePeersJson(server) => {
+                vec![run(self.script(server, &["rm -f raft/peers.json"]))]
+            }
+            Action::RemovePeer(id) => vec![call(
+                leader?,
+                Method::DELETE,
+                &format!("/v1/operator/raft/peer?id={id}"),
+                "",
+            )],
+            Action::Register(server) => register(view.server(server)?, leader?)?,
+            Action::Prune(node) => {
+                let path = format!("/v1/agent/force-leave/{}?prune", percent_encoded(node));
+                vec![call(leader?, Method::PUT, &path, "")]
+            }
+            Action::NewToken => vec![Command::NewToken {
+                server: leader?.to_owned(),
+                reset: self.script(leader?, &[r#"echo "$0" >acl-bootstrap-reset"#]),
+                file: self.directory.join("token"),
+            }],
+            Action::Restore => vec![Command::Restore {
+                server: leader?.to_owned(),
+                file: self.request.restore.clone()?,
+            }],
+        })
+    }
+
+    fn kubectl(&self, words: &str) -> Command {
+        run(self.view.kubectl.arguments(words))
+    }
+
+    /// Returns the arguments that run commands in a server's data directory, until one fails.
+    fn script(&self, server: &str, commands: &[&str]) -> Vec<String> {
+        let container = &self.view.objects.container.name;
+        self.view
+            .kubectl
+            .shell(server, container, &self.in_data(server, commands))
+    }
+
+    fn in_data(&self, server: &str, commands: &[&str]) -> String {
+        let data = match self.view.server(server) {
+            Some(server) if server.disk.get().is_some() => server.settings.data_dir.clone(),
+            _ => self.view.objects.data_path(),
+        };
+        format!("cd {}{AND}{}", quoted(&data), commands.join(AND))
+    }
+
+    /// Writes a file, and runs `kubectl` with these words and that file.
+    fn apply(&self, words: &str, name: &str, about: &str, content: Value) -> Vec<Command> {
+        let file = self.directory.join(format!("{name}.json"));
+        let kubectl = self.kubectl(&format!("{words} {}", file.display()));
+        let about = about.to_owned();
+        vec![
+            Command::Write {
+                file,
+                about,
+                content,
+            },
+            kubectl,
+        ]
+    }
+
+    /// Changes the StatefulSet, after the program that would change it back is paused.
+    fn change(&self, mut commands: Vec<Command>) -> Vec<Command> {
+        if let Some(manager) = Manager::of(self.view) {
+            commands.insert(
+                0,
+                manager
+                    .pause(self.view)
+                    .map_or_else(Command::Hint, Command::Pause),
+            );
+        }
+        commands
+    }
+
+    pub fn strategy(&self, strategy: &Value) -> Command {
+        let change = json!({"spec": {"updateStrategy": strategy}});
+        self.kubectl(&format!("patch statefulset/{} -p {change}", self.view.name))
+    }
+
+    fn lacks_gzip(&self, server: &str) -> bool {
+        let disk = self.view.server(server).and_then(|it| it.disk.get());
+        disk.is_some_and(|disk| disk.lacks_gzip)
+    }
+
+    fn archive(&self, server: &str, number: usize) -> PathBuf {
+        let end = if self.lacks_gzip(server) {
+            "tar"
+        } else {
+            "tar.gz"
+        };
+        self.directory.join(match number {
+            ..=1 => format!("{server}.{end}"),
+            _ => format!("{server}.{number}.{end}"),
+        })
+    }
+
+    /// Returns the letter by which `tar` compresses or unpacks a server's archive.
+    fn compression(&self, server: &str) -> &'static str {
+        if self.lacks_gzip(server) { "" } else { "z" }
+    }
+
+    fn save(&self, server: &String) -> Archive {
+        // GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an
+        // incomplete end.
+        let tar = format!(
+            "{{ tar c{} raft || {{ [ $? = 1 ] && tar --version | grep -q GNU; }}; }}",
+            self.compression(server)
+        );
+        Archive {
+            arguments: self.script(server, &[&tar]),
+            file: self.archive(server, self.history.saves(server) + 1),
+            size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
+        }
+    }
+
+    /// First copies the data, which is slow and changes nothing. Then stops agents, and only then
+    /// replaces their data.
+    fn adopt(
+        &self,
+        servers: &[String],
+        stopped: &[String],
+        source: &String,
+        aside: &str,
+    ) -> Vec<Command> {
+        let unpack = format!("tar x{} -C raft.new raft", self.compression(source));
+        let container = &self.view.objects.container.name;
+        let copy = servers.iter().map(|server| {
+            let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", &unpack]);
+            Command::Kubectl {
+                arguments: (self.view.kubectl).shell(&format!("-i {server}"), container, &script),
+                input: Some(self.archive(source, self.history.saves(source))),
+            }
+        });
+        let stop = stopped
+            .iter()
+            .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT}")])));
+        let replace = servers.iter().map(|server| {
+            let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
+            // A process that is stopped reacts to no other signal.
+            let end = if stopped.contains(server) {
+                format!("kill -KILL {AGENT}")
+            } else {
+                end()
+            };
+            run(self.script(server, &[&swap, &end]))
+        });
+        copy.chain(stop).chain(replace).collect()
+    }
+
+    fn lead(&self, server: &Server, lost: &[String]) -> Option<Command> {
+        let container = &self.view.objects.container;
+        // With convene, only `convene recover` also changes the cluster marker.
+        if server.uses_convene() {
+            return Some(self.kubectl(&format!(
+                "exec {} -c {} -- {} recover --yes --stopped={}",
+                server.name,
+                container.name,
+                convene(container),
+                lost.join(",")
+            )));
+        }
+        let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
+        let script = [
+            // Without this file, Consul deletes peers.json unread.
+            "touch raft/peers.info",
+            r#"echo "$0" >raft/peers.new && mv raft/peers.new raft/peers.json"#,
+            &end(),
+        ];
+        let mut arguments = self.script(&server.name, &script);
+        arguments.push(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string());
+        Some(run(arguments))
+    }
+
+    /// Runs a command in a server's data directory, and restarts the server. If its container does
+    /// not run, a second Pod mounts the disk. Kubernetes deletes that one with the server's Pod.
+    fn on_disk(&self, name: &str, command: &str) -> Option<Vec<Command>> {
+        let server = self.view.server(name)?;
+        if server.disk.get().is_some() {
+            let script: &[&str] = if server.lacks_agent {
+                &[command]
+            } else {
+                &[command, &end()]
+            };
+            return Some(vec![run(self.script(name, script))]);
+        }
+        let (pod, container) = (server.pod.as_ref()?, &self.view.objects.container);
+        let spec = pod.spec.as_ref()?;
+        let (mount, volume) = self.view.objects.data_volume(spec)?;
+        let helper = format!("rescue-{}-{}", server.ordinal, self.view.now.as_second());
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": pod.metadata.uid});
+        let resources = json!({"cpu": "100m", "memory": "64Mi"});
+        // A sidecar would keep this Pod from ending.
+        let no_sidecars: BTreeMap<_, _> = SIDECARS
+            .iter()
+            .map(|(_, annotation, value)| (annotation, value))
+            .collect();
+        let beside = json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": helper, "ownerReferences": [owner], "annotations": no_sidecars},
+            "spec": {
+                "nodeName": spec.node_name, "tolerations": spec.tolerations, "volumes": [volume],
+                "securityContext": spec.security_context,
+                "imagePullSecrets": spec.image_pull_secrets,
+                "restartPolicy": "Never", "activeDeadlineSeconds": 60,
+                "automountServiceAccountToken": false,
+                "containers": [{
+                    "name": "rescue", "image": container.image, "imagePullPolicy": "IfNotPresent",
+                    "command": ["sh", "-c", self.in_data(name, &[command])],
+                    "volumeMounts": [mount], "securityContext": container.security_context,
+                    "resources": {"requests": {"cpu": "1m"}, "limits": resources},
+                }],
+            },
+        });
+        let about = format!("mounts the disk, and runs: {command}");
+        let mut commands = self.apply("create -f", &helper, &about, beside);
+        commands.extend([
+            self.kubectl(&format!(
+                "wait pod {helper} --for=jsonpath={{.status.phase}}=Succeeded --timeout=60s"
+            )),
+            self.kubectl(&format!("delete pod {name} --grace-period=1")),
+        ]);
+        Some(commands)
+    }
+
+    fn replace_disk(&self, server: &Server) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if let Some(claim) = server.claim() {
+            if let Some(volume) = &claim.volume {
+                let retain = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
+                commands.push(self.kubectl(&format!("patch pv {volume} -p {retain}")));
+            }
+            commands.push(self.kubectl(&format!("delete pvc {} --wait=false", claim.name)));
+        }
+        let name = &server.name;
+        commands.push(self.kubectl(&format!("delete pod {name} --force --ignore-not-found")));
+        commands
+    }
+
+    fn create_pod(&self, server: &Server) -> Vec<Command> {
+        let (view, objects) = (self.view, &self.view.objects);
+        let mut metadata = objects
+            .stateful_set
+            .template
+            .metadata
+            .clone()
+            .unwrap_or_default();
+        metadata.labels.get_or_insert_default().extend(
+            [
+                ("statefulset.kubernetes.io/pod-name", server.name.clone()),
+                ("apps.kubernetes.io/pod-index", server.ordinal.to_string()),
+                (
+                    "controller-revision-hash",
+                    view.rollout.newest.clone().unwrap_or_default(),
+                ),
+            ]
+            .map(|(label, value)| (label.to_owned(), value)),
+        );
+        let owner = json!({
+            "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name, "uid": objects.metadata.uid,
+            "controller": true,
+        });
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod", "spec": objects.pod_spec_of(&server.name),
+            "metadata": {
+                "name": server.name, "labels": metadata.labels, "annotations": metadata.annotations,
+                "ownerReferences": [owner],
+            },
+        });
+        self.apply(
+            "create -f",
+            &server.name,
+            "is the Pod that the StatefulSet would create",
+            pod,
+        )
+    }
+}
+
+/// Ends Consul without a leave, also if it is the container's first process. Then Kubernetes starts
+/// the container again, in the same Pod.
+fn end() -> String {
+    format!("kill -QUIT {AGENT}")
+}
+
+fn run(arguments: Vec<String>) -> Command {
+    Command::Kubectl {
+        arguments,
+        input: None,
+    }
+}
+
+fn call(server: &str, method: Method, path: &str, body: &str) -> Command {
+    Command::Call {
+        server: server.to_owned(),
+        method,
+        path: path.to_owned(),
+        body: body.to_owned(),
+    }
+}
+
+/// Writes the entry that the leader itself would write for a server, but only within a minute.
+fn register(server: &Server, leader: &str) -> Option<Vec<Command>> {
+    let name = &server.node_name;
+    let entry = json!({
+        "Node": name, "ID": server.node_id, "Address": server.addresses.first()?,
+        "Service": {"Service": "consul", "Port": server.settings.server_port},
+        "Check": {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"},
+    });
+    Some(vec![
+        call(
+            leader,
+            Method::PUT,
+            "/v1/catalog/deregister",
+            &json!({ "Node": name }).to_string(),
+        ),
+        call(
+            leader,
+            Method::PUT,
+            "/v1/catalog/register",
+            &entry.to_string(),
+        ),
+    ])
+}
+
+/// Returns the path by which the container's command or its probe calls convene.
+fn convene(container: &Container) -> &str {
+    let probe = container
+        .readiness_probe
+        .iter()
+        .flat_map(|probe| &probe.exec)
+        .flat_map(|exec| &exec.command);
+    let mut words = container.command.iter().chain(probe).flatten();
+    words
+        .find(|word| word.ends_with("/convene"))
+        .map_or("convene", String::as_str)
+}

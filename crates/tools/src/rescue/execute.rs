@@ -1,0 +1,188 @@
+//! Runs the commands of an action, exactly as they were shown.
+
+use super::archive::content;
+use super::commands::{Archive, Command};
+use super::history::Failed;
+use crate::agent::remote::{Bootstrap, Remote};
+use crate::collect::Collector;
+use crate::kubectl;
+use convene_consul as consul;
+use futures_util::future::join_all;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+
+/// How long a command may take that moves a server's data, and any other command.
+const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// How often to save data that arrives incomplete.
+const TRIES: usize = 5;
+/// The exit code of a command whose container has ended, as it does after the command has ended the
+/// agent.
+const KILLED: i32 = 137;
+
+impl From<io::Error> for Failed {
+    fn from(error: io::Error) -> Self {
+        Self {
+            message: error.to_string(),
+            is_about_gossip_key: false,
+        }
+    }
+}
+
+impl From<consul::Error> for Failed {
+    fn from(error: consul::Error) -> Self {
+        let hint = if error.is_denied() {
+            ". Set CONSUL_HTTP_TOKEN to a management token"
+        } else {
+            ""
+        };
+        Self {
+            message: format!("{error}{hint}"),
+            is_about_gossip_key: error.is_about_encryption(),
+        }
+    }
+}
+
+pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(), Failed> {
+    match command {
+        Command::Save(archives) => save_all(archives).await?,
+        Command::Kubectl { arguments, input } => run(arguments, input.as_deref(), None).await?,
+        Command::Pause(arguments) => run(arguments, None, None).await?,
+        Command::Hint(_) => {}
+        Command::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
+        Command::Call {
+            server,
+            method,
+            path,
+            body,
+        } => {
+            api(collector, server)?
+                .change(method.clone(), path, body)
+                .await?;
+        }
+        Command::Restore { server, file } => {
+            api(collector, server)?
+                .restore(fs::read(file)?, DATA_TIMEOUT)
+                .await?;
+        }
+        Command::CopyKeys { from, to } => {
+            api(collector, from)?
+                .copy_keys_to(&api(collector, to)?)
+                .await?
+        }
+        Command::NewToken {
+            server,
+            reset,
+            file,
+        } => {
+            let api = api(collector, server)?;
+            let mut answer = api.bootstrap_acls().await?;
+            if let Bootstrap::ResetIndex(index) = answer {
+                run(
+                    &[reset.as_slice(), &[index.to_string()]].concat(),
+                    None,
+                    None,
+                )
+                .await?;
+                answer = api.bootstrap_acls().await?;
+            }
+            let Bootstrap::Token(token) = answer else {
+                return Err(io::Error::other("Consul did not accept the reset of its ACLs").into());
+            };
+            create(file)?.write_all(token.0.as_bytes())?;
+            collector.set_token(token);
+        }
+    }
+    Ok(())
+}
+
+fn api(collector: &Collector, server: &str) -> io::Result<Remote> {
+    let api = collector.api(server);
+    api.ok_or_else(|| {
+        io::Error::other(format!(
+            "kubectl cannot connect to the HTTP API of {server}"
+        ))
+    })
+}
+
+async fn run(arguments: &[String], input: Option<&Path>, output: Option<&Path>) -> io::Result<()> {
+    let mut command = kubectl::command(arguments);
+    if let Some(file) = input {
+        command.stdin(File::open(file)?);
+    }
+    if let Some(file) = output {
+        command.stdout(create(file)?);
+    }
+    let limit = input.or(output).map_or(TIMEOUT, |_| DATA_TIMEOUT);
+    let ended = kubectl::finish(&mut command, limit).await?;
+    match ended.status.code() {
+        Some(0 | KILLED) => Ok(()),
+        _ => Err(kubectl::failure(&ended)),
+    }
+}
+
+/// Saves all archives at the same time, if they fit onto this machine's disk.
+async fn save_all(archives: &[Archive]) -> io::Result<()> {
+    let needed: u64 = archives.iter().filter_map(|archive| archive.size).sum();
+    if let Some(free) = free_space().filter(|free| *free < needed) {
+        return Err(io::Error::other(format!(
+            "the data has {} MB, but this directory has room for only {} MB. Run the rescue in \
+             another directory",
+            needed / 1_000_000,
+            free / 1_000_000
+        )));
+    }
+    join_all(archives.iter().map(save))
+        .await
+        .into_iter()
+        .collect()
+}
+
+/// Returns how many bytes fit into the current directory.
+fn free_space() -> Option<u64> {
+    let disk = nix::sys::statvfs::statvfs(".").ok()?;
+    // The types of both numbers differ between systems.
+    let bytes = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+    bytes.try_into().ok()
+}
+
+/// `kubectl exec` can lose a part of the data, without an error.
+async fn save(
+    Archive {
+        arguments, file, ..
+    }: &Archive,
+) -> io::Result<()> {
+    for _ in 0..TRIES {
+        let saved = run(arguments, None, Some(file)).await;
+        let path = file.clone();
+        if saved.is_ok() && spawn_blocking(move || content(&path)).await?.is_ok() {
+            return Ok(());
+        }
+        let _ = fs::remove_file(file);
+        saved?;
+    }
+    Err(io::Error::other(format!(
+        "{} stays incomplete",
+        file.display()
+    )))
+}
+
+/// Creates a file that only its owner may read, since data and tokens are secrets.
+fn create(file: &Path) -> io::Result<File> {
+    if let Some(directory) = file.parent() {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
+    }
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(file)
+}

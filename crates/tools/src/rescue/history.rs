@@ -1,0 +1,132 @@
+//! What the person wants, and what has happened since.
+
+use super::action::{Action, Needs, Noted, Obstacle};
+use crate::cluster::{ClusterView, Server};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+/// How often an action may be tried.
+const TRIES: usize = 2;
+
+/// What the person wants.
+#[derive(Debug, Clone, Default)]
+pub struct Request {
+    pub is_confirmed: bool,
+    /// The names, addresses or node IDs of servers whose data is lost for ever.
+    pub lost: BTreeSet<String>,
+    /// The snapshot that replaces all data at the end.
+    pub restore: Option<PathBuf>,
+    /// The flags that allow a loss, whether or not the plan shows it.
+    pub allowed: BTreeSet<&'static str>,
+    pub has_token: bool,
+}
+
+/// Why an action failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failed {
+    pub message: String,
+    /// Whether a server refused another one because of its gossip key.
+    pub is_about_gossip_key: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct Done {
+    pub action: Action,
+    /// When its commands ended.
+    pub at: Timestamp,
+    pub failed: Option<Failed>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    pub done: Vec<Done>,
+    /// What [`Action::noted`] says of the actions of this run, and of earlier runs that did not
+    /// end.
+    pub(super) noted: BTreeSet<String>,
+    /// The flags whose losses the person has allowed or seen.
+    pub(super) allowed: BTreeSet<&'static str>,
+    /// The servers that were empty at some time, or got other data. What they have since is not what
+    /// the person gave up.
+    pub(super) emptied: BTreeSet<String>,
+    /// When this run began, or a server last saw a leader.
+    pub(super) led_at: Timestamp,
+    /// When this run began, or its last action ended.
+    pub(super) acted_at: Timestamp,
+    /// The kind of obstacle that the rescue waits at, and since when.
+    pub(super) waiting: Option<((Needs, SignedDuration), Timestamp)>,
+}
+
+impl History {
+    /// Notes what a new view shows.
+    pub fn see(&mut self, view: &ClusterView) {
+        let empty = view.all().filter(|server| server.is_empty());
+        self.emptied.extend(empty.map(|server| server.name.clone()));
+        if view.all().any(Server::sees_leader) {
+            self.led_at = view.now;
+        }
+    }
+
+    pub fn note_action(&mut self, action: Action, failed: Option<Failed>, at: Timestamp) {
+        if failed.is_none() {
+            match &action {
+                Action::SetAside(server) | Action::ReplaceDisk(server) => {
+                    self.emptied.insert(server.clone());
+                }
+                Action::Adopt { servers, .. } => self.emptied.extend(servers.iter().cloned()),
+                _ => {}
+            }
+        }
+        self.noted
+            .extend(action.noted().filter(|_| failed.is_none()).map(Noted::word));
+        self.done.push(Done { action, at, failed });
+        (self.acted_at, self.waiting) = (at, None);
+    }
+
+    pub fn note_wait(&mut self, obstacle: &Obstacle, now: Timestamp) {
+        self.waiting = Some((
+            (obstacle.needs, obstacle.patience),
+            self.waits_since(obstacle, now),
+        ));
+    }
+
+    pub(super) fn waits_since(&self, obstacle: &Obstacle, now: Timestamp) -> Timestamp {
+        match self.waiting {
+            Some((kind, since)) if kind == (obstacle.needs, obstacle.patience) => since,
+            _ => now,
+        }
+    }
+
+    /// Whether this run, or an earlier one, has done an action of this kind.
+    pub(super) fn has(&self, noted: Noted) -> bool {
+        self.noted.contains(&noted.word())
+    }
+
+    pub(super) fn tries(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Done> {
+        self.done.iter().filter(move |done| done.action == *action)
+    }
+
+    pub(super) fn is_spent(&self, action: &Action) -> bool {
+        self.tries(action).count() >= TRIES
+    }
+
+    /// The actions of this run that succeeded.
+    pub(super) fn successes(&self) -> impl DoubleEndedIterator<Item = &Action> {
+        let done = self.done.iter().filter(|done| done.failed.is_none());
+        done.map(|done| &done.action)
+    }
+
+    /// How often a server's data was saved.
+    pub(super) fn saves(&self, server: &String) -> usize {
+        self.successes()
+            .filter(|action| matches!(action, Action::Save(servers) if servers.contains(server)))
+            .count()
+    }
+}
+
+impl Done {
+    /// Whether the action may still have its effect.
+    pub(super) fn is_under_way(&self, view: &ClusterView) -> bool {
+        self.failed.is_none() && view.is_within(self.action.takes(), self.at)
+    }
+}

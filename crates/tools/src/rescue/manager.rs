@@ -1,0 +1,72 @@
+//! The program that manages the StatefulSet, and would undo the changes of a rescue.
+
+use crate::cluster::ClusterView;
+
+const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
+
+pub enum Manager<'a> {
+    ArgoCd { application: &'a str },
+    FluxKustomization,
+    FluxHelmRelease { namespace: &'a str, name: &'a str },
+}
+
+impl<'a> Manager<'a> {
+    pub fn of(view: &'a ClusterView) -> Option<Self> {
+        let label = |name| view.objects.label(name);
+        let tracked = label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
+        if let Some(application) = tracked.or(label("argocd.argoproj.io/instance")) {
+            return Some(Self::ArgoCd { application });
+        }
+        if let Some(name) = label("helm.toolkit.fluxcd.io/name") {
+            let namespace =
+                label("helm.toolkit.fluxcd.io/namespace").unwrap_or(&view.kubectl.namespace);
+            return Some(Self::FluxHelmRelease { namespace, name });
+        }
+        label("kustomize.toolkit.fluxcd.io/name").map(|_| Self::FluxKustomization)
+    }
+
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::ArgoCd { .. } => "Argo CD",
+            Self::FluxKustomization | Self::FluxHelmRelease { .. } => "Flux",
+        }
+    }
+
+    /// Returns the arguments of the `kubectl` that pauses the manager, or else what the person must
+    /// do.
+    pub fn pause(&self, view: &ClusterView) -> Result<Vec<String>, String> {
+        match *self {
+            Self::ArgoCd { application } => Err(format!(
+                "Argo CD may undo this. Note its sync policy, and pause it: argocd app set \
+                 {application} \
+                 --sync-policy=none"
+            )),
+            Self::FluxKustomization => Ok(view.kubectl.arguments(&format!(
+                "annotate statefulset/{} {FLUX_RECONCILE}=disabled --overwrite",
+                view.name
+            ))),
+            // The later namespace counts.
+            Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&format!(
+                "patch helmreleases.helm.toolkit.fluxcd.io/{name} --namespace={namespace} \
+                 --type=merge -p {{\"spec\":{{\"suspend\":true}}}}"
+            ))),
+        }
+    }
+
+    /// Returns the command that ends the pause.
+    pub fn resume(&self, view: &ClusterView) -> String {
+        match self {
+            Self::ArgoCd { application } => format!(
+                "# with --auto-prune and --self-heal, if it had them\n   argocd app set {application} \
+                 --sync-policy=automated"
+            ),
+            Self::FluxKustomization => {
+                let resume = format!("annotate statefulset/{} {FLUX_RECONCILE}-", view.name);
+                format!("kubectl {}", view.kubectl.arguments(&resume).join(" "))
+            }
+            Self::FluxHelmRelease { namespace, name } => {
+                format!("flux resume helmrelease {name} --namespace={namespace}")
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Which steps lead from what is to a cluster that works. The first rule that applies decides.
+//!
+//! A rule returns no steps if it does not apply, and an obstacle if nothing after it may happen.
+
+mod adopt;
+mod finish;
+mod force;
+mod join;
+mod reverted;
+mod rollout;
+mod situation;
+mod start;
+
+pub use finish::missing;
+pub use rollout::with_expect;
+
+use super::action::{Action, Obstacle, Step};
+use super::history::{History, Request};
+use crate::cluster::{ClusterView, names};
+use situation::{Advice, Situation};
+
+/// The least harmful first. But nothing may happen while there are two clusters.
+const RULES: [fn(&Situation) -> Advice; 16] = [
+    reverted::reverted,
+    adopt::adopt,
+    finish::full_disk,
+    start::repair,
+    start::create_pods,
+    start::place,
+    start::scale,
+    join::join,
+    rollout::undo,
+    force::fence_named,
+    force::force,
+    force::new_cluster,
+    rollout::expect,
+    finish::clean,
+    finish::token,
+    finish::last,
+];
+
+/// Returns the steps that fit now, in their order. What follows them depends on their effect.
+pub fn plan(
+    view: &ClusterView,
+    request: &Request,
+    history: &History,
+) -> Result<Vec<Step>, Obstacle> {
+    let situation = Situation::new(view, request, history);
+    for rule in RULES {
+        let mut steps = rule(&situation)?;
+        steps.retain(|step| is_needed(step) || !history.is_spent(&step.action));
+        if steps.iter().any(|step| step.action.needs_save()) {
+            steps.splice(..0, save(&situation, &steps));
+        }
+        if let Some(step) = steps.iter().find(|step| history.is_spent(&step.action)) {
+            let failed = history
+                .tries(&step.action)
+                .rev()
+                .find_map(|done| done.failed.clone());
+            let obstacle = Obstacle::person(
+                format!(
+                    "this step was tried twice, and nothing may follow without it: {}",
+                    step.reason
+                ),
+                failed.map(|failed| failed.message).unwrap_or_default(),
+            );
+            return Err(Obstacle {
+                by_hand: steps,
+                ..obstacle
+            });
+        }
+        if !steps.is_empty() {
+            return Ok(steps);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Whether nothing may follow if this step has no effect.
+fn is_needed(step: &Step) -> bool {
+    step.action.is_grave() || matches!(step.action, Action::Save(_))
+}
+
+/// Saves each server once, and the leader again just before a restore.
+fn save(now: &Situation, steps: &[Step]) -> Option<Step> {
+    let mut unsaved = now.unsaved();
+    // A join must also work without a shell. And a follower that was empty has only a copy.
+    if !steps.iter().any(|step| step.action.is_grave()) {
+        unsaved.retain(|server| {
+            let is_copy = server.sees_leader() && now.history.emptied.contains(&server.name);
+            server.disk.get().is_some() && !is_copy
+        });
+    }
+    let is_fresh = matches!(
+        now.history.successes().next_back(),
+        Some(Action::Save(_) | Action::Restore)
+    );
+    if unsaved.is_empty() && !is_fresh && steps.iter().any(|step| step.action == Action::Restore) {
+        unsaved.extend(now.view.leader());
+    }
+    unsaved.first()?;
+    let reason = format!(
+        "before anything can be lost, save the data of {}",
+        names(unsaved.clone())
+    );
+    Some(Action::Save(situation::owned(unsaved)).because(reason))
+}

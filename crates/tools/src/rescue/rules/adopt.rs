@@ -1,0 +1,185 @@
+//! Servers with data of several clusters may never meet: the leader with the newer term would take
+//! the others as followers, and cut their logs. So one cluster stays, and the others get a copy of
+//! its data. A person chooses which one, unless nothing is stored in the others.
+
+use super::situation::{Advice, Situation, owned};
+use crate::cluster::{RaftRole, Server, Storage, Stored, names};
+use crate::rescue::action::{Action, LOSE_SMALLER_CLUSTER, Loss, Needs, Obstacle};
+use std::cmp::Reverse;
+
+pub fn adopt(now: &Situation) -> Advice {
+    let view = now.view;
+    let mut clusters = view.clusters().map_err(|server| {
+        let what = format!(
+            "it is unknown whether {} has data of the same cluster as the others",
+            server.name
+        );
+        Obstacle::person(what, "Set CONSUL_HTTP_TOKEN to a token with operator:read.")
+            .after(30, Needs::Person)
+    })?;
+    if clusters.len() < 2 {
+        return Ok(Vec::new());
+    }
+    let groups: Vec<_> = clusters
+        .iter()
+        .map(|cluster| names(cluster.iter().copied()))
+        .collect();
+    let what = format!(
+        "the servers have data of several clusters ({})",
+        groups.join("; ")
+    );
+    if view.all().any(Server::uses_convene) {
+        return Err(Obstacle::person(
+            what,
+            "They run with convene: see docs/runbook.md#restored-volumes",
+        ));
+    }
+    now.require_known(
+        view.servers
+            .iter()
+            .filter(|server| server.agent.get().is_none()),
+    )?;
+    // Even if the person has given it up, such a server may lead the servers that get other data.
+    let is_silent = |server: &&Server| server.agent.get().is_none() && !server.is_down();
+    if let Some(server) = view.all().find(is_silent) {
+        let what = format!("{what}, and {} {}", server.name, view.role_text(server));
+        let advice = "It is unknown to which cluster this server belongs. Restart it.";
+        return Err(Obstacle::person(what, advice).after(60, Needs::Person));
+    }
+    let Some(kept) = choose(now, &clusters) else {
+        return Err(ask_person(now, &what, &clusters));
+    };
+    let main = clusters.remove(kept);
+    let stopped = to_stop(now, &what, &clusters)?;
+    let foreign = clusters.concat();
+    foreign
+        .iter()
+        .try_for_each(|server| require_restartable(server))?;
+    let leader = main
+        .iter()
+        .find(|server| view.role(server) == RaftRole::Leader);
+    let source = leader.map_or_else(|| now.newest(&main), |leader| Ok(*leader))?;
+    let reason = format!(
+        "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",
+        source.name
+    );
+    let (servers, source) = (owned(foreign), source.name.clone());
+    let loss = Loss::Cluster(servers.clone());
+    Ok(vec![
+        Action::Adopt {
+            servers,
+            stopped,
+            source,
+        }
+        .because(reason)
+        .loses(loss),
+    ])
+}
+
+/// Returns the position of the cluster that stays, if all others may go. Of empty clusters, the one
+/// with the most servers stays.
+fn choose(now: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
+    let is_given_up = |cluster: &[&Server]| cluster.iter().all(|server| now.is_named(server));
+    let (kept, _) = clusters
+        .iter()
+        .enumerate()
+        .filter(|(kept, main)| {
+            let mut others = clusters.iter().enumerate().filter(|(at, _)| at != kept);
+            !is_given_up(main)
+                && others.all(|(_, other)| is_given_up(other) || may_go(now, other, main))
+        })
+        .min_by_key(|(_, main)| Reverse(main.len()))?;
+    Some(kept)
+}
+
+/// Whether a cluster may go although the person has not named its servers.
+fn may_go(now: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
+    // After a recovery, two clusters have the same ID. The emptier one may be the one that went on.
+    if id(cluster).is_some() && id(cluster) == id(main) {
+        return false;
+    }
+    let Some(own) = stored(cluster) else {
+        return false;
+    };
+    own.is_nothing()
+        || now.request.allowed.contains(LOSE_SMALLER_CLUSTER)
+            && stored(main).is_some_and(|main| own.is_smaller_than(&main))
+}
+
+fn id<'a>(cluster: &[&'a Server]) -> Option<&'a String> {
+    cluster
+        .iter()
+        .find_map(|server| server.agent.get()?.cluster_id.as_ref())
+}
+
+fn stored(cluster: &[&Server]) -> Option<Stored> {
+    cluster.iter().find_map(|server| server.stored)
+}
+
+/// Shows each cluster, with the command that keeps it.
+fn ask_person(now: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacle {
+    let mut advice =
+        "Only you know which data you need. Each command prints a plan that keeps one \
+        cluster, and first saves all:"
+            .to_owned();
+    for (kept, cluster) in clusters.iter().enumerate() {
+        let content = match stored(cluster) {
+            Some(stored) => stored.to_string(),
+            None if cluster.iter().any(|server| server.sees_leader()) => {
+                "its content is unknown. With ACLs, that needs its management token".to_owned()
+            }
+            None => "its content is unknown, since it has no leader".to_owned(),
+        };
+        let mut others = clusters.to_vec();
+        others.remove(kept);
+        advice += &format!(
+            "\nTo keep {} ({content}):\n   {} --lost={}",
+            names(cluster.iter().copied()),
+            now.view.rescue_command(),
+            owned(others.concat()).join(",")
+        );
+    }
+    // A cluster that has just started needs a moment until it has a leader that can be asked.
+    let is_counted = clusters.iter().all(|cluster| stored(cluster).is_some());
+    Obstacle::person(what, advice).after(if is_counted { 2 } else { 15 }, Needs::Person)
+}
+
+/// Returns the servers that must stop before any of them gets other data: their leader would append
+/// its own entries to that data.
+fn to_stop(now: &Situation, what: &str, foreign: &[Vec<&Server>]) -> Result<Vec<String>, Obstacle> {
+    let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
+    let servers: Vec<_> = shared.flatten().copied().collect();
+    if servers.iter().all(|server| !server.is_first_process) {
+        return Ok(owned(servers));
+    }
+    let advice = format!(
+        "The agents of {} must all stop before one gets other data. A rescue cannot stop an agent \
+         that is its container's first process. Save a snapshot of each cluster. Make sure that \
+         bootstrap_expect is {}. Then delete the claims of these servers, and all of their Pods \
+         with one command. They join as empty servers.",
+        names(servers),
+        now.view.servers.len()
+    );
+    Err(Obstacle::person(what, advice))
+}
+
+/// Fails unless the server's data survives a restart of its container.
+pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
+    if server.storage != Storage::Container && server.disk.get().is_some() {
+        return Ok(());
+    }
+    Err(match server.disk.why_unknown() {
+        Some(why) => Obstacle::person(
+            format!("the files of {} cannot be reached: {why}", server.name),
+            "",
+        )
+        .after(30, Needs::Access),
+        None => Obstacle::person(
+            format!(
+                "the data of {} would not survive a restart of its container",
+                server.name
+            ),
+            "Save it with `consul snapshot save -stale`, and then give the StatefulSet a volume.",
+        ),
+    })
+}

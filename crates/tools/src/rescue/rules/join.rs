@@ -1,0 +1,190 @@
+//! Servers that do not know each other learn an address, and each other's gossip keys.
+
+use super::situation::{Advice, Situation, owned};
+use crate::cluster::loss::Data;
+use crate::cluster::{ClusterView, Server, names};
+use crate::rescue::action::{Action, Loss, Obstacle};
+use convene_consul::quorum::is_majority;
+use std::cmp::Reverse;
+
+pub fn join(now: &Situation) -> Advice {
+    let view = now.view;
+    let Some((hub, _)) = view.best().or(view.agents().next()) else {
+        return Ok(Vec::new());
+    };
+    let alone: Vec<_> = view
+        .servers
+        .iter()
+        .filter(|server| server.name != hub.name && may_join(now, server))
+        .filter(|server| knows(server, hub) == Some(false) || knows(hub, server) == Some(false))
+        .collect();
+    let Some(&to) = hub.addresses.first().filter(|_| !alone.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let harmless = harmless(view, hub, &alone);
+    let (first, loss) = if !harmless.is_empty() {
+        (harmless, loss(now, hub))
+    } else if has_majority(view, &met(view, hub, &[])) && !now.is_election_over() {
+        return Err(Obstacle::time(format!(
+            "{} has the newest log, and is to be elected before older logs join",
+            hub.name
+        )));
+    } else {
+        (alone.clone(), Loss::Entries(newest_entries(view, hub)))
+    };
+    let both = format!("{} and {}", names(first.iter().copied()), hub.name);
+    let later = if first.len() < alone.len() {
+        format!(
+            ". The others join once there is a leader, since their older logs could overrule {}",
+            hub.name
+        )
+    } else {
+        String::new()
+    };
+    let servers = owned(first);
+    let failed = now
+        .history
+        .done
+        .last()
+        .and_then(|done| done.failed.as_ref());
+    let step = if failed.is_some_and(|failed| failed.is_about_gossip_key) {
+        let with = hub.name.clone();
+        Action::ShareKeys { servers, with }.because(format!(
+            "{both} have different gossip keys: each learns the keys of the other"
+        ))
+    } else {
+        Action::Join { servers, to }.because(format!(
+            "{both} do not know each other: tell the address{later}"
+        ))
+    };
+    Ok(vec![step.loses(loss)])
+}
+
+/// Returns as many of the servers as can join, while only a log as new as that of `hub` can win an
+/// election. Raft itself ensures that only as long as no disk goes back in time.
+fn harmless<'a>(view: &'a ClusterView, hub: &'a Server, alone: &[&'a Server]) -> Vec<&'a Server> {
+    if hub.sees_leader() {
+        return alone.to_vec();
+    }
+    let mut newest_first = alone.to_vec();
+    newest_first.sort_by_key(|server| Reverse(server.log_end()));
+    let mut joined = Vec::new();
+    for server in newest_first {
+        joined.push(server);
+        if can_overrule(view, hub, &met(view, hub, &joined)) {
+            joined.pop();
+        }
+    }
+    joined.sort_by_key(|server| server.ordinal);
+    joined
+}
+
+/// Returns the servers that know each other after these have joined `hub`.
+fn met<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
+    view.all()
+        .filter(|other| {
+            let mut members = joined.iter().chain([&hub]);
+            members.any(|one| one.name == other.name || knows(one, other) == Some(true))
+        })
+        .collect()
+}
+
+fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
+    let voters = view.voters();
+    let present = voters
+        .iter()
+        .filter(|voter| servers.iter().any(|server| voter.is(server)));
+    is_majority(present.count(), voters.len())
+}
+
+/// Whether one of the servers can get the votes of a majority, although its log is older than that
+/// of `hub`.
+fn can_overrule(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
+    let mut older = servers
+        .iter()
+        .filter(|server| server.log_end().is_some() && server.log_end() < hub.log_end());
+    older.any(|candidate| {
+        let voters = view.voters_of(candidate);
+        let votes = voters.iter().filter(|voter| {
+            servers.iter().any(|server| {
+                voter.is(server) && server.log_end() <= candidate.log_end()
+                    || server.is_empty() && voter.reaches(server)
+            })
+        });
+        is_majority(votes.count(), voters.len())
+    })
+}
+
+/// Names the entries that the older logs lack.
+fn newest_entries(view: &ClusterView, hub: &Server) -> String {
+    let oldest = view.all().filter_map(Server::log_end).min();
+    let newest = view.all().filter(|it| it.log_end() == hub.log_end());
+    format!(
+        "the entries after index {}, which only {} may have",
+        oldest.unwrap_or_default().1,
+        names(newest)
+    )
+}
+
+/// Says what is lost if all servers follow the log of `hub`. That is known to be nothing only if
+/// their logs are a part of that one.
+fn loss(now: &Situation, hub: &Server) -> Loss {
+    let view = now.view;
+    let others = view
+        .with_data()
+        .filter(|server| server.name != hub.name && !server.sees_leader());
+    let mut unknown = Vec::new();
+    for server in others {
+        let name = &server.name;
+        match server.log_end().zip(hub.log_end()) {
+            Some(((term, index), (newest, end))) if term != newest && index > end => {
+                return Loss::Entries(format!(
+                    "the entries of {name} up to index {index} of term {term}, which {} lacks",
+                    hub.name
+                ));
+            }
+            Some(((term, _), (newest, _))) if term == newest => {}
+            Some(_) => unknown.push(format!("the log of {name} ends in an earlier term")),
+            None => unknown.push(format!("the log of {name} was not compared")),
+        }
+    }
+    if !hub.sees_leader() {
+        let unread = view
+            .servers
+            .iter()
+            .filter(|it| now.data(it) == Data::Unknown);
+        unknown.extend(unread.map(|it| format!("the data of {} was not read", it.name)));
+    }
+    if unknown.is_empty() {
+        return Loss::Nothing;
+    }
+    Loss::Unknown(unknown.join(", "))
+}
+
+/// An empty server in a voter's place votes for anybody, also for a server with old data. So it
+/// joins only a leader, or forms a new cluster if all data is lost.
+fn may_join(now: &Situation, server: &Server) -> bool {
+    let view = now.view;
+    if view.accepts_writes() {
+        return server.is_empty() || !now.is_named(server) && !view.has_diverged(server);
+    }
+    let voters = view.voters();
+    let is_safe = server.has_data() || !voters.iter().any(|voter| voter.reaches(server));
+    is_safe && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(now)
+}
+
+pub fn is_all_lost(now: &Situation) -> bool {
+    now.view.with_data().next().is_none()
+        && now.view.all().all(|server| now.data(server) == Data::Lost)
+}
+
+/// Whether a server sees another one alive in gossip, at its present address.
+fn knows(server: &Server, other: &Server) -> Option<bool> {
+    let address = other.agent.get().and(other.addresses.first())?.to_string();
+    let members = server.agent.get()?.members.as_ref()?;
+    Some(
+        members
+            .iter()
+            .any(|member| member.is_alive() && member.addr == address),
+    )
+}

@@ -1,0 +1,42 @@
+//! Ends a rescue whose change of the StatefulSet was taken back. To repeat the change would only
+//! replace more Pods.
+
+use super::rollout::with_expect;
+use super::situation::{Advice, Situation};
+use crate::rescue::action::{Action, Obstacle};
+use crate::rescue::manager::Manager;
+
+pub fn reverted(now: &Situation) -> Advice {
+    let Some(change) = reverted_change(now) else {
+        return Ok(Vec::new());
+    };
+    let manager = Manager::of(now.view);
+    let name = manager.map_or("a person or a program", |manager| manager.name());
+    Err(Obstacle::person(
+        format!("{name} has changed the StatefulSet again, after this rescue had {change}"),
+        "Make the same change in your manifest, or pause what applies the manifest. Then run the \
+         rescue again.",
+    ))
+}
+
+/// Says which change of this run is not in the StatefulSet any more.
+fn reverted_change(now: &Situation) -> Option<String> {
+    let (view, rollout) = (now.view, &now.view.rollout);
+    let scaled = now.history.successes().rev().find_map(|it| match it {
+        Action::Scale(replicas) => Some(*replicas),
+        _ => None,
+    });
+    if let Some(replicas) = scaled.filter(|count| *count as usize != view.servers.len()) {
+        return Some(format!("set its replicas to {replicas}"));
+    }
+    let last = now
+        .history
+        .successes()
+        .rfind(|action| matches!(action, Action::Undo { .. } | Action::CorrectExpect))?;
+    if let Action::Undo { from, .. } = last {
+        // Each change of the template gives its revision the next number, also an undo.
+        let newest = rollout.numbers.get(rollout.newest.as_ref()?)?;
+        return (*newest > from + 1).then(|| "taken back its last change".to_owned());
+    }
+    with_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
+}

@@ -1,0 +1,189 @@
+//! Takes back a rollout that fails, and corrects `bootstrap_expect`.
+
+use super::situation::{Advice, Situation, owned};
+use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
+use crate::rescue::action::{Action, Noted, Obstacle};
+use convene_consul::log::Logged;
+use k8s_openapi::jiff::SignedDuration;
+use serde_json::{Value, json};
+
+/// How long a new server may take until it votes. Consul itself waits 10 to 25 s.
+const VOTES_AFTER: SignedDuration = SignedDuration::from_secs(60);
+
+/// Takes back only a rollout that is under way, and none of whose servers works.
+pub fn undo(now: &Situation) -> Advice {
+    let (view, rollout) = (now.view, &now.view.rollout);
+    let (new, old): (Vec<_>, Vec<_>) = view
+        .servers
+        .iter()
+        .filter(|server| server.revision.is_some())
+        .partition(|server| server.revision == rollout.newest);
+    // The last change may be the rescue's own.
+    if new.iter().all(|server| now.is_named(server))
+        || new.iter().any(|server| view.votes(server))
+        || now.history.has(Noted::Expect)
+    {
+        return Ok(Vec::new());
+    }
+    let fails =
+        |server: &&Server| matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_));
+    // With `OnDelete`, Kubernetes may never note that a rollout has ended.
+    let is_under_way = rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
+    let good = match old.iter().find(|server| view.votes(server)) {
+        Some(server) => server.revision.as_ref(),
+        None => rollout
+            .current
+            .as_ref()
+            .filter(|_| is_under_way && new.iter().all(fails)),
+    };
+    let Some(&revision) = good.and_then(|name| rollout.numbers.get(name)) else {
+        return Ok(Vec::new());
+    };
+    let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
+    let what = format!(
+        "out since the StatefulSet was changed: {}",
+        names(new.iter().copied())
+    );
+    let had_time = new.iter().all(|server| {
+        let is_old = server
+            .started
+            .is_some_and(|started| !view.is_within(VOTES_AFTER, started));
+        fails(server) || is_old || server.has_logged(Logged::WrongDatacenter)
+    });
+    if !had_time {
+        return Err(Obstacle::time(format!("{what}. They may still join")));
+    }
+    if !new.iter().all(|server| server.keeps_data()) {
+        return Err(Obstacle::person(
+            what,
+            "A new Pod would lose its data, so take the change back by hand.",
+        ));
+    }
+    let unread = names(new.iter().copied().filter(|it| it.disk.get().is_none()));
+    let undo = Action::Undo {
+        from,
+        revision,
+        servers: owned(new),
+    };
+    let step = undo.because(format!("{what}. Take the change back"));
+    Ok(vec![now.starting(step, &unread)])
+}
+
+/// Servers that each start as a cluster of their own are never added to one. Replaces one Pod at a
+/// time.
+pub fn expect(now: &Situation) -> Advice {
+    let view = now.view;
+    let alone: Vec<_> = view
+        .with_data()
+        .filter(|server| server.settings.bootstraps_alone)
+        .collect();
+    let all_vote = view.servers.iter().all(|server| view.votes(server));
+    let is_safe = alone
+        .iter()
+        .all(|server| server.keeps_data() && !server.uses_convene());
+    // The leader comes last.
+    let first = alone
+        .iter()
+        .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
+    let Some(first) =
+        first.filter(|_| alone.len() > 1 && is_safe && !all_vote && view.accepts_writes())
+    else {
+        return Ok(Vec::new());
+    };
+    // Do not wait for its vote: while two servers have this setting, the leader may promote nobody.
+    for action in now.history.successes() {
+        if let Action::Renew(name) = action
+            && let Some(server) = view.server(name).filter(|server| !server.sees_leader())
+        {
+            return Err(Obstacle::time(format!("{name} {}", view.role_text(server))));
+        }
+    }
+    let what = format!(
+        "{} have bootstrap_expect=1, so no leader adds them",
+        names(alone.iter().copied())
+    );
+    let renew = Action::Renew(first.name.clone())
+        .because(format!("replace the Pods one by one: now {}", first.name));
+    if now.history.has(Noted::Expect) {
+        return Ok(vec![renew]);
+    }
+    let replicas = view.servers.len();
+    let how = match with_expect(view) {
+        Some(_) => format!("ask for {replicas}"),
+        None if view.rollout.numbers.len() > 1 => {
+            "take back the last change of the StatefulSet".to_owned()
+        }
+        None => {
+            return Err(Obstacle::person(
+                what,
+                format!("Set it to {replicas} in the servers' configuration."),
+            ));
+        }
+    };
+    Ok(vec![
+        Action::CorrectExpect.because(format!("{what}: {how}")),
+        renew,
+    ])
+}
+
+/// Returns the template of the Pods with the replicas as `bootstrap_expect`, if it has one that is
+/// 1.
+pub fn with_expect(view: &ClusterView) -> Option<Value> {
+    corrected(
+        &json!(view.objects.stateful_set.template),
+        view.servers.len(),
+    )
+}
+
+fn corrected(template: &Value, replicas: usize) -> Option<Value> {
+    // Between the name and its value, there are only signs such as `=` or `": `.
+    let is_sign = |next: char| !next.is_alphanumeric();
+    let text = template.to_string();
+    let mut parts = text.split("expect");
+    let mut corrected = parts.next()?.to_owned();
+    for part in parts {
+        let is_name = corrected
+            .trim_end_matches(['-', '_'])
+            .ends_with("bootstrap");
+        let is_one = part
+            .trim_start_matches(is_sign)
+            .strip_prefix('1')
+            .is_some_and(|rest| rest.starts_with(is_sign));
+        corrected += "expect";
+        corrected += &part.replacen('1', &replicas.to_string(), usize::from(is_name && is_one));
+    }
+    serde_json::from_str(&corrected)
+        .ok()
+        .filter(|new| new != template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_bootstrap_expect_of_one_is_corrected() {
+        let three = |given: Value| corrected(&given, 3);
+        assert_eq!(
+            three(json!(["-bootstrap-expect=1"])),
+            Some(json!(["-bootstrap-expect=3"]))
+        );
+        assert_eq!(
+            three(json!(["-bootstrap-expect", "1"])),
+            Some(json!(["-bootstrap-expect", "3"]))
+        );
+        let config = json!("{\"bootstrap_expect\": 1, \"ui\": 1}");
+        assert_eq!(
+            three(config),
+            Some(json!("{\"bootstrap_expect\": 3, \"ui\": 1}"))
+        );
+        for given in [
+            json!("-bootstrap-expect=13"),
+            json!("-bootstrap -x=1"),
+            json!("-expect=1"),
+            json!("-bootstrap-expect=$EXPECT"),
+        ] {
+            assert_eq!(three(given), None);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Starts servers that do not run, but may have data. A claim beyond the replicas starts only if it
+//! is a voter: old disks could elect a leader of their own.
+
+use super::situation::{Advice, Situation};
+use crate::cluster::loss::Data;
+use crate::cluster::{Known, PodState, Server, Storage, names};
+use crate::rescue::action::{Action, Obstacle};
+use convene_consul::log::Logged;
+
+/// How many servers a new cluster has.
+const DEFAULT_REPLICAS: u32 = 3;
+/// What an agent logs if a file without data keeps it from starting, and that file.
+const FILES: [(Logged, &str); 3] = [
+    (Logged::OffTooLong, "server_metadata.json"),
+    (Logged::BadPeersJson, "raft/peers.json"),
+    (Logged::BadNodeId, "node-id"),
+];
+
+/// Removes a file only if the agent's own log names it.
+pub fn repair(now: &Situation) -> Advice {
+    let (view, mut steps) = (now.view, Vec::new());
+    for server in view
+        .servers
+        .iter()
+        .filter(|server| server.is_down() && !now.is_named(server))
+    {
+        // Consul refuses a server that was off for long, since its cluster may have gone on without
+        // it.
+        let is_listed = view.best().is_none() || is_voter(now, server);
+        let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
+        if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
+            let reason = format!(
+                "{} does not start because of {file}, which has no data: remove it",
+                server.name
+            );
+            let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
+            let server = server.name.clone();
+            steps.push(now.starting(Action::RemoveFile { server, file }.because(reason), &unread));
+        }
+    }
+    Ok(steps)
+}
+
+/// Whether a command can change the server's files: in its container, or in a Pod beside it.
+pub fn can_reach_disk(server: &Server) -> bool {
+    let has_mounted =
+        server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
+    server.disk.get().is_some() || has_mounted && server.keeps_data()
+}
+
+fn is_voter(now: &Situation, server: &Server) -> bool {
+    let voters = now.view.voters();
+    voters.iter().any(|voter| {
+        now.view
+            .server_of(voter)
+            .is_some_and(|found| found.name == server.name)
+    })
+}
+
+/// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
+/// a server without a leader never is. After a refusal, such as by a quota, Kubernetes waits for up
+/// to a quarter of an hour.
+pub fn create_pods(now: &Situation) -> Advice {
+    // No server is emptied while the data of another one is unknown. So `--lost` needs all Pods.
+    if now.view.accepts_writes() && now.named.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(now
+        .view
+        .servers
+        .iter()
+        // Kubernetes creates a claim only together with its Pod.
+        .filter(|server| server.state == PodState::Missing && server.storage != Storage::ClaimGone)
+        .map(|server| {
+            let reason = format!(
+                "Kubernetes waits before it creates {}: create the Pod now",
+                server.name
+            );
+            now.starting(
+                Action::CreatePod(server.name.clone()).because(reason),
+                &server.name,
+            )
+        })
+        .collect())
+}
+
+/// A Pod that only anti-affinity keeps from a node can start beside another server.
+pub fn place(now: &Situation) -> Advice {
+    let (view, mut steps) = (now.view, Vec::new());
+    if view.accepts_writes() {
+        return Ok(steps);
+    }
+    for server in &view.servers {
+        let PodState::Unscheduled(why) = &server.state else {
+            continue;
+        };
+        let is_kept_apart = why.contains("anti-affinity") || why.contains("topology spread");
+        let mut running = view
+            .servers
+            .iter()
+            .filter(|other| other.state == PodState::Running);
+        let neighbour = running.find(|other| can_mount_beside(server, other));
+        if let Some(node) = neighbour
+            .and_then(|other| other.node.clone())
+            .filter(|_| is_kept_apart)
+        {
+            let reason = format!(
+                "{} may not share a node, and finds no other: start it on {node}",
+                server.name
+            );
+            let place = Action::Place {
+                server: server.name.clone(),
+                node,
+            };
+            steps.push(now.starting(place.because(reason), &server.name));
+        }
+    }
+    Ok(steps)
+}
+
+fn can_mount_beside(server: &Server, other: &Server) -> bool {
+    match server.claim() {
+        // Only the scheduler gives a new claim its volume.
+        Some(claim) if claim.volume.is_none() => false,
+        Some(claim) => match &claim.nodes {
+            Known::Is(None) => true,
+            Known::Is(Some(_)) => other.claim().is_some_and(|own| own.nodes == claim.nodes),
+            // The scheduler looks at volumes before it looks at other Pods.
+            Known::Unknown(_) => !server.state.text().to_lowercase().contains("volume"),
+        },
+        None => server.storage == Storage::Pod,
+    }
+}
+
+pub fn scale(now: &Situation) -> Advice {
+    let view = now.view;
+    if view.servers.is_empty() {
+        return scale_from_zero(now);
+    }
+    if now.has_leader() || view.extra.is_empty() || now.has_majority(&view.voters()) {
+        return Ok(Vec::new());
+    }
+    let above = view
+        .extra
+        .iter()
+        .filter(|extra| extra.ordinal >= view.first_ordinal);
+    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| is_voter(now, extra));
+    let needed: Vec<_> = voters
+        .into_iter()
+        .filter(|voter| now.data(voter) != Data::Lost)
+        .collect();
+    let Some(last) = needed.last() else {
+        return Ok(Vec::new());
+    };
+    // Only the newest data says who votes.
+    now.require_known(&view.servers)?;
+    now.newest(&now.present())?;
+    let what = format!(
+        "the StatefulSet does not ask for the voters {}",
+        names(needed.iter().copied())
+    );
+    let below = names(
+        others
+            .into_iter()
+            .filter(|other| other.ordinal < last.ordinal),
+    );
+    if !below.is_empty() {
+        let advice = format!(
+            "To start them would start {below} too, whose data may be of an earlier cluster. \
+             First delete \
+             those claims, if you do not need them."
+        );
+        return Err(Obstacle::person(what, advice));
+    }
+    let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(what);
+    Ok(vec![now.starting(step, &names(needed))])
+}
+
+/// Without a server, nobody lists voters. So start only the first, which then does.
+fn scale_from_zero(now: &Situation) -> Advice {
+    let (view, what) = (now.view, "the StatefulSet was scaled to 0");
+    let may_have_data = view.objects.keeps_data()
+        && (!view.has_claim_templates || view.objects.claims.get().is_none());
+    match view.extra.first() {
+        Some(first) if first.ordinal != view.first_ordinal => Err(Obstacle::person(
+            format!("{what}, and its first server has no claim that could say who votes"),
+            scale_by_hand(now),
+        )),
+        None if !may_have_data => {
+            let reason = format!("{what}, and no server has data");
+            Ok(vec![Action::Scale(DEFAULT_REPLICAS).because(reason)])
+        }
+        _ => {
+            let reason = format!("{what}: start the first server, which says who else votes");
+            let step = Action::Scale(1).because(reason);
+            Ok(vec![now.starting(step, "the stopped servers")])
+        }
+    }
+}
+
+/// Says how to start all claims.
+pub fn scale_by_hand(now: &Situation) -> String {
+    let view = now.view;
+    let last = view.all().map(|server| server.ordinal).max();
+    let count = last.unwrap_or_default().saturating_sub(view.first_ordinal) + 1;
+    let scale = format!("scale statefulset/{} --replicas={count}", view.name);
+    format!(
+        "If the claims of {} have the latest data of this cluster, start them:\n   kubectl {}",
+        names(&view.extra),
+        view.kubectl.arguments(&scale).join(" ")
+    )
+}

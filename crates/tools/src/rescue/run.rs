@@ -1,0 +1,273 @@
+//! Carries out a rescue: collect, do what [`next`] says, collect again. This loop has no rules.
+
+use super::action::{Obstacle, Step};
+use super::archive::{Content, content};
+use super::commands::{Command, Commands};
+use super::execute::execute;
+use super::history::{Failed, History, Request};
+use super::next::{Next, begin, next, not_whole};
+use super::rules::plan;
+use super::{annotation, text};
+use crate::cluster::{ClusterView, Server};
+use crate::collect::Collector;
+use crate::show::{self, wrapped};
+use convene_report::{Code, Failure, Reason};
+use futures_util::FutureExt;
+use k8s_openapi::jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::sleep;
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the Kubernetes API may fail in the middle of a rescue.
+const API_PATIENCE: Duration = Duration::from_secs(60);
+/// How often to say again what the rescue waits for.
+const REPEAT: Duration = Duration::from_secs(20);
+
+struct Rescue<'a> {
+    collector: Collector,
+    request: &'a Request,
+    view: ClusterView,
+    history: History,
+    directory: PathBuf,
+    began: Instant,
+    tell: &'a dyn Fn(&str),
+}
+
+/// Looks at the cluster, and prints a plan. If the person has confirmed it, carries it out.
+pub async fn rescue(
+    mut collector: Collector,
+    request: &Request,
+    tell: &dyn Fn(&str),
+) -> Result<Code, Failure> {
+    if let Some(refusal) = request.restore.as_deref().and_then(why_no_snapshot) {
+        tell(&wrapped(&refusal, "    "));
+        return Ok(Code::NeedsPerson);
+    }
+    let (began, view) = (Instant::now(), collector.collect().await?);
+    tell(&text::with_causes(show::placed_picture(&view), &view));
+    check_names(&view, &request.lost)?;
+    let time = view.now.strftime("%Y%m%d-%H%M%S");
+    let mut rescue = Rescue {
+        directory: format!("consul-rescue-{}-{time}", view.kubectl.namespace).into(),
+        history: begin(&view, request),
+        collector,
+        request,
+        view,
+        began,
+        tell,
+    };
+    let is_whole = next(&rescue.view, request, &rescue.history) == Next::Whole;
+    if is_whole && !(request.is_confirmed && rescue.view.rescue.is_some()) {
+        tell("Consul works: there is nothing to rescue.");
+        if let Some(waiting) = text::without_node(&rescue.view) {
+            tell(&format!("But find a node for {waiting}."));
+        }
+        return Ok(Code::Done);
+    }
+    if !request.is_confirmed {
+        return Ok(rescue.show_plan());
+    }
+    let ended = rescue.carry_out().await;
+    for line in text::left_behind(&rescue.commands()) {
+        tell(&line);
+    }
+    ended
+}
+
+/// Says why a file cannot be restored. A damaged snapshot can crash the leader.
+fn why_no_snapshot(file: &Path) -> Option<String> {
+    let why = match content(file) {
+        Ok(Content::Snapshot) => return None,
+        Ok(Content::SavedData) => format!("It has a server's saved data. {}", text::WAY_BACK),
+        Ok(Content::Other) => "`consul snapshot save` writes one.".to_owned(),
+        // The error can quote the file, which may have secrets.
+        Err(_) => "It is incomplete, or `consul snapshot save` has not written it.".to_owned(),
+    };
+    let file = file.display();
+    Some(format!(
+        "{file} is no snapshot, so nothing was changed. {why}"
+    ))
+}
+
+/// Refuses names that no server has: a misspelt name must not look like a decision.
+fn check_names(view: &ClusterView, lost: &BTreeSet<String>) -> Result<(), Failure> {
+    let mut known: BTreeSet<_> = view.all().flat_map(Server::labels).collect();
+    for voter in view.all().flat_map(|server| view.voters_of(server)) {
+        known.extend(voter.labels());
+    }
+    // After a rescue, nobody lists the lost voters any more.
+    match lost
+        .difference(&known)
+        .next()
+        .filter(|_| view.rescue.is_none())
+    {
+        Some(name) => Err(Failure::new(
+            Reason::InvalidConfiguration,
+            format!("--lost: there is no server {name}"),
+        )),
+        None => Ok(()),
+    }
+}
+
+impl Rescue<'_> {
+    fn commands(&self) -> Commands<'_> {
+        Commands {
+            view: &self.view,
+            request: self.request,
+            history: &self.history,
+            directory: &self.directory,
+        }
+    }
+
+    fn show_plan(&self) -> Code {
+        let obstacle = match plan(&self.view, self.request, &self.history) {
+            Ok(steps) if steps.is_empty() => not_whole(&self.view, &self.history),
+            Ok(steps) => {
+                self.show_steps(&steps);
+                (self.tell)("\nNothing was changed. To carry this out, add --yes");
+                return Code::No;
+            }
+            Err(obstacle) => Some(obstacle),
+        };
+        obstacle.map_or(Code::Done, |obstacle| self.stop_at(&obstacle))
+    }
+
+    fn show_steps(&self, steps: &[Step]) {
+        for (number, step) in (1..).zip(steps) {
+            let commands = self.commands().of(&step.action).unwrap_or_default();
+            (self.tell)(&text::step(number, step, &commands));
+        }
+    }
+
+    fn stop_at(&self, obstacle: &Obstacle) -> Code {
+        (self.tell)(&text::obstacle(obstacle));
+        if !obstacle.by_hand.is_empty() {
+            (self.tell)("\nThese steps remain. You can take them by hand:");
+            self.show_steps(&obstacle.by_hand);
+        }
+        obstacle.code()
+    }
+
+    async fn carry_out(&mut self) -> Result<Code, Failure> {
+        let replicas = self.view.servers.len();
+        // These signals end the rescue between two actions.
+        let mut signals = [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ]
+        .map(|kind| signal(kind).ok());
+        let mut said = (String::new(), Instant::now());
+        loop {
+            match next(&self.view, self.request, &self.history) {
+                Next::Do(step) => {
+                    let (kube, noted) = (self.collector.kube(), step.action.noted());
+                    if let Some(other) = annotation::write(kube, &self.view.name, noted).await? {
+                        (self.tell)(&format!("\n{other} rescues this cluster. Wait, or ask."));
+                        return Ok(Code::TryAgain);
+                    }
+                    self.take(step).await;
+                }
+                Next::Wait(obstacle) => {
+                    if said.0 != obstacle.what || said.1.elapsed() > REPEAT {
+                        let what = obstacle.what.replace("\n ", "");
+                        self.tell_time(&format!("waiting: {what}"));
+                        said = (obstacle.what.clone(), Instant::now());
+                    }
+                    self.history.note_wait(&obstacle, self.view.now);
+                }
+                Next::Whole => return self.finish(replicas).await,
+                Next::Stop(obstacle) => {
+                    (self.tell)(&text::with_causes(
+                        format!("\n{}", show::picture(&self.view)),
+                        &self.view,
+                    ));
+                    return Ok(self.stop_at(&obstacle));
+                }
+            }
+            self.look_again(&mut signals).await?;
+            if has_signal(&mut signals) {
+                (self.tell)("\nStopped between two steps. The same command goes on from here.");
+                return Ok(Code::TryAgain);
+            }
+        }
+    }
+
+    /// Runs the commands of a step until one fails, and notes the result.
+    async fn take(&mut self, step: Step) {
+        let commands = self.commands().of(&step.action).unwrap_or_default();
+        (self.tell)(&text::step(self.history.done.len() + 1, &step, &commands));
+        let mut failed = commands
+            .is_empty()
+            .then(|| Failed::from(std::io::Error::other("a fact for this step is unknown")));
+        for command in &commands {
+            if let Err(error) = execute(command, &mut self.collector).await {
+                (self.tell)(&wrapped(&format!("   failed: {}", error.message), "     "));
+                if !matches!(command, Command::Pause(_)) {
+                    failed = Some(error);
+                    break;
+                }
+            }
+        }
+        self.history
+            .note_action(step.action, failed, Timestamp::now());
+    }
+
+    async fn look_again(&mut self, signals: &mut [Option<Signal>]) -> Result<(), Failure> {
+        let (since, wrote) = (Instant::now(), self.view.accepts_writes());
+        // Kubernetes needs a moment until it shows the effect of an action. A save has none.
+        let has_saved = self.history.waiting.is_none()
+            && self
+                .history
+                .done
+                .last()
+                .is_some_and(|done| done.failed.is_none() && done.action.takes().is_zero());
+        if !has_saved {
+            sleep(LOOK_INTERVAL).await;
+        }
+        self.view = loop {
+            match self.collector.collect().await {
+                Ok(view) => break view,
+                Err(failure) if since.elapsed() > API_PATIENCE || has_signal(signals) => {
+                    return Err(failure);
+                }
+                Err(failure) => self.tell_time(&format!("waiting: {failure}")),
+            }
+            sleep(LOOK_INTERVAL * 3).await;
+        };
+        self.history.see(&self.view);
+        if !wrote && self.view.accepts_writes() {
+            self.tell_time("Consul accepts writes");
+        }
+        Ok(())
+    }
+
+    fn tell_time(&self, text: &str) {
+        let seconds = self.began.elapsed().as_secs();
+        (self.tell)(&wrapped(&format!("{seconds:>4} s  {text}"), "        "));
+    }
+
+    async fn finish(&self, replicas_before: usize) -> Result<Code, Failure> {
+        if self.view.rescue.is_some() {
+            annotation::remove(self.collector.kube(), &self.view).await?;
+        }
+        let (picture, seconds) = (show::picture(&self.view), self.began.elapsed().as_secs());
+        (self.tell)(&format!(
+            "\n{picture}\nConsul works again, after {seconds} s."
+        ));
+        if let Some(advice) = text::advice(&self.commands(), replicas_before) {
+            (self.tell)(&advice);
+        }
+        Ok(Code::Done)
+    }
+}
+
+fn has_signal(signals: &mut [Option<Signal>]) -> bool {
+    signals
+        .iter_mut()
+        .flatten()
+        .any(|signal| signal.recv().now_or_never().is_some())
+}

@@ -1,0 +1,253 @@
+//! What people see of a cluster: the picture of its servers, and the findings. The colours are
+//! removed where no terminal shows them.
+
+use crate::cluster::objects::image;
+use crate::cluster::{ClusterView, Server, Writes};
+use crate::problems::{Check, Finding, Report, Severity};
+use clap::builder::styling::{AnsiColor, Style};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The width of a line of text. Commands can be longer.
+pub const COLUMNS: usize = 100;
+/// How many missing log entries are normal while clients write.
+const NORMAL_LAG: u64 = 1;
+/// The checks whose findings are the `warnings` in the JSON of the picture.
+const WARNINGS: [&str; 3] = ["SameZone", "DiskFull", "DiskNearlyFull"];
+
+const GREEN: Style = AnsiColor::Green.on_default().bold();
+const RED: Style = AnsiColor::Red.on_default().bold();
+const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
+
+/// Returns the picture, below the names of the cluster.
+pub fn placed_picture(view: &ClusterView) -> String {
+    let context = view.kubectl.context.iter();
+    let context: String = context.map(|name| format!("context {name}   ")).collect();
+    let (namespace, name) = (&view.kubectl.namespace, &view.name);
+    format!(
+        "{context}namespace {namespace}   statefulset {name}\n{}",
+        picture(view)
+    )
+}
+
+/// Returns whether Consul accepts writes, and one line for each server.
+pub fn picture(view: &ClusterView) -> String {
+    let (colour, headline) = headline(view);
+    let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
+    let mut text = format!("{colour}● {headline}{colour:#}");
+    for cells in &rows {
+        let mut line = "  ".to_owned();
+        for (column, cell) in cells.iter().enumerate() {
+            let widths = rows.iter().filter_map(|row| Some(row.get(column)?.len()));
+            if let Some(width @ 1..) = widths.max() {
+                line += &format!("{cell:width$}   ");
+            }
+        }
+        text += &format!("\n{}", wrapped(line.trim_end(), "      "));
+    }
+    text
+}
+
+fn headline(view: &ClusterView) -> (Style, String) {
+    match view.writes() {
+        Writes::Accepted => {
+            let voting = view
+                .servers
+                .iter()
+                .filter(|server| view.votes(server))
+                .count();
+            let spare = match view.may_fail() {
+                Some(0) => "no server may fail".to_owned(),
+                Some(1) => "1 server may fail".to_owned(),
+                Some(count) => format!("{count} servers may fail"),
+                None => "unknown how many may fail".to_owned(),
+            };
+            let (leader, all) = (leader(view), view.servers.len());
+            let text = format!("{leader} leads   {voting} of {all} vote   {spare}");
+            (GREEN, format!("Consul accepts writes   {text}"))
+        }
+        Writes::Refused => {
+            let mut text = "Consul accepts NO writes   no server leads".to_owned();
+            let voters = view.voters();
+            if !voters.is_empty() {
+                let answer = view
+                    .all()
+                    .filter(|server| voters.iter().any(|voter| voter.is(server)));
+                text += &format!("   {} of {} voters answer", answer.count(), voters.len());
+            }
+            (RED, text)
+        }
+        Writes::SeveralLeaders => (
+            RED,
+            format!(
+                "Do not write now: {} servers lead, each another cluster",
+                view.leaders().len()
+            ),
+        ),
+        Writes::Unknown => (
+            YELLOW,
+            "It is unknown whether Consul accepts writes".to_owned(),
+        ),
+    }
+}
+
+/// Returns the leader's name, or else its address. Empty if no leader is known.
+fn leader(view: &ClusterView) -> String {
+    let address = view.best().and_then(|(_, agent)| agent.leader);
+    view.leader()
+        .map(|leader| leader.name.clone())
+        .or(address.map(|address| address.to_string()))
+        .unwrap_or_default()
+}
+
+fn row(view: &ClusterView, server: &Server) -> [String; 5] {
+    let mut details = vec![view.role_text(server)];
+    details.extend(lag(view, server).map(|lag| format!("{lag} behind")));
+    if !view.accepts_writes() {
+        details.extend(keys(server).map(|keys| format!("{keys} keys")));
+    }
+    if let Some((term, index)) = server.log_end().filter(|_| shows_log_ends(view)) {
+        details.push(format!("log ends at index {index} of term {term}"));
+    }
+    if view.extra.iter().any(|extra| extra.name == server.name) {
+        details.push("the StatefulSet does not ask for it".to_owned());
+    }
+    [
+        server.name.clone(),
+        server
+            .zone
+            .iter()
+            .map(|zone| format!("zone {zone}"))
+            .collect(),
+        server.node.clone().unwrap_or_default(),
+        version(view, server).unwrap_or_default().to_owned(),
+        details.join(", "),
+    ]
+}
+
+/// Whether the logs end differently, and no leader is about to even that out.
+fn shows_log_ends(view: &ClusterView) -> bool {
+    let ends: BTreeSet<_> = view.all().filter_map(Server::log_end).collect();
+    ends.len() > 1 && view.with_data().any(|server| !server.sees_leader())
+}
+
+fn keys(server: &Server) -> Option<usize> {
+    server.agent.get()?.keys
+}
+
+/// The version of Consul, from gossip or else from the image.
+fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
+    let build = server
+        .tag("build")
+        .and_then(|build| build.split(':').next());
+    build.or_else(|| {
+        let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
+        image(containers.find(|one| one.name == view.objects.container.name)?).1
+    })
+}
+
+/// Returns how many log entries a server lacks.
+fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
+    let health = view.best()?.1.health.as_ref()?;
+    let newest = health.iter().map(|one| one.last_index).max()?;
+    let own = health
+        .iter()
+        .find(|health| Some(&health.id) == server.node_id.as_ref())?;
+    Some(newest - own.last_index).filter(|lag| *lag > NORMAL_LAG)
+}
+
+/// Returns a finding as a block of lines, since commands are too long for the columns of a table.
+pub fn finding((check, finding): &(&Check, Finding)) -> String {
+    let (severity, colour) = match check.severity {
+        Severity::Error => ("ERROR", RED),
+        Severity::Warning => ("WARNING", YELLOW),
+    };
+    let message = finding.message.replace('\n', "\n    ");
+    format!(
+        "{colour}{severity}{colour:#} {} {}\n{}\n    fix: {}\n",
+        check.reason,
+        finding.object,
+        wrapped(&format!("    {message}"), "    "),
+        finding.fix.replace('\n', "\n         "),
+    )
+}
+
+/// Returns what `convene doctor` prints.
+pub fn report(view: &ClusterView, report: &Report) -> String {
+    let mut lines = vec![format!("{}\n", placed_picture(view))];
+    lines.extend(report.findings.iter().map(finding));
+    for why in &report.not_checked {
+        lines.push(wrapped(&format!("not checked: {why}"), "    "));
+    }
+    let (namespace, count) = (&view.kubectl.namespace, report.findings.len());
+    lines.push(format!("{namespace}/{}: findings: {count}", view.name));
+    lines.join("\n")
+}
+
+pub fn report_json(view: &ClusterView, report: &Report) -> Value {
+    let findings = report.findings.iter().map(|(check, finding)| {
+        json!({
+            "reason": check.reason,
+            "severity": check.severity,
+            "object": finding.object,
+            "message": finding.message,
+            "fix": finding.fix,
+        })
+    });
+    json!({
+        "namespace": view.kubectl.namespace,
+        "stateful_set": view.name,
+        "leader": leader(view),
+        "look": picture_json(view, report),
+        "findings": findings.collect::<Vec<_>>(),
+        "not_checked": report.not_checked,
+    })
+}
+
+pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
+    let servers = view.all().map(|server| {
+        json!({
+            "name": server.name,
+            "zone": server.zone,
+            "node": server.node,
+            "version": version(view, server),
+            "role": view.role(server),
+            "message": view.role_text(server),
+            "behind": lag(view, server),
+            "keys": keys(server),
+            "cluster": server.agent.get().map(|agent| &agent.cluster_id),
+        })
+    });
+    let warnings = report
+        .findings
+        .iter()
+        .filter(|(check, _)| WARNINGS.contains(&check.reason))
+        .map(|(_, finding)| &finding.message);
+    json!({
+        "context": view.kubectl.context,
+        "namespace": view.kubectl.namespace,
+        "stateful_set": view.name,
+        "accepts_writes": (view.writes() != Writes::Unknown).then(|| view.accepts_writes()),
+        "leader": view.leader().map(|leader| &leader.name),
+        "may_fail": view.may_fail(),
+        "servers": servers.collect::<Vec<_>>(),
+        "warnings": warnings.collect::<Vec<_>>(),
+    })
+}
+
+/// Breaks lines that are too long between two words. The rest continues after `indent`.
+pub fn wrapped(text: &str, indent: &str) -> String {
+    let mut lines = Vec::new();
+    for long in text.split('\n') {
+        let mut line = String::new();
+        for word in long.split_inclusive(' ') {
+            if line.len() + word.trim_end().len() > COLUMNS && !line.trim().is_empty() {
+                lines.push(line.trim_end().to_owned());
+                indent.clone_into(&mut line);
+            }
+            line += word;
+        }
+        lines.push(line);
+    }
+    lines.join("\n")
+}
