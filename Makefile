@@ -77,6 +77,7 @@ reference: ## generate docs/reference from the source code
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets --test e2e --all-features -- -D warnings
+	cargo clippy --locked --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny)"; fi

@@ -3,6 +3,10 @@
 
 mod help;
 mod mistake;
+#[cfg(feature = "controllers")]
+pub mod secrets;
+#[cfg(feature = "tools")]
+pub mod tools;
 
 pub use help::example;
 pub use mistake::Mistake;
@@ -10,13 +14,12 @@ pub use mistake::Mistake;
 use crate::server::ready::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
-use clap::builder::{NonEmptyStringValueParser, Resettable};
+use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use convene_report::log::LogFormat;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tracing::Level;
 
 /// Environment variables that are not flags.
@@ -28,15 +31,6 @@ Other variables:
           This Pod's name, namespace and addresses, if convene cannot find them out
   NO_COLOR
           Print no colours";
-
-/// What the exit codes of `rescue` mean.
-const RESCUE: &str = "\
-Exit codes:
-  0   Consul works
-  1   Consul does not work yet
-  69  the servers or the Kubernetes API could not be asked
-  75  the same command can succeed later
-  78  a person must decide";
 
 /// Starts and stops Consul servers on Kubernetes without losing their quorum.
 #[derive(Debug, Parser)]
@@ -84,24 +78,29 @@ pub enum Command {
     /// Register a node's Pods as services in Consul
     ///
     /// Runs in a container beside the agent, and follows the Pods' annotations.
+    #[cfg(feature = "controllers")]
     Sync(DataDirArg),
     /// Create and renew certificates, keys and tokens
     ///
     /// Runs in a container beside the servers, and keeps them in Kubernetes' Secrets.
-    Secrets(SecretsArgs),
+    #[cfg(feature = "controllers")]
+    Secrets(secrets::SecretsArgs),
     /// Find what is wrong with a Consul cluster, and how to fix it
     ///
     /// Explains why the cluster does not form, is not ready, or may lose its quorum or data.
     /// Changes nothing.
-    Doctor(DoctorArgs),
+    #[cfg(feature = "tools")]
+    Doctor(tools::DoctorArgs),
     /// Add convene to the manifest of Consul servers
     ///
     /// Prints the new manifest, and to standard error what has changed.
-    Inject(InjectArgs),
+    #[cfg(feature = "tools")]
+    Inject(tools::InjectArgs),
     /// Repair a Consul cluster that accepts no writes
     ///
     /// Works with or without convene in the cluster. Without --yes, only prints a plan.
-    Rescue(RescueArgs),
+    #[cfg(feature = "tools")]
+    Rescue(tools::RescueArgs),
     /// Continue with this server's data after the quorum is lost
     ///
     /// Run it by hand, on the server whose data you want to keep.
@@ -195,100 +194,6 @@ pub struct DiscoverArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct SecretsArgs {
-    /// The directory with the servers' configuration. The names of the datacenter and the domain
-    /// are part of the servers' certificate
-    #[arg(
-        long,
-        env = "CONVENE_CONFIG_DIR",
-        value_name = "DIR",
-        default_value = "/config"
-    )]
-    pub config_dir: PathBuf,
-    /// More configuration of the servers, which overrides the files
-    #[arg(long, env = "EXTRA_CONFIG", value_name = "HCL")]
-    pub extra_config: Option<String>,
-    /// The directory with the policies. For each file NAME.hcl, Consul gets the policy consul-NAME,
-    /// and a token from the Secret consul-NAME-acl
-    #[arg(
-        long,
-        env = "CONVENE_POLICIES",
-        value_name = "DIR",
-        default_value = "/policies"
-    )]
-    pub policies: PathBuf,
-    /// The directory for ca.pem and management-token, which `consul` uses in this container. It
-    /// should be in memory
-    #[arg(
-        long,
-        env = "CONVENE_FILES",
-        value_name = "DIR",
-        default_value = "/tmp"
-    )]
-    pub files: PathBuf,
-    /// How often to look for missing secrets
-    #[arg(
-        long,
-        env = "CONVENE_INTERVAL",
-        value_name = "DURATION",
-        default_value = "60s",
-        value_parser = humantime::parse_duration
-    )]
-    pub interval: Duration,
-}
-
-#[derive(Debug, Args)]
-pub struct DoctorArgs {
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// table or json
-    #[arg(long, short, env = "CONVENE_OUTPUT", default_value = "table")]
-    pub output: Output,
-    /// Show only which servers lead and vote, again every two seconds
-    #[arg(long, short, env = "CONVENE_WATCH")]
-    pub watch: bool,
-}
-
-/// Where the servers are, with the flags of `kubectl`.
-#[derive(Debug, Args)]
-pub struct ClusterArgs {
-    /// The servers' StatefulSet [default: the only one that runs Consul]
-    #[arg(value_name = "STATEFULSET")]
-    pub name: Option<String>,
-    /// The same as the argument STATEFULSET
-    #[arg(long, env = "CONVENE_STATEFUL_SET", value_name = "NAME")]
-    pub stateful_set: Option<String>,
-    /// The servers' namespace [default: that of kubectl; in a Pod, the Pod's own]
-    #[arg(long, short, env = "CONVENE_NAMESPACE", value_name = "NAME")]
-    pub namespace: Option<String>,
-    /// The context of the kubeconfig file [default: the current one]
-    #[arg(long, env = "CONVENE_CONTEXT", value_name = "NAME")]
-    pub context: Option<String>,
-    /// The kubeconfig file [default: those of KUBECONFIG, else ~/.kube/config]
-    #[arg(long, env = "CONVENE_KUBECONFIG", value_name = "FILE")]
-    pub kubeconfig: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub struct InjectArgs {
-    /// The manifest, as YAML or JSON; `-` for standard input
-    #[arg(value_name = "FILE", default_value = "-")]
-    pub file: PathBuf,
-    /// The manifest, written as for kubectl
-    #[arg(
-        long,
-        short,
-        env = "CONVENE_FILENAME",
-        value_name = "FILE",
-        conflicts_with = "file"
-    )]
-    pub filename: Option<PathBuf>,
-    /// convene's image, such as REGISTRY/convene:0.1.0
-    #[arg(long, env = "CONVENE_IMAGE", value_name = "IMAGE", value_parser = NonEmptyStringValueParser::new())]
-    pub image: String,
-}
-
-#[derive(Debug, Args)]
 pub struct RecoverArgs {
     #[command(flatten)]
     pub data_dir: DataDirArg,
@@ -312,37 +217,6 @@ pub struct RecoverArgs {
         value_delimiter = ','
     )]
     pub stopped: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-#[command(after_long_help = RESCUE)]
-pub struct RescueArgs {
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// Carry out the plan; without this flag, only print it
-    #[arg(long, env = "CONVENE_YES")]
-    pub yes: bool,
-    /// The name or address of a server whose data is lost for ever, although its claim exists
-    /// (repeatable)
-    #[arg(
-        long,
-        env = "CONVENE_LOST",
-        value_name = "SERVER",
-        value_delimiter = ','
-    )]
-    pub lost: Vec<String>,
-    /// Allow a later step to lose the writes that only lost disks have, or only a minority
-    #[arg(long, env = "CONVENE_LOSE_WRITES")]
-    pub lose_writes: bool,
-    /// Of two clusters, give up the one that is known to be smaller in every kind of data
-    #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
-    pub lose_smaller_cluster: bool,
-    /// If ACLs refuse a step and CONSUL_HTTP_TOKEN is not set, create a new management token
-    #[arg(long, env = "CONVENE_RESET_ACL")]
-    pub reset_acl: bool,
-    /// As the last step, replace all data of Consul by this snapshot
-    #[arg(long, env = "CONVENE_RESTORE", value_name = "FILE")]
-    pub restore: Option<PathBuf>,
 }
 
 /// How results are printed.

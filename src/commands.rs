@@ -13,16 +13,21 @@ macro_rules! print_line {
 mod check;
 mod completions;
 mod discover;
+#[cfg(feature = "tools")]
 mod doctor;
 pub mod entrypoint;
 mod init;
+#[cfg(feature = "tools")]
 mod inject;
 mod install;
 mod leave;
 mod recover;
+#[cfg(feature = "tools")]
 mod rescue;
 mod run;
+#[cfg(feature = "controllers")]
 mod secrets;
+#[cfg(feature = "controllers")]
 mod sync;
 mod variables;
 mod version;
@@ -49,11 +54,16 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
         Command::Leave(args) => leave::leave(&args).await,
         Command::Check(args) => check::check(&args).await,
         Command::Discover(args) => discover::discover(&args).await,
+        #[cfg(feature = "controllers")]
         Command::Sync(args) => sync::sync(&args).await,
+        #[cfg(feature = "controllers")]
         Command::Secrets(args) => secrets::secrets(args).await,
+        #[cfg(feature = "tools")]
         Command::Doctor(args) => doctor::doctor(&args).await,
+        #[cfg(feature = "tools")]
         Command::Inject(args) => inject::inject(&args),
         Command::Recover(args) => recover::recover(&args).await,
+        #[cfg(feature = "tools")]
         Command::Rescue(args) => rescue::rescue(&args).await,
         Command::Install { directory } => install::install(&directory),
         Command::Completions { shell } => Ok(completions::completions(shell)),
@@ -63,14 +73,12 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
 
 /// Whether a command looks at the agent's process, files and ports.
 fn needs_linux(command: &Command) -> bool {
-    !matches!(
-        command,
-        Command::Completions { .. }
-            | Command::Doctor(_)
-            | Command::Inject(_)
-            | Command::Rescue(_)
-            | Command::Version
-    )
+    match command {
+        Command::Completions { .. } | Command::Version => false,
+        #[cfg(feature = "tools")]
+        Command::Doctor(_) | Command::Inject(_) | Command::Rescue(_) => false,
+        _ => true,
+    }
 }
 
 /// Whether a command starts an agent that writes its log as JSON.

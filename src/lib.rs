@@ -6,8 +6,10 @@
 //! # Theory of operation
 //!
 //! `settings` reads the arguments and the agent's configuration. `server` starts the agent, runs it
-//! and stops it. `tools` has the commands that a person runs, and `controllers` has those that keep
-//! running in the cluster. To understand a start or a stop, you need only `server`.
+//! and stops it. To understand a start or a stop, you need only `server`.
+//!
+//! The commands that a person runs are in the crate `convene-tools`, and those that keep running in
+//! the cluster in `convene-controllers`. Each is a feature, and the helper works without both.
 //!
 //! Four rules hold throughout:
 //! - convene never mistakes an answer of this server for an answer of another server.

@@ -1,7 +1,8 @@
 //! `convene doctor`: shows a Consul cluster, and what is wrong with it. Exit code 1 with findings,
 //! 69 without the Kubernetes API.
 
-use crate::cli::{ClusterArgs, DoctorArgs, Output};
+use crate::cli::Output;
+use crate::cli::tools::{ClusterArgs, DoctorArgs};
 use convene_report::{Code, Failure};
 use convene_tools::collect::{Collector, Target};
 use convene_tools::problems::examine;

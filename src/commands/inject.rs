@@ -2,7 +2,7 @@
 //! stderr. Prints no manifest if a person must change it first: exit code 1, or 64 if the manifest
 //! cannot be read.
 
-use crate::cli::InjectArgs;
+use crate::cli::tools::InjectArgs;
 use convene_report::{Failure, Reason};
 use convene_tools::inject;
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stdin, stdout};

@@ -2,7 +2,7 @@
 //! if not, 69 if it could not be examined, 75 if another try can help, 78 if a person must decide.
 
 use super::doctor::collector;
-use crate::cli::RescueArgs;
+use crate::cli::tools::RescueArgs;
 use convene_consul::variable;
 use convene_report::{Failure, Reason};
 use convene_tools::rescue::{Request, rescue as rescue_cluster};

@@ -1,7 +1,7 @@
 //! `convene secrets`: a container beside the servers. Exit code 64 if Consul's configuration cannot
 //! be read, 69 without the right for an object in Kubernetes, 78 if an object needs a person.
 
-use crate::cli::SecretsArgs;
+use crate::cli::secrets::SecretsArgs;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use convene_consul::access::Endpoint;

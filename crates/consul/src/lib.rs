@@ -1,5 +1,6 @@
-//! Consul's HTTP API: the few calls that convene makes, with typed answers.
+//! What convene knows of Consul: its HTTP API, RPC and gossip, its flags and files, and its quorum.
 //!
+//! [`Access`] makes the few calls to the HTTP API that convene needs, with typed answers.
 //! Every call has a deadline. The token is sent to this server's own agent, and to other servers
 //! only over verified TLS.
 

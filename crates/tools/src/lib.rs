@@ -1,4 +1,5 @@
-//! The tools that a person runs. A server needs none of them to start or to stop.
+//! The tools that a person runs: `doctor`, `rescue` and `inject`. A server needs none of them to
+//! start or to stop.
 //!
 //! `collect` fills one [`cluster::ClusterView`]. `problems`, `rescue` and `show` read nothing else.
 
