@@ -15,7 +15,7 @@ use crate::server::rejoin::join_running_servers;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
 use convene_kubernetes::pod;
-use convene_report::{Code, Failure, Reason};
+use convene_report::{Code, Failure, Reason, chain};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -95,8 +95,9 @@ async fn confirm(config: Config, state: State) {
     }
     match confirm_ready(&context).await {
         Ok(()) => context.data.touch_state(),
-        Err(failure) => warn!(
-            "could not record yet that the server is ready: {failure}; the next probe tries again"
+        Err(error) => warn!(
+            "could not record yet that the server is ready: {}; the next probe tries again",
+            chain(&error)
         ),
     }
 }

@@ -2,8 +2,8 @@
 //! contact to the original cluster.
 
 use super::facts::find;
-use super::preconditions::{others_found, tell_all};
-use crate::server::cluster::marker::{MarkerStatus, new_id};
+use super::preconditions::{Answer, others_found, tell_all};
+use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
 use crate::server::cluster::record::{Recorded, Records, read_marker};
 use crate::server::context::Context;
 use crate::server::start::decide::is_another_server;
@@ -32,9 +32,9 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     // every start.
     let was_in_cluster = old.as_ref().is_none_or(|old| old.in_cluster);
     let has_data = if node_id.is_some() && was_in_cluster {
-        Ok("this volume has the data of a Consul server".to_owned())
+        Answer::Yes("this volume has the data of a Consul server".to_owned())
     } else {
-        Err(
+        Answer::No(
             "this volume has no data of a server that was part of a cluster: mount the restored \
              volume of such a server"
                 .to_owned(),
@@ -44,15 +44,21 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     let leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
     let leader = match leader {
         None => others_found(&discovery),
-        Some(leader) => Err(format!(
+        Some(leader) => Answer::No(format!(
             "there is a cluster with the leader {leader}. To join that cluster, start this server \
              with --adopt-volume=fresh, which archives the data on this volume"
         )),
     };
-    let mut answers = vec![("ClusterData", has_data), ("NoLeader", leader)];
+
     let marker = read_marker(context).await;
-    let only_copy = only_copy(context, &marker).await?;
-    answers.push(("OnlyCopy", only_copy));
+    if let MarkerStatus::Unreadable(why) = marker {
+        return Err(Failure::new(Reason::ClusterMarkerUnreadable, why));
+    }
+    let answers = [
+        ("ClusterData", has_data),
+        ("NoLeader", leader),
+        ("OnlyCopy", only_copy(context, marker.content()).await),
+    ];
     if !tell_all(&answers, &tell) {
         return Ok(false);
     }
@@ -82,22 +88,13 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
 
 /// Checks in the cluster marker that no other volume of this StatefulSet has the data of a cluster,
 /// so that only one copy is adopted.
-async fn only_copy(
-    context: &Context,
-    marker: &MarkerStatus,
-) -> Result<Result<String, String>, Failure> {
-    let marker = match marker {
-        MarkerStatus::Present(marker) => marker,
-        MarkerStatus::Unreadable(why) => {
-            return Err(Failure::new(Reason::ClusterMarkerUnreadable, why.clone()));
-        }
-        MarkerStatus::Unused => {
-            return Ok(Ok(
-                "unless you already adopted another copy, which convene cannot check without the \
+async fn only_copy(context: &Context, marker: Option<&Marker>) -> Answer {
+    let Some(marker) = marker else {
+        return Answer::Yes(
+            "unless you already adopted another copy, which convene cannot check without the \
                  Kubernetes API"
-                    .to_owned(),
-            ));
-        }
+                .to_owned(),
+        );
     };
     let claim = context.claim().await;
     let other = marker
@@ -105,16 +102,18 @@ async fn only_copy(
         .iter()
         .filter(|_| marker.formed)
         .find(|owner| claim.is_none_or(|claim| claim.uid != owner.uid));
-    Ok(match other {
-        None => Ok("no other volume of this StatefulSet has the data of a cluster".to_owned()),
-        Some(other) => Err(format!(
+    match other {
+        None => {
+            Answer::Yes("no other volume of this StatefulSet has the data of a cluster".to_owned())
+        }
+        Some(other) => Answer::No(format!(
             "another volume already has the data of a cluster: PersistentVolumeClaim {0}. To join \
              that cluster, start this server with --adopt-volume=fresh, which archives the data \
              on this volume. Only if you do not need the data of {0}, delete that claim, and run \
              this command again",
             other.name
         )),
-    })
+    }
 }
 
 /// Whether the volume is known to be on another claim than at its last start.

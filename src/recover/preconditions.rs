@@ -6,26 +6,36 @@ use crate::server::peers::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 
-/// A precondition's stable name, with the facts that show that it holds, or with what is wrong and
-/// how to fix it.
-type Answer = (&'static str, Result<String, String>);
+/// Whether a precondition holds.
+#[derive(Debug)]
+pub enum Answer {
+    /// These facts show that it holds.
+    Yes(String),
+    /// This is wrong, and this is how to fix it.
+    No(String),
+}
 
-pub fn all_hold(answers: &[Answer]) -> bool {
-    answers.iter().all(|(_, answer)| answer.is_ok())
+/// A precondition's stable name, and whether it holds.
+type Precondition = (&'static str, Answer);
+
+pub fn all_hold(answers: &[Precondition]) -> bool {
+    answers
+        .iter()
+        .all(|(_, answer)| matches!(answer, Answer::Yes(_)))
 }
 
 /// Prints the preconditions, and returns whether all of them hold.
-pub fn tell_all(answers: &[Answer], tell: &impl Fn(String)) -> bool {
+pub fn tell_all(answers: &[Precondition], tell: &impl Fn(String)) -> bool {
     for (number, (precondition, answer)) in (1..).zip(answers) {
         tell(match answer {
-            Ok(facts) => format!("{number}. {precondition}: yes, {facts}"),
-            Err(fix) => format!("{number}. {precondition}: NO, {fix}"),
+            Answer::Yes(facts) => format!("{number}. {precondition}: yes, {facts}"),
+            Answer::No(fix) => format!("{number}. {precondition}: NO, {fix}"),
         });
     }
     all_hold(answers)
 }
 
-pub fn preconditions(facts: &RecoveryFacts) -> Vec<Answer> {
+pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
     let servers = facts.this.raft_peers.len();
     if servers == 0 {
         // convene saves the names of the others a while after the server has become ready.
@@ -36,12 +46,12 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Answer> {
             "this server was never part of a cluster: run `convene recover` on a server that has \
              data. If no server has data, a new cluster forms without a recovery"
         };
-        return vec![("ClusterData", Err(fix.to_owned()))];
+        return vec![("ClusterData", Answer::No(fix.to_owned()))];
     }
     vec![
         (
             "ClusterData",
-            Ok(format!(
+            Answer::Yes(format!(
                 "this volume has the data of a cluster of {servers} servers"
             )),
         ),
@@ -52,7 +62,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Answer> {
     ]
 }
 
-fn no_leader(facts: &RecoveryFacts) -> Result<String, String> {
+fn no_leader(facts: &RecoveryFacts) -> Answer {
     let mut views = facts.discovery.in_cluster();
     let reported = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
     let problem = match (facts.leader, reported, &facts.other_leader) {
@@ -72,13 +82,13 @@ fn no_leader(facts: &RecoveryFacts) -> Result<String, String> {
         ),
         (None, None, _) => return others_found(&facts.discovery),
     };
-    Err(problem)
+    Answer::No(problem)
 }
 
-pub fn others_found(discovery: &Discovery) -> Result<String, String> {
+pub fn others_found(discovery: &Discovery) -> Answer {
     match discovery.failures.first() {
-        Some(failure) => Err(format!("could not find the other servers: {failure}")),
-        None => Ok("no other server sees a leader".to_owned()),
+        Some(failure) => Answer::No(format!("could not find the other servers: {failure}")),
+        None => Answer::Yes("no other server sees a leader".to_owned()),
     }
 }
 
@@ -95,15 +105,19 @@ fn describe(Other { name, fate, .. }: &Other) -> String {
     }
 }
 
-fn others_known(others: &[Other]) -> Result<String, String> {
+fn others_known(others: &[Other]) -> Answer {
     let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
     let is_unclear = others
         .iter()
         .any(|other| matches!(other.fate, Fate::Unclear(_)));
-    if is_unclear { Err(text) } else { Ok(text) }
+    if is_unclear {
+        Answer::No(text)
+    } else {
+        Answer::Yes(text)
+    }
 }
 
-fn quorum_lost(facts: &RecoveryFacts) -> Result<String, String> {
+fn quorum_lost(facts: &RecoveryFacts) -> Answer {
     let voters = facts
         .this
         .raft_peers
@@ -117,16 +131,16 @@ fn quorum_lost(facts: &RecoveryFacts) -> Result<String, String> {
         .count();
     let text = format!("{} of {voters} voters still have their data", voters - lost);
     if is_majority(voters - lost, voters) {
-        Err(format!(
+        Answer::No(format!(
             "{text}, which is enough to elect a leader without a recovery. To see why there is no \
              leader, read the logs of these servers"
         ))
     } else {
-        Ok(text)
+        Answer::Yes(text)
     }
 }
 
-fn latest_data(facts: &RecoveryFacts) -> Result<String, String> {
+fn latest_data(facts: &RecoveryFacts) -> Answer {
     for Other { name, id, fate, .. } in &facts.others {
         let Fate::Remains(theirs) = fate else {
             continue;
@@ -135,17 +149,17 @@ fn latest_data(facts: &RecoveryFacts) -> Result<String, String> {
         match newest(&[(*theirs, id), own], |log| log) {
             Some(newest) if newest == own => {}
             Some(_) => {
-                return Err(format!(
+                return Answer::No(format!(
                     "{name} has newer data, or the same data: run `convene recover` on that server"
                 ));
             }
             None => {
-                return Err(format!(
+                return Answer::No(format!(
                     "cannot compare this server's data with the data of {name}: the agents of both \
                      servers must run, and the token needs agent:read"
                 ));
             }
         }
     }
-    Ok("no other server has more data".to_owned())
+    Answer::Yes("no other server has more data".to_owned())
 }

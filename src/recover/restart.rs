@@ -1,5 +1,6 @@
 //! Restarts this server's agent, so that it reads `peers.json`.
 
+use super::preconditions::Answer;
 use crate::settings::{Config, is_on_volume};
 use convene_consul::agent_command::RunningAgent;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -7,14 +8,14 @@ use nix::sys::signal::{Signal, kill};
 
 /// Whether the data survives a restart of the container. Any volume does, also an emptyDir. The
 /// container's own files do not.
-pub fn survives_restart(config: &Config) -> Result<String, String> {
+pub fn survives_restart(config: &Config) -> Answer {
     let data = config.data_dir.display();
     if !is_in_pod() || is_on_volume(&config.data_dir) {
-        return Ok(format!("{data} survives a restart of the agent"));
+        return Answer::Yes(format!("{data} survives a restart of the agent"));
     }
     let namespace = config.namespace.as_deref().unwrap_or("default");
     let pod = &config.pod_name;
-    Err(format!(
+    Answer::No(format!(
         "{data} is in the container itself, so a restart deletes all data. First copy the data to \
          your machine: kubectl -n {namespace} exec {pod} -- tar cz -C {data} . >{pod}.tar.gz. \
          Then put it on a volume, and mount the volume at {data}"

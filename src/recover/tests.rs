@@ -1,4 +1,5 @@
 use super::others::{Fate, Other};
+use super::preconditions::Answer;
 use super::this_server::ThisServer;
 use super::*;
 use crate::server::peers::{Discovery, Peer, Status, View};
@@ -46,7 +47,7 @@ fn refuses(facts: &RecoveryFacts, expected: &[&str]) {
     let answers = preconditions(facts);
     let refused: Vec<_> = answers
         .iter()
-        .filter(|(_, answer)| answer.is_err())
+        .filter(|(_, answer)| matches!(answer, Answer::No(_)))
         .map(|(name, _)| *name)
         .collect();
     assert_eq!(refused, expected, "{answers:?}");

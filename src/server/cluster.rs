@@ -43,9 +43,9 @@ impl Context {
     /// Kubernetes API, and for servers without a PersistentVolumeClaim: their data is deleted
     /// with their Pods.
     pub async fn cluster(&self) -> Option<Cluster<'_>> {
-        let claim = match self.volume().await {
-            Ok(None) => return None,
-            volume => volume.ok().and_then(Option::as_ref),
+        let claim = match self.try_claim().await {
+            Ok(claim) => Some(claim?),
+            Err(_) => None,
         };
         let (kube, stateful_set) = self.stateful_set_api()?;
         Some(Cluster {

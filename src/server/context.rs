@@ -30,7 +30,7 @@ pub struct Context {
     pub events: Events,
     /// The PersistentVolumeClaim with the agent's data. `None` for any other volume, such as an
     /// emptyDir: its data is meant to end with the Pod.
-    volume: OnceCell<Option<OwnerReference>>,
+    claim: OnceCell<Option<OwnerReference>>,
     in_service: OnceCell<()>,
     /// For messages about calls that convene repeats.
     log: Arc<Mutex<Limit>>,
@@ -78,7 +78,7 @@ impl Context {
             data,
             kube,
             events,
-            volume: OnceCell::new(),
+            claim: OnceCell::new(),
             in_service: OnceCell::new(),
             log: Arc::default(),
         };
@@ -105,19 +105,19 @@ impl Context {
     /// Returns the PersistentVolumeClaim that has this server's data. `None` if there is none, or
     /// if convene cannot read it.
     pub async fn claim(&self) -> Option<&OwnerReference> {
-        self.volume().await.ok()?.as_ref()
+        self.try_claim().await.ok()?
     }
 
-    /// Fails if this server's volume is unknown, since the Kubernetes API does not answer, or since
+    /// Fails if this server's claim is unknown, since the Kubernetes API does not answer, or since
     /// convene has no right to ask. Then the next call tries again: the right may come later.
-    pub async fn volume(&self) -> Result<&Option<OwnerReference>, Error> {
-        let found = self
-            .volume
-            .get_or_try_init(async || self.find_volume().await);
-        found.await
+    pub async fn try_claim(&self) -> Result<Option<&OwnerReference>, Error> {
+        self.claim
+            .get_or_try_init(|| self.find_claim())
+            .await
+            .map(Option::as_ref)
     }
 
-    async fn find_volume(&self) -> Result<Option<OwnerReference>, Error> {
+    async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
         let Some((kube, name)) = self.stateful_set_api() else {
             return Ok(None);
         };

@@ -4,19 +4,20 @@
 mod failover;
 pub mod probes;
 pub mod process;
+mod restart;
 mod watch;
 
 use crate::server::context::Context;
 use crate::server::start::prepare;
 use crate::server::start::progress::set_obstacle;
 use crate::server::stop::{KILL_AFTER, Trigger, shut_down};
-use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::agent_command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use process::{Process, Signals, exit_code_of};
+use restart::Restart;
 use std::ffi::OsString;
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -36,8 +37,8 @@ const MAX_MIN_RUN: Duration = Duration::from_secs(3600);
 /// How long a client that convene restarts may take to stop. It first leaves, which takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
 
-/// A running agent, and the signals that convene receives meanwhile.
-struct RunningAgent<'a> {
+/// The agent's process, and the signals that convene receives while it runs.
+struct Supervisor<'a> {
     process: Process,
     signals: &'a mut Signals,
     /// Whether convene was asked to stop while the agent was already being stopped. It then exits
@@ -45,12 +46,18 @@ struct RunningAgent<'a> {
     must_exit: bool,
 }
 
-/// Why [`RunningAgent::run_beside`] returned.
+/// Why [`Supervisor::run_beside`] returned.
 enum End<T> {
     Done(T),
     /// This signal asks convene to stop: SIGTERM or SIGINT.
     Stopped(Signal),
     Exited(ExitCode),
+}
+
+/// What follows one run of the agent.
+enum Next {
+    Exit(ExitCode),
+    Restart(Restart),
 }
 
 /// Runs `work` until it is done, or until a signal such as SIGTERM arrives: then the error is the
@@ -80,15 +87,16 @@ pub async fn run(
 ) -> Result<ExitCode, Failure> {
     let mut min_run = MIN_RUN;
     loop {
-        match run_once(&mut signals, &context, command, args, min_run).await {
-            // Only a new start can advertise another address.
-            Err(failure) if failure.reason == Reason::AddressChanged => {}
-            Err(failure) if failure.reason == Reason::AgentRestarted => {
+        match run_once(&mut signals, &context, command, args, min_run).await? {
+            Next::Exit(code) => return Ok(code),
+            Next::Restart(Restart::AddressChanged(_)) => {}
+            Next::Restart(Restart::NoLeader { .. } | Restart::GossipEnded) => {
                 min_run = (min_run * 2).min(MAX_MIN_RUN);
             }
-            // After any other failure, such as `ExpectChanged`, convene exits, and the container
-            // restarts.
-            result => return result,
+            // convene exits, and the container restarts.
+            Next::Restart(restart @ Restart::ExpectChanged { .. }) => {
+                return Err(Failure::new(restart.reason(), restart.to_string()));
+            }
         }
         context = Context::new(context.config).await?;
     }
@@ -101,17 +109,17 @@ async fn run_once(
     command: &AgentCommand,
     args: &ShutdownArgs,
     min_run: Duration,
-) -> Result<ExitCode, Failure> {
+) -> Result<Next, Failure> {
     METRICS.enter("preparing");
     let begun = Instant::now();
     // `prepared` also has the lock of the data directory, which convene must hold as long as the
     // agent may run.
     let prepared = match until_stopped(signals, prepare(context)).await {
         Ok(prepared) => prepared?,
-        Err(code) => return Ok(code),
+        Err(code) => return Ok(Next::Exit(code)),
     };
     let process = Process::start(&command.with_flag(&prepared.config_argument), true)?;
-    let mut agent = RunningAgent {
+    let mut agent = Supervisor {
         process,
         signals,
         must_exit: false,
@@ -119,44 +127,41 @@ async fn run_once(
     info!("started the agent");
     set_obstacle(None);
     METRICS.enter("running");
-    let result = match agent
+    let restart = match agent
         .run_beside(pin!(attend(context, begun, min_run)))
         .await
     {
-        End::Exited(code) => return Ok(code),
+        End::Done(restart) => restart,
+        End::Exited(code) => return Ok(Next::Exit(code)),
         End::Stopped(signal) => {
             agent
                 .shut_down(context, args, Trigger::Signal(signal))
                 .await;
-            Ok(ExitCode::SUCCESS)
-        }
-        // The watch has found that the agent must be restarted.
-        End::Done(failure) => {
-            warn!(reason = %failure.reason, "{failure}");
-            if failure.reason == Reason::AddressChanged {
-                agent
-                    .shut_down(context, args, Trigger::AddressChanged)
-                    .await;
-            } else {
-                let kill_after = match context.config.role {
-                    Role::Client => CLIENT_KILL_AFTER,
-                    Role::Server => KILL_AFTER,
-                };
-                agent.stop(Signal::SIGTERM, kill_after).await;
-            }
-            Err(failure)
+            return Ok(Next::Exit(ExitCode::SUCCESS));
         }
     };
-    if agent.must_exit {
-        return Ok(ExitCode::SUCCESS);
+    warn!(reason = %restart.reason(), "{restart}");
+    match restart {
+        Restart::AddressChanged(_) => {
+            agent
+                .shut_down(context, args, Trigger::AddressChanged)
+                .await;
+        }
+        Restart::NoLeader { .. } | Restart::GossipEnded => {
+            agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
+        }
+        Restart::ExpectChanged { .. } => agent.stop(Signal::SIGTERM, KILL_AFTER).await,
     }
-    result
+    if agent.must_exit {
+        return Ok(Next::Exit(ExitCode::SUCCESS));
+    }
+    Ok(Next::Restart(restart))
 }
 
 /// Does what convene does while the agent runs. Returns why the agent must be restarted.
-async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Failure {
+async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Restart {
     tokio::select! {
-        failure = watch::watch(context, begun, min_run) => failure,
+        restart = watch::watch(context, begun, min_run) => restart,
         never = failover::mark_silent_servers(context) => match never {},
     }
 }
@@ -179,7 +184,7 @@ pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<Ex
     }
 }
 
-impl RunningAgent<'_> {
+impl Supervisor<'_> {
     /// Runs `work` until it is done, the agent exits, or convene is asked to stop. Forwards all
     /// other signals to the agent.
     async fn run_beside<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> End<T> {

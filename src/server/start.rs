@@ -16,7 +16,7 @@ mod state_file;
 use crate::server::cluster::claims::deleted_claim;
 use crate::server::cluster::ledger::{NodeId, Starting};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
-use crate::server::cluster::record::{Recorded, Records, archive, record_on, remember};
+use crate::server::cluster::record::{self, Recorded, Records, archive, record_on, remember};
 use crate::server::cluster::recovery;
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
@@ -25,7 +25,7 @@ use crate::settings::{Config, Role};
 use crate::volume::{RENDERED_CONFIG, START_NOW, State};
 use advertise::Address;
 use convene_report::{Failure, Reason};
-use decide::{Decision, Rule, Start, decide, obstacle, servers_with_data, start_now};
+use decide::{Decision, Rule, Start, decide, servers_with_data, start_now, wait};
 use found::{Found, Stored, find_out, read_stored};
 use progress::{Progress, set_obstacle};
 use std::ffi::OsString;
@@ -80,7 +80,7 @@ async fn lock_data_dir(
                     .await;
             }
             Err(error) => {
-                not_writable(context, &error.into())?;
+                not_writable(context, error)?;
                 break None;
             }
         }
@@ -106,13 +106,13 @@ async fn prepare_server(
         state_file::replace_if_safe(context, &mut found).await?;
         cancel_void_recovery(context, &mut found)?;
         let mut decision = decide_start(context, &found, begun).await?;
-        if let Ok(start) = decision {
+        if let Decision::Start(start) = decision {
             decision = record_start(context, start, &found, &address, begun).await?;
         }
         match decision {
-            Ok(start) => break (start, found),
-            Err(obstacle) if obstacle.is_final => return Err(obstacle.into()),
-            Err(obstacle) => progress.wait(obstacle.into()).await,
+            Decision::Start(start) => break (start, found),
+            Decision::Wait(obstacle) => progress.wait(obstacle.into()).await,
+            Decision::Refuse(obstacle) => return Err(obstacle.into()),
         }
     };
     if start.rule == Rule::Vote {
@@ -214,19 +214,19 @@ async fn decide_start(
     let marker = found.add_losses(&found.marker);
     let facts = found.facts(context, &marker, begun);
     let obstacle = match decide(&facts) {
-        Ok(start) => return Ok(Ok(start)),
-        Err(obstacle) => obstacle,
+        Decision::Wait(obstacle) => obstacle,
+        decision => return Ok(decision),
     };
     if let Some(start) = start_now(&facts, &obstacle)
         && context.data.read(START_NOW)?.is_some()
     {
         override_wait(context, obstacle.reason, &obstacle.message).await;
-        return Ok(Ok(start));
+        return Ok(Decision::Start(start));
     }
     if let Some(leader) = obstacle.remove_predecessor_at {
         remove_predecessor(context, &found.own, leader).await;
     }
-    Ok(Err(obstacle))
+    Ok(Decision::Wait(obstacle))
 }
 
 /// Reports that a person ended a wait.
@@ -259,38 +259,43 @@ async fn record_start(
         cluster_id: new_id(),
         settings: settings(context, address, start.bootstrap_expect),
     };
-    // A server with data starts even if the marker cannot be written, and so does one that a person
-    // starts.
-    let has_data = found.volume.has_data && !start.archive;
-    let needs_marker = !has_data && start.rule != Rule::StartNow;
     let was_read = !matches!(found.marker, MarkerStatus::Unreadable(_));
-    let failure = match Records::read(context, found.marker.clone()).await {
-        Err(failure) => failure,
-        Ok(mut records) => loop {
-            match records.try_record(|ledger| ledger.start(&starting)).await {
-                Ok(Recorded::Done(_)) => return Ok(Ok(start)),
-                Ok(Recorded::Changed(marker)) => {
-                    if needs_marker
-                        && let Err(obstacle) = recheck(context, start, found, &marker, begun)
-                    {
-                        return Ok(Err(obstacle));
-                    }
-                }
-                Err(failure) => break failure,
-            }
-        },
-    };
-    match failure.reason {
-        Reason::DataDirUnusable if !start.archive => not_writable(context, &failure)?,
-        Reason::KubernetesUnavailable if !(needs_marker && was_read) => {
-            warn!(
-                reason = %Reason::ClusterMarkerUnreadable, %failure,
-                "could not write the cluster marker"
-            );
+    match try_record_start(context, start, &starting, found, begun).await {
+        Ok(decision) => return Ok(decision),
+        Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
+        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, found) && was_read) => {
+            warn!(reason = %Reason::ClusterMarkerUnreadable, %failure, "could not write the cluster marker");
         }
-        _ => return Err(failure),
+        Err(error) => return Err(error.into()),
     }
-    Ok(Ok(start))
+    Ok(Decision::Start(start))
+}
+
+/// Tries again while other servers change the marker, as long as the start stays right.
+async fn try_record_start(
+    context: &Context,
+    start: Start,
+    starting: &Starting,
+    found: &Found,
+    begun: Instant,
+) -> Result<Decision, record::Error> {
+    let mut records = Records::read(context, found.marker.clone()).await?;
+    let mut decision = Decision::Start(start);
+    while decision == Decision::Start(start)
+        && let Recorded::Changed(marker) =
+            records.try_record(|ledger| ledger.start(starting)).await?
+    {
+        if needs_marker(start, found) {
+            decision = recheck(context, start, found, &marker, begun);
+        }
+    }
+    Ok(decision)
+}
+
+/// A server with data starts even if the marker cannot be written, and so does one that a person
+/// starts.
+fn needs_marker(start: Start, found: &Found) -> bool {
+    (start.archive || !found.volume.has_data) && start.rule != Rule::StartNow
 }
 
 /// Checks that a start is still right with a marker that has changed since the decision. Any other
@@ -305,16 +310,16 @@ fn recheck(
     match marker {
         MarkerStatus::Present(_) => {
             let marker = found.add_losses(marker);
-            if decide(&found.facts(context, &marker, begun))? == start {
-                return Ok(start);
+            match decide(&found.facts(context, &marker, begun)) {
+                Decision::Start(other) if other != start => wait(
+                    Reason::ClusterMarkerExists,
+                    "a cluster has formed in the meantime",
+                ),
+                decision => decision,
             }
-            obstacle(
-                Reason::ClusterMarkerExists,
-                "a cluster has formed in the meantime",
-            )
         }
-        MarkerStatus::Unreadable(why) => obstacle(Reason::ClusterMarkerUnreadable, why),
-        MarkerStatus::Unused => obstacle(
+        MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
+        MarkerStatus::Unused => wait(
             Reason::ClusterMarkerExists,
             "convene may not write the cluster marker",
         ),
@@ -366,7 +371,7 @@ fn write_start_files(
     // The file counts for one start.
     data.delete_file(START_NOW)
         .map(drop)
-        .or_else(|error| not_writable(context, &error.into()))?;
+        .or_else(|error| not_writable(context, error))?;
     // Delete the file in which Consul saved when the server last ran. Consul refuses to start if
     // that was more than a week ago, or if the file is damaged. convene does not need this check:
     // the cluster marker shows whether the data is old.
@@ -404,7 +409,7 @@ fn write_start_files(
     let rendered = render::render(config, start.bootstrap_expect, address, &join);
     overrides::warn_of_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
-        .or_else(|error| not_writable(context, &error.into()))?;
+        .or_else(|error| not_writable(context, error))?;
     Ok(format!("-hcl={rendered}").into())
 }
 
@@ -447,7 +452,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.node_id = context.config.agent.node_id().or(new);
         volume.state = Some(settings(context, &address, None));
     });
-    remembered.or_else(|failure| not_writable(context, &failure))?;
+    remembered.or_else(|failure| not_writable(context, failure))?;
     let start = Start {
         rule: Rule::Client,
         bootstrap_expect: None,
@@ -462,7 +467,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 
 /// Handles a volume that is full or read-only: a client or a server with data starts anyway, and a
 /// server without data fails.
-fn not_writable(context: &Context, failure: &Failure) -> Result<(), Failure> {
+fn not_writable(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
+    let failure = error.into();
     if context.config.role == Role::Server && !context.data.has_raft_data()? {
         let fix =
             "free space on the volume, or let the Pod's user write to it (securityContext.fsGroup)";

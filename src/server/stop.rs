@@ -268,7 +268,7 @@ impl Shutdown<'_> {
         let remembered = remember(self.context, |volume| {
             change(volume.state.get_or_insert_default());
         });
-        if let Err(failure) = remembered {
+        if let Err(failure) = remembered.map_err(Failure::from) {
             warn!(reason = %Reason::VolumeNotWritable, %failure, "could not write the state file");
         }
     }

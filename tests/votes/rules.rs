@@ -6,7 +6,7 @@ use crate::world::name;
 use convene::server::cluster::ledger::Volume;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
-use convene::server::start::decide::{Expect, Facts, Identity, Rule, Start, decide};
+use convene::server::start::decide::{Decision, Expect, Facts, Identity, Rule, Start, decide};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -226,5 +226,8 @@ fn decide_for(
         discovery,
         waited: Duration::from_secs(waited),
     });
-    decision.ok()
+    match decision {
+        Decision::Start(start) => Some(start),
+        Decision::Wait(_) | Decision::Refuse(_) => None,
+    }
 }

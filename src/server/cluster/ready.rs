@@ -6,22 +6,21 @@
 
 use super::ledger::Ready;
 use super::marker::new_id;
-use super::record::record;
+use super::record::{Error, record};
 use super::remove::{can_remove_peers, remove_scaled_away};
 use super::{if_allowed, recovery, restart_lock};
 use crate::server::context::Context;
 use crate::settings::Role;
 use convene_consul::{Access, AgentSelf};
-use convene_report::{Failure, Reason};
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tracing::{info, warn};
 
-/// Releases the restart lock, and records that this server is part of a cluster. The reason of a
-/// failure is `DataDirUnusable` or `KubernetesUnavailable`.
-pub async fn confirm_ready(context: &Context) -> Result<(), Failure> {
+/// Releases the restart lock, and records that this server is part of a cluster.
+pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
     if let Some(lock) = restart_lock(context) {
-        if_allowed(lock.release().await)?;
+        if_allowed(lock.release().await).map_err(|error| Error::Kubernetes(error.to_string()))?;
     }
     save_cluster(context).await
 }
@@ -30,7 +29,7 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Failure> {
 /// cancels a recovery that was forgotten, makes autopilot keep the votes of servers that do not
 /// run, and removes servers that were scaled down. convene repeats this while the server is ready,
 /// but writes only what has changed.
-pub async fn save_cluster(context: &Context) -> Result<(), Failure> {
+pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     // If convene cannot remove the old Raft peer of a server that lost its volume, autopilot must

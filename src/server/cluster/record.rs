@@ -13,12 +13,36 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::sync::Once;
 use tracing::info;
 
+/// Why something could not be recorded.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Volume(#[from] volume::Error),
+    /// Old data could not be moved into the archive.
+    #[error(transparent)]
+    Archive(volume::Error),
+    /// A call to the Kubernetes API failed, for this reason.
+    #[error("{0}")]
+    Kubernetes(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let reason = match error {
+            Error::Volume(_) => Reason::DataDirUnusable,
+            Error::Archive(_) => Reason::VolumeNotWritable,
+            Error::Kubernetes(_) => Reason::KubernetesUnavailable,
+        };
+        Self::from_error(reason, &error)
+    }
+}
+
 /// Records a change, in the marker and on this server's volume. If the marker cannot be written,
 /// records what concerns only the volume, and fails.
 pub async fn record(
     context: &Context,
     change: impl Fn(&mut Ledger<'_>) -> First,
-) -> Result<MarkerStatus, Failure> {
+) -> Result<MarkerStatus, Error> {
     let marker = match context.config.role {
         Role::Server => read_marker(context).await,
         Role::Client => MarkerStatus::Unused,
@@ -32,7 +56,7 @@ pub async fn record_on(
     context: &Context,
     marker: MarkerStatus,
     change: impl Fn(&mut Ledger<'_>) -> First,
-) -> Result<MarkerStatus, Failure> {
+) -> Result<MarkerStatus, Error> {
     let mut records = Records::read(context, marker).await?;
     loop {
         match records.try_record(&change).await? {
@@ -61,7 +85,7 @@ pub enum Recorded {
 
 impl<'a> Records<'a> {
     /// Reads the volume. `marker` was read before.
-    pub async fn read(context: &'a Context, marker: MarkerStatus) -> Result<Self, Failure> {
+    pub async fn read(context: &'a Context, marker: MarkerStatus) -> Result<Self, Error> {
         let volume = read_volume(&context.data)?;
         let claim = context.cluster().await.and_then(|cluster| cluster.claim);
         Ok(Self {
@@ -77,7 +101,7 @@ impl<'a> Records<'a> {
     pub async fn try_record(
         &mut self,
         change: impl Fn(&mut Ledger<'_>) -> First,
-    ) -> Result<Recorded, Failure> {
+    ) -> Result<Recorded, Error> {
         let context = self.context;
         loop {
             let mut ledger = Ledger {
@@ -107,9 +131,7 @@ impl<'a> Records<'a> {
                 write_volume(context, &self.volume, &ledger.volume)?;
             }
             return match ledger.marker {
-                MarkerStatus::Unreadable(why) => {
-                    Err(Failure::new(Reason::KubernetesUnavailable, why))
-                }
+                MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
                 marker => Ok(Recorded::Done(marker)),
             };
         }
@@ -117,7 +139,7 @@ impl<'a> Records<'a> {
 }
 
 /// Records what concerns only this server's volume.
-pub fn remember(context: &Context, change: impl FnOnce(&mut Volume)) -> Result<(), Failure> {
+pub fn remember(context: &Context, change: impl FnOnce(&mut Volume)) -> Result<(), Error> {
     let old = read_volume(&context.data)?;
     let mut new = old.clone();
     change(&mut new);
@@ -182,7 +204,7 @@ pub fn read_volume(data: &DataDir) -> Result<Volume, volume::Error> {
 
 /// Writes what has changed. If this is interrupted, `peers.json` never exists without the state
 /// file that belongs to it.
-fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Failure> {
+fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Error> {
     let data = &context.data;
     if old.has_data && !new.has_data {
         archive(data)?;
@@ -205,10 +227,8 @@ fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Fai
 }
 
 /// Moves all data of a server into the archive, so that it starts empty.
-pub fn archive(data: &DataDir) -> Result<(), Failure> {
-    let archived = data.archive();
-    let directory =
-        archived.map_err(|error| Failure::from_error(Reason::VolumeNotWritable, &error))?;
+pub fn archive(data: &DataDir) -> Result<(), Error> {
+    let directory = data.archive().map_err(Error::Archive)?;
     info!(reason = %Reason::DataArchived, directory = %directory.display(), "archived old data");
     Ok(())
 }

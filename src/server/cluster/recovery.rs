@@ -10,12 +10,12 @@
 
 use super::marker::Marker;
 use super::peers_json;
-use super::record::remember;
+use super::record::{Error, remember};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::volume::State;
 use convene_consul::quorum::is_majority;
-use convene_report::{Failure, Reason};
+use convene_report::Reason;
 use tracing::warn;
 
 /// Returns why the recovery that `peers.json` prepares must not happen: this server would then lead
@@ -41,7 +41,7 @@ pub fn why_void(
 /// Cancels a recovery while the agent runs: one that was prepared, but not completed by a restart,
 /// is void as soon as the agent sees a leader. Otherwise the recovery would still count at a much
 /// later start, and undo what the cluster has written since.
-pub async fn cancel_if_led(context: &Context) -> Result<(), Failure> {
+pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
     // An adopted copy never starts without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {
         return Ok(());
@@ -54,7 +54,7 @@ pub async fn cancel_if_led(context: &Context) -> Result<(), Failure> {
 }
 
 /// Renames `peers.json`, so that Consul does not read it.
-pub fn cancel(context: &Context, why: &str) -> Result<(), Failure> {
+pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
     remember(context, |volume| volume.has_peers_json = false)?;
     warn!(
         reason = %Reason::RecoveryVoid,

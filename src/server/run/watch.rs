@@ -12,9 +12,11 @@
 mod search;
 
 use crate::server::cluster::ready::{confirm_ready, save_cluster};
+use crate::server::cluster::record;
 use crate::server::context::Context;
 use crate::server::peers::service_by_api;
 use crate::server::ready::{joined, ready};
+use crate::server::run::restart::Restart;
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{START_NOW, State};
 use convene_consul::Access;
@@ -71,6 +73,15 @@ struct Watch<'a> {
     new_address: Option<IpAddr>,
 }
 
+/// How far a server is from being recorded as ready.
+enum Readiness {
+    Confirmed,
+    /// The leader knows the server, which only has to apply its log.
+    CatchingUp,
+    /// The leader may not know the server's address yet.
+    Pending,
+}
+
 /// The last answer to the question whether the servers list this client as alive.
 struct Listed {
     asked: Instant,
@@ -88,7 +99,7 @@ struct Unasked {
 /// Watches the agent until it must be restarted, and returns why. `begun` is the time at which
 /// convene began to prepare the agent's start. A client that has lost the cluster is restarted only
 /// if it has run for `min_run`.
-pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> Failure {
+pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> Restart {
     let mut watch = Watch::new(context, begun);
     for (step, seconds) in &watch.state.last_restart {
         METRICS.set_restart_step(step, *seconds);
@@ -98,13 +109,13 @@ pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> Fail
         if watch.state.server {
             context.add_to_service().await;
         }
-        if let Some(failure) = watch.look_for_new_address().await {
-            return failure;
+        if let Some(restart) = watch.look_for_new_address().await {
+            return restart;
         }
         if let Err(obstacle) = watch.check_joined().await {
             match watch.rejoin(&obstacle).await {
-                Some(failure) if may_restart(failure.reason, begun.elapsed(), min_run) => {
-                    return failure;
+                Some(restart) if may_restart(restart, begun.elapsed(), min_run) => {
+                    return restart;
                 }
                 _ => continue,
             }
@@ -149,21 +160,18 @@ impl<'a> Watch<'a> {
         sleep(interval).await;
     }
 
-    /// Returns a failure if this server's own Service was created again with another address. One
+    /// Asks for a restart if this server's own Service was created again with another address. One
     /// answer is not enough: somebody may just be creating it.
-    async fn look_for_new_address(&mut self) -> Option<Failure> {
+    async fn look_for_new_address(&mut self) -> Option<Restart> {
         if self.address_asked.elapsed() < ADDRESS_INTERVAL {
             return None;
         }
         self.address_asked = Instant::now();
         let before = self.new_address;
         self.new_address = new_address(self.context, &self.state).await;
-        let ip = self.new_address.filter(|ip| before == Some(*ip))?;
-        let message = format!(
-            "restarting the agent with the address {ip}, since this server's own Service was \
-             created again"
-        );
-        Some(Failure::new(Reason::AddressChanged, message))
+        self.new_address
+            .filter(|ip| before == Some(*ip))
+            .map(Restart::AddressChanged)
     }
 
     /// Fails if the agent sees no leader, or if the servers do not list this client.
@@ -177,9 +185,9 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Makes an agent join servers that has lost the cluster. Returns a failure if only a restart
+    /// Makes an agent join servers that has lost the cluster. Asks for a restart if nothing else
     /// can help.
-    async fn rejoin(&mut self, obstacle: &Failure) -> Option<Failure> {
+    async fn rejoin(&mut self, obstacle: &Failure) -> Option<Restart> {
         // An agent that convene cannot ask may well have joined. It could not be told to join
         // either.
         if obstacle.reason == Reason::AgentUnavailable
@@ -202,17 +210,15 @@ impl<'a> Watch<'a> {
     /// Records that the server is ready, if it is.
     async fn confirm(&mut self) {
         match confirm(self.context, &self.state).await {
-            Ok(()) => {
+            Readiness::Confirmed => {
                 self.is_confirmed = true;
                 METRICS.set_restart_step("start", self.begun.elapsed().as_secs_f64());
             }
-            // The leader knows a server that only has to apply its log.
-            Err(Reason::NotCaughtUp) => {}
-            Err(_) if self.introduced.elapsed() >= REINTRODUCE_INTERVAL => {
+            Readiness::Pending if self.introduced.elapsed() >= REINTRODUCE_INTERVAL => {
                 self.introduced = Instant::now();
                 join_leader(&self.context.config.access).await;
             }
-            Err(_) => {}
+            Readiness::Pending | Readiness::CatchingUp => {}
         }
     }
 
@@ -224,7 +230,7 @@ impl<'a> Watch<'a> {
         self.saved = Instant::now();
         // Somebody may have created this file when the wait had just ended.
         let _ = self.context.data.delete_file(START_NOW);
-        if let Err(failure) = save_cluster(self.context).await {
+        if let Err(failure) = save_cluster(self.context).await.map_err(Failure::from) {
             info!(reason = %failure.reason, "could not save the state of the cluster: {failure}");
         }
     }
@@ -243,38 +249,36 @@ async fn new_address(context: &Context, state: &State) -> Option<IpAddr> {
     service.addresses.first().copied().filter(|_| !known)
 }
 
-/// Records that the server is ready, if it is. The error says what is missing.
-async fn confirm(context: &Context, state: &State) -> Result<(), Reason> {
+/// Records that the server is ready, if it is.
+async fn confirm(context: &Context, state: &State) -> Readiness {
     if context.config.role == Role::Client {
-        return Ok(());
+        return Readiness::Confirmed;
     }
-    let line = ready(&context.config, Some(state), Some(&context.data))
-        .await
-        .map_err(|failure| failure.reason)?;
+    let line = match ready(&context.config, Some(state), Some(&context.data)).await {
+        Ok(line) => line,
+        Err(failure) if failure.reason == Reason::NotCaughtUp => return Readiness::CatchingUp,
+        Err(_) => return Readiness::Pending,
+    };
     match confirm_ready(context).await {
-        Ok(()) => {
-            info!(reason = %Reason::Ready, "{line}");
-            Ok(())
-        }
+        Ok(()) => info!(reason = %Reason::Ready, "{line}"),
         // Do not try again, since a full volume can stay full for a long time.
-        Err(failure) if failure.reason == Reason::DataDirUnusable => {
-            warn!(
-                reason = %Reason::VolumeNotWritable,
-                "{line}, but could not save this: {failure}"
-            );
-            Ok(())
-        }
-        Err(failure) => {
+        Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
+            reason = %Reason::VolumeNotWritable,
+            "{line}, but could not save this: {}",
+            chain(&error)
+        ),
+        Err(record::Error::Kubernetes(why)) => {
             if context.may_log() {
                 info!(
-                    "the server is ready, but convene could not record this yet: {failure}; \
+                    "the server is ready, but convene could not record this yet: {why}; \
                      trying again"
                 );
             }
             sleep(CONFIRM_RETRY_INTERVAL).await;
-            Err(failure.reason)
+            return Readiness::Pending;
         }
     }
+    Readiness::Confirmed
 }
 
 /// Joins the leader, so that it learns this server's address.
@@ -286,10 +290,10 @@ async fn join_leader(agent: &Access) {
     }
 }
 
-/// Whether to restart the agent for this reason, if it has run for the time `ran`. If the restarts
-/// of a client do not help, they become rare.
-fn may_restart(reason: Reason, ran: Duration, min_run: Duration) -> bool {
-    reason != Reason::AgentRestarted || ran >= min_run
+/// Whether to restart an agent that has run for the time `ran`. If the restarts of a client do not
+/// help, they become rare.
+fn may_restart(restart: Restart, ran: Duration, min_run: Duration) -> bool {
+    !matches!(restart, Restart::NoLeader { .. } | Restart::GossipEnded) || ran >= min_run
 }
 
 impl Unasked {

@@ -106,7 +106,14 @@ pub enum Rule {
     StartNow,
 }
 
-pub type Decision = Result<Start, StartObstacle>;
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    Start(Start),
+    /// The server decides again in a moment.
+    Wait(StartObstacle),
+    /// Waiting cannot help, so convene gives up.
+    Refuse(StartObstacle),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
@@ -122,10 +129,19 @@ pub struct Start {
 pub struct StartObstacle {
     pub reason: Reason,
     pub message: String,
-    /// Whether waiting cannot help, so that convene gives up.
-    pub is_final: bool,
+
     /// The leader's address, if the leader can now safely remove this server's old Raft peer.
     pub remove_predecessor_at: Option<IpAddr>,
+}
+
+impl StartObstacle {
+    fn new(reason: Reason, message: String) -> Self {
+        Self {
+            reason,
+            message,
+            remove_predecessor_at: None,
+        }
+    }
 }
 
 impl From<StartObstacle> for Failure {
@@ -168,9 +184,11 @@ impl Rule {
 
 /// Returns what a starting server does next.
 pub fn decide(facts: &Facts<'_>) -> Decision {
-    let start = by_rules(facts)?;
-    if would_lead_second_cluster(facts, start) {
-        return obstacle(
+    let decision = by_rules(facts);
+    if let Decision::Start(start) = decision
+        && would_lead_second_cluster(facts, start)
+    {
+        return wait(
             Reason::BootstrapForced,
             "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
              lead a cluster of its own, beside the other servers. Remove that flag from the \
@@ -178,7 +196,7 @@ pub fn decide(facts: &Facts<'_>) -> Decision {
              --expect=3. Then delete this Pod",
         );
     }
-    Ok(start)
+    decision
 }
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
@@ -207,9 +225,9 @@ fn by_rules(facts: &Facts<'_>) -> Decision {
     let sees_cluster = facts.discovery.in_cluster().next().is_some();
     match (facts.volume.has_data, sees_cluster) {
         (true, _) if is_old(facts) => with_old_data(facts),
-        (true, _) => Ok(with_data(facts, sees_cluster)),
+        (true, _) => Decision::Start(with_data(facts, sees_cluster)),
         (false, true) => join(facts),
-        (false, false) if facts.marker.has_cluster() => obstacle(
+        (false, false) if facts.marker.has_cluster() => wait(
             Reason::ClusterMarkerExists,
             format!(
                 "waiting for another server to start with the cluster's data. This volume is \
@@ -225,7 +243,7 @@ fn by_rules(facts: &Facts<'_>) -> Decision {
 /// Waits for a marker that cannot be read, unless it is certain that no cluster exists.
 fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
-        return Ok(Start {
+        return Decision::Start(Start {
             bootstrap_expect: facts.user_expect.filter(|_| !is_later_pod_of_one(facts)),
             ..Rule::Bootstrap.start()
         });
@@ -256,7 +274,7 @@ fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
              are empty"
         }
     };
-    obstacle(
+    wait(
         Reason::ClusterMarkerUnreadable,
         format!("waiting for the cluster marker, which cannot be read: {reason}. {then}"),
     )
@@ -326,7 +344,7 @@ pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
 /// agent would contact the servers of the original cluster.
 fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
     if previous.adopted && facts.volume.has_peers_json {
-        return Ok(Rule::OtherVolume.start());
+        return Decision::Start(Rule::OtherVolume.start());
     }
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
@@ -337,9 +355,9 @@ fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
             |namespace| format!("{namespace}/{node}"),
         )
     };
-    Err(StartObstacle {
-        reason: Reason::VolumeOfAnotherServer,
-        message: format!(
+    Decision::Refuse(StartObstacle::new(
+        Reason::VolumeOfAnotherServer,
+        format!(
             "this volume is that of server {}, or a copy of it, but this server is {}. Mount the \
              right volume. After a restore, run `convene recover --adopt --yes` on the volume \
              whose data you want to keep, and set --adopt-volume=fresh on the other servers",
@@ -349,9 +367,7 @@ fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
             },
             of(facts.pod_name, facts.identity.namespace)
         ),
-        is_final: true,
-        remove_predecessor_at: None,
-    })
+    ))
 }
 
 /// The state file is damaged, and nothing else shows that this volume is this server's own.
@@ -359,9 +375,9 @@ fn unknown_volume(facts: &Facts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
-    Err(StartObstacle {
-        reason: Reason::StateFileDamaged,
-        message: format!(
+    let obstacle = StartObstacle::new(
+        Reason::StateFileDamaged,
+        format!(
             "{STATE} is damaged ({damage}), so convene cannot tell whether this volume has the \
              latest data of {}. Consul's data is not affected. If the volume was neither restored \
              nor left out of a recovery, delete that file, and the server starts with its data. \
@@ -369,26 +385,31 @@ fn unknown_volume(facts: &Facts<'_>, damage: &str) -> Decision {
              then archives its data, and gets theirs",
             facts.pod_name
         ),
+    );
+    match facts.marker {
         // The marker may still show that the volume is this server's own.
-        is_final: !matches!(facts.marker, MarkerStatus::Unreadable(_)),
-        remove_predecessor_at: None,
-    })
+        MarkerStatus::Unreadable(_) => Decision::Wait(obstacle),
+        MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(obstacle),
+    }
 }
 
 /// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
 fn adopt_fresh(facts: &Facts<'_>) -> Decision {
     if facts.discovery.in_cluster().next().is_none() {
-        return obstacle(
+        return wait(
             Reason::NoLeader,
             "waiting until there is a cluster that this server can join \
                  (--adopt-volume=fresh). After a restore, first run `convene recover --adopt \
                  --yes` on the volume whose data you want to keep",
         );
     }
-    join(facts).map(|start| Start {
-        archive: true,
-        ..start
-    })
+    match join(facts) {
+        Decision::Start(start) => Decision::Start(Start {
+            archive: true,
+            ..start
+        }),
+        wait => wait,
+    }
 }
 
 /// Whether the cluster went on without this volume. Only the cluster marker can show that. Data
@@ -406,7 +427,7 @@ fn is_old(facts: &Facts<'_>) -> bool {
 fn with_old_data(facts: &Facts<'_>) -> Decision {
     if let (None, Some(other)) = (leader(facts), facts.copy_beside) {
         let this = facts.pod_name;
-        return obstacle(
+        return wait(
             Reason::VolumeOutdated,
             format!(
                 "waiting until the cluster has a leader. This volume is on a new \
@@ -418,7 +439,7 @@ fn with_old_data(facts: &Facts<'_>) -> Decision {
         );
     }
     if leader(facts).is_none() {
-        return obstacle(
+        return wait(
             Reason::VolumeOutdated,
             "waiting until the cluster has a leader. This volume's data is old: the cluster was \
              deleted, continued without this volume, or removed this server. So this server will \
@@ -426,11 +447,14 @@ fn with_old_data(facts: &Facts<'_>) -> Decision {
              machine",
         );
     }
-    join(facts).map(|start| Start {
-        rule: Rule::OldData,
-        archive: true,
-        ..start
-    })
+    match join(facts) {
+        Decision::Start(start) => Decision::Start(Start {
+            rule: Rule::OldData,
+            archive: true,
+            ..start
+        }),
+        wait => wait,
+    }
 }
 
 /// `Data`: start. Consul writes a Raft log at its first start, even if no cluster forms. So a
@@ -441,7 +465,7 @@ fn with_data(facts: &Facts<'_>, sees_cluster: bool) -> Start {
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
     let bootstrap_expect = if was_in_cluster || sees_cluster || facts.marker.has_cluster() {
         None
-    } else if let Ok(start) = bootstrap(facts) {
+    } else if let Decision::Start(start) = bootstrap(facts) {
         start.bootstrap_expect
     } else {
         // A cluster may exist, since not all servers answer. With `bootstrap_expect = 1`, Consul
@@ -477,10 +501,10 @@ fn bootstrap(facts: &Facts<'_>) -> Decision {
     };
     if is_later_pod_of_one(facts) {
         if !peers.is_empty() {
-            return Ok(Rule::Bootstrap.start());
+            return Decision::Start(Rule::Bootstrap.start());
         }
         if facts.waited < patience {
-            return obstacle(
+            return wait(
                 Reason::PeerUnknown,
                 "waiting for the first server of this StatefulSet, since bootstrap_expect is 1, and \
                  only one server may form the cluster",
@@ -503,11 +527,11 @@ fn bootstrap(facts: &Facts<'_>) -> Decision {
     let failed = failures.first().cloned();
     let unknown = silent.or(failed.map(|failure| (Reason::DiscoveryFailed, failure)));
     match unknown.filter(|_| must_know) {
-        Some((reason, problem)) => obstacle(
+        Some((reason, problem)) => wait(
             reason,
             format!("waiting to find out whether a cluster exists: {problem}"),
         ),
-        None => Ok(Start {
+        None => Decision::Start(Start {
             bootstrap_expect: facts.expect.servers(),
             ..Rule::Bootstrap.start()
         }),
@@ -523,14 +547,8 @@ fn is_later_pod_of_one(facts: &Facts<'_>) -> bool {
         && Ordinal::of_pod(facts.pod_name).is_some_and(|pod| pod.number > 0)
 }
 
-/// Returns an obstacle for which the server waits.
-pub(super) fn obstacle(reason: Reason, message: impl Into<String>) -> Decision {
-    Err(StartObstacle {
-        reason,
-        message: message.into(),
-        is_final: false,
-        remove_predecessor_at: None,
-    })
+pub(super) fn wait(reason: Reason, message: impl Into<String>) -> Decision {
+    Decision::Wait(StartObstacle::new(reason, message.into()))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Res
         .publish(Reason::StateFileDamaged, &message)
         .await;
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
-        super::not_writable(context, &error.into())?;
+        super::not_writable(context, error)?;
     }
     found.damage = None;
     Ok(())

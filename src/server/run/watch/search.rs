@@ -5,6 +5,7 @@ use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
 use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
+use crate::server::run::restart::Restart;
 use crate::settings::Role;
 use crate::volume::State;
 use convene_consul::quorum::bootstrap_expect;
@@ -58,14 +59,14 @@ impl Search {
         }
     }
 
-    /// Makes the agent join servers, if the pause after the last search is over. Returns a failure
-    /// if only a restart can help.
+    /// Makes the agent join servers, if the pause after the last search is over. Asks for a
+    /// restart if nothing else can help.
     pub(super) async fn look(
         &mut self,
         context: &Context,
         state: &State,
         obstacle: &Failure,
-    ) -> Option<Failure> {
+    ) -> Option<Restart> {
         if Instant::now() < self.next {
             return None;
         }
@@ -77,8 +78,8 @@ impl Search {
         };
         self.pause = (self.pause * 2).min(longest);
         let waited_s = self.since.elapsed().as_secs();
-        if let Some(failure) = bootstrap_expect_changed(context).await {
-            return Some(failure);
+        if let Some(restart) = bootstrap_expect_changed(context).await {
+            return Some(restart);
         }
         if self.since.elapsed() < LONE_ELECTION && is_alone(context, state).await {
             return None;
@@ -93,11 +94,7 @@ impl Search {
         let is_led = is_led || self.joined.is_some() && context.config.access.is_rejected().await;
         let joined_for = self.joined.map(|joined| joined.elapsed());
         if must_restart(context.config.role, obstacle.reason, joined_for, is_led) {
-            let message = format!(
-                "restarting the agent: it has seen no leader for {waited_s} s, although it has \
-                 joined servers that see a leader"
-            );
-            return Some(Failure::new(Reason::AgentRestarted, message));
+            return Some(Restart::NoLeader { waited_s });
         }
         if is_leaving(&context.config.access).await {
             return None;
@@ -115,7 +112,7 @@ impl Search {
 
     /// Joins all addresses and not only the first: an address may be a Service that leads back to
     /// this server.
-    async fn join(&mut self, context: &Context, addresses: Vec<String>) -> Option<Failure> {
+    async fn join(&mut self, context: &Context, addresses: Vec<String>) -> Option<Restart> {
         for address in addresses {
             match context.config.access.join(&address).await {
                 Ok(()) => {
@@ -126,9 +123,7 @@ impl Search {
                 Err(error)
                     if context.config.role == Role::Client && error.is_about_ended_gossip() =>
                 {
-                    let message = "restarting the agent: its gossip has ended, so it cannot join \
-                        the servers again";
-                    return Some(Failure::new(Reason::AgentRestarted, message));
+                    return Some(Restart::GossipEnded);
                 }
                 Err(error) if error.is_about_encryption() => warn!(
                     reason = %Reason::GossipKeyDiffers, address, error = chain(&error),
@@ -164,18 +159,13 @@ fn must_restart(
         && joined_for.is_some_and(|joined| joined >= LEADER_AFTER_JOIN_TIMEOUT)
 }
 
-/// Returns a failure if the StatefulSet was scaled before a cluster had formed: the agent then
+/// Asks for a restart if the StatefulSet was scaled before a cluster had formed: the agent then
 /// needs a new `bootstrap_expect`.
-async fn bootstrap_expect_changed(context: &Context) -> Option<Failure> {
+async fn bootstrap_expect_changed(context: &Context) -> Option<Restart> {
     // The cluster may have formed since the start.
     let state = context.state();
-    let (Some(old), false, Some((kube, stateful_set))) = (
-        state.bootstrap_expect,
-        state.in_cluster,
-        context.stateful_set_api(),
-    ) else {
-        return None;
-    };
+    let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
+    let (kube, stateful_set) = context.stateful_set_api()?;
     let expect = match Marker::read(kube, stateful_set).await {
         Ok(Some(marker)) if marker.formed => return None,
         Ok(_) => kube
@@ -187,12 +177,8 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<Failure> {
         Err(_) => None,
     };
     let new = bootstrap_expect(context.config.expect, Some(expect?));
-    let new = new.filter(|new| *new != old)?;
-    let message = format!(
-        "restarting the agent with bootstrap_expect {new}: the StatefulSet was scaled before a \
-         cluster of {old} servers had formed"
-    );
-    Some(Failure::new(Reason::ExpectChanged, message))
+    new.filter(|new| *new != old)
+        .map(|new| Restart::ExpectChanged { old, new })
 }
 
 #[cfg(test)]

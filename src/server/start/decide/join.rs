@@ -1,6 +1,6 @@
 //! The rules `Join` and `Vote`: when an empty server may take part in a cluster that exists.
 
-use super::{Decision, Facts, PATIENCE, Rule, StartObstacle, leader, obstacle};
+use super::{Decision, Facts, PATIENCE, Rule, StartObstacle, leader, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::server::peers::{Discovery, Peer, Status, View};
 use convene_consul::quorum::is_majority;
@@ -15,13 +15,13 @@ use std::net::{IpAddr, SocketAddr};
 /// of the voters has, and sees the same leader: every other majority overlaps with it.
 pub fn join(facts: &Facts<'_>) -> Decision {
     if has_each_peer_removed_this(facts) || need_not_wait(facts) {
-        return Ok(Rule::Join.start());
+        return Decision::Start(Rule::Join.start());
     }
     let Some((leading, view, leader)) = leader(facts) else {
         return vote(facts);
     };
     if has_majority_removed_this(facts, view, leader) {
-        return Ok(Rule::Join.start());
+        return Decision::Start(Rule::Join.start());
     }
     wait_for_removal(facts, leading, view, leader)
 }
@@ -97,7 +97,7 @@ fn wait_for_removal(
             .iter()
             .filter(|voter| sees_leader(facts, voter, leader));
         let can_remove = is_majority(following.count(), voters.len());
-        return Err(StartObstacle {
+        return Decision::Wait(StartObstacle {
             reason: Reason::PredecessorListed,
             message: format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
@@ -105,7 +105,7 @@ fn wait_for_removal(
                  than a minute, remove the peer yourself: consul operator raft remove-peer -id=ID",
                 lister.name
             ),
-            is_final: false,
+
             remove_predecessor_at: leading.address().filter(|_| can_remove),
         });
     }
@@ -119,7 +119,7 @@ fn wait_for_removal(
         .iter()
         .find(|voter| !is_this(facts, voter) && !agrees(facts, voter, leader))
         .map_or_else(String::new, ToString::to_string);
-    obstacle(
+    wait(
         reason,
         format!(
             "waiting until a majority of the voters sees leader {leader}: {missing} does not. If \
@@ -154,9 +154,9 @@ pub fn servers_with_data<'a>(
 /// A server of another StatefulSet is in another marker, so this one never says that of it.
 fn vote(facts: &Facts<'_>) -> Decision {
     let Err(why) = may_vote(facts) else {
-        return Ok(Rule::Vote.start());
+        return Decision::Start(Rule::Vote.start());
     };
-    obstacle(
+    wait(
         Reason::NoLeader,
         format!(
             "waiting for a leader: a cluster exists, but no leader answers, and {why}. If half of \

@@ -101,6 +101,16 @@ impl Default for World {
     }
 }
 
+impl Decision {
+    #[track_caller]
+    fn obstacle(self) -> StartObstacle {
+        match self {
+            Self::Wait(obstacle) | Self::Refuse(obstacle) => obstacle,
+            Self::Start(start) => panic!("{start:?}"),
+        }
+    }
+}
+
 impl World {
     fn decide(self) -> Decision {
         self.with_facts(decide)
@@ -145,7 +155,7 @@ impl World {
             bootstrap_expect,
             archive: false,
         };
-        assert_eq!(self.decide(), Ok(started));
+        assert_eq!(self.decide(), Decision::Start(started));
     }
 
     /// The server archives its data, and joins as an empty one.
@@ -155,13 +165,15 @@ impl World {
             archive: true,
             ..rule.start()
         };
-        assert_eq!(self.decide(), Ok(started));
+        assert_eq!(self.decide(), Decision::Start(started));
     }
 
     #[track_caller]
     fn waits(self, reason: Reason) -> Option<IpAddr> {
         match self.decide() {
-            Err(obstacle) if obstacle.reason == reason => obstacle.remove_predecessor_at,
+            Decision::Wait(obstacle) | Decision::Refuse(obstacle) if obstacle.reason == reason => {
+                obstacle.remove_predecessor_at
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -177,7 +189,7 @@ fn two_with(listed: &[u8]) -> Vec<Peer> {
 
 /// Returns how the server starts if a person ends its wait.
 fn told_to_start(world: World) -> Option<Rule> {
-    let told = world.with_facts(|facts| start_now(facts, &decide(facts).unwrap_err()));
+    let told = world.with_facts(|facts| start_now(facts, &decide(facts).obstacle()));
     assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
     told.map(|start| start.rule)
 }
@@ -831,7 +843,7 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
         ..forced()
     };
     for world in [joins, has_more_replicas, is_not_the_first, archives] {
-        assert_eq!(world.decide().unwrap_err().reason, Reason::BootstrapForced);
+        assert_eq!(world.decide().obstacle().reason, Reason::BootstrapForced);
     }
     // Not even a person may start it.
     let waits = World {
@@ -839,7 +851,7 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
         ..forced()
     };
     assert_eq!(
-        waits.with_facts(|facts| start_now(facts, &decide(facts).unwrap_err())),
+        waits.with_facts(|facts| start_now(facts, &decide(facts).obstacle())),
         None
     );
     // With data, Consul ignores the flag.
@@ -875,7 +887,7 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
     .starts(Rule::Bootstrap, None);
     // DNS may not have the others yet. But a StatefulSet's numbers can also begin with 2.
     assert_eq!(
-        third(Vec::new(), 0).decide().unwrap_err().reason,
+        third(Vec::new(), 0).decide().obstacle().reason,
         Reason::PeerUnknown
     );
     third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
@@ -892,17 +904,15 @@ fn a_volume_with_a_damaged_state_file_starts_only_anew() {
         ],
         ..World::default()
     };
-    let refusal = damaged().decide().unwrap_err();
-    assert_eq!(
-        (refusal.reason, refusal.is_final),
-        (Reason::StateFileDamaged, true)
+    assert!(
+        matches!(damaged().decide(), Decision::Refuse(refusal) if refusal.reason == Reason::StateFileDamaged)
     );
     let silent = World {
         marker: MarkerStatus::Unreadable("silent".to_owned()),
         waited: 3600,
         ..damaged()
     };
-    assert!(!silent.decide().unwrap_err().is_final);
+    assert!(matches!(silent.decide(), Decision::Wait(_)));
     World {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..damaged()
