@@ -5,7 +5,7 @@ use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
 use convene_consul::variable;
 use convene_report::{Failure, Reason};
-use convene_tools::rescue::{Request, rescue as rescue_cluster};
+use convene_tools::rescue::{Consent, Request, rescue as rescue_cluster};
 use std::process::ExitCode;
 
 pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
@@ -15,19 +15,17 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         let message = format!("--restore: {}: {error}", file.display());
         return Err(Failure::new(Reason::InvalidConfiguration, message));
     }
-    let given: Vec<_> = [
-        (args.yes, "--yes"),
-        (!args.lost.is_empty(), "--lost"),
-        (args.lose_writes, "--lose-writes"),
-        (args.lose_smaller_cluster, "--lose-smaller-cluster"),
-        (args.reset_acl, "--reset-acl"),
-        (args.restore.is_some(), "--restore"),
-    ]
-    .into_iter()
-    .filter_map(|(is_given, flag)| is_given.then_some(flag))
-    .collect();
+    let allowed = [
+        (args.lose_writes, Consent::LoseWrites),
+        (args.lose_smaller_cluster, Consent::LoseSmallerCluster),
+        (args.reset_acl, Consent::ResetAcl),
+    ];
+    let given = [(args.yes, "--yes"), (!args.lost.is_empty(), "--lost")]
+        .into_iter()
+        .chain(allowed.map(|(is_given, consent)| (is_given, consent.flag())))
+        .chain([(args.restore.is_some(), "--restore")]);
     // A variable may be left in the shell from another day.
-    for flag in &given {
+    for (_, flag) in given.filter(|(is_given, _)| *is_given) {
         let name = format!(
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
@@ -41,7 +39,10 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         is_confirmed: args.yes,
         lost: args.lost.iter().cloned().collect(),
         restore: args.restore.clone(),
-        allowed: given.into_iter().collect(),
+        allowed: allowed
+            .into_iter()
+            .filter_map(|(is_given, consent)| is_given.then_some(consent))
+            .collect(),
         has_token: collector.has_token(),
     };
     let code = rescue_cluster(collector, &request, &|line| print_line!("{line}")).await?;

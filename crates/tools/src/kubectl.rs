@@ -60,25 +60,33 @@ impl Kubectl {
     }
 
     /// Returns the flags that choose the cluster and the namespace, and then these words.
-    pub fn arguments(&self, words: &str) -> Vec<String> {
+    pub fn arguments(&self, words: &[&str]) -> Vec<String> {
         let mut arguments = self.cluster_flags();
         arguments.push(format!("--namespace={}", self.namespace));
-        arguments.extend(words.split(' ').map(str::to_owned));
+        arguments.extend(words.iter().map(ToString::to_string));
         arguments
     }
 
-    /// Returns the arguments that run a script in a container. `pod` may follow flags of `exec`.
+    /// Returns the arguments that run a script in a container.
     pub fn shell(&self, pod: &str, container: &str, script: &str) -> Vec<String> {
-        let mut arguments = self.arguments(&format!("exec {pod} -c {container} -- sh -c"));
-        arguments.push(script.to_owned());
-        arguments
+        self.arguments(&["exec", pod, "-c", container, "--", "sh", "-c", script])
+    }
+
+    /// Works like [`Self::shell`], but the script gets the standard input of `kubectl`.
+    pub fn shell_with_input(&self, pod: &str, container: &str, script: &str) -> Vec<String> {
+        self.arguments(&["exec", "-i", pod, "-c", container, "--", "sh", "-c", script])
     }
 
     /// Reaches what listens at 127.0.0.1 or at all addresses. Needs nothing in the container.
     pub async fn forward(&self, pod: &str, port: u16) -> io::Result<Tunnel> {
         let mut child = Command::new("sh")
             .args(["-c", WHILE_NEEDED, "sh"])
-            .args(self.arguments(&format!("port-forward --address=127.0.0.1 {pod} :{port}")))
+            .args(self.arguments(&[
+                "port-forward",
+                "--address=127.0.0.1",
+                pod,
+                &format!(":{port}"),
+            ]))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -109,7 +117,7 @@ impl Kubectl {
         ip: IpAddr,
         port: u16,
     ) -> io::Result<Tunnel> {
-        let mut arguments = self.shell(&format!("-i {pod}"), container, PIPE);
+        let mut arguments = self.shell_with_input(pod, container, PIPE);
         arguments.extend([ip.to_string(), port.to_string()]);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;

@@ -15,6 +15,7 @@ mod logged;
 mod logs;
 mod manifests;
 mod pods;
+mod problem;
 mod services;
 mod setup;
 mod table;
@@ -24,6 +25,7 @@ pub use check::{Check, Finding, Kind, Severity, Verdict};
 pub use crashes::known_cause;
 pub use logged::last_errors;
 pub use pods::SIDECARS;
+pub use problem::Problem;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ mod rules;
 mod run;
 mod text;
 
-pub use action::{Action, Loss, Needs, Obstacle, Step};
+pub use action::{Action, Consent, Loss, Needs, Obstacle, Step};
 pub use history::{Failed, History, Request};
 pub use next::{Next, begin, next};
 pub use rules::{missing, plan};

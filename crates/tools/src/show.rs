@@ -3,7 +3,7 @@
 
 use crate::cluster::objects::image;
 use crate::cluster::{ClusterView, Server, Writes};
-use crate::problems::{Check, Finding, Report, Severity};
+use crate::problems::{Check, Finding, Problem, Report, Severity};
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -13,7 +13,11 @@ pub const COLUMNS: usize = 100;
 /// How many missing log entries are normal while clients write.
 const NORMAL_LAG: u64 = 1;
 /// The checks whose findings are the `warnings` in the JSON of the picture.
-const WARNINGS: [&str; 3] = ["SameZone", "DiskFull", "DiskNearlyFull"];
+const WARNINGS: [Problem; 3] = [
+    Problem::SameZone,
+    Problem::DiskFull,
+    Problem::DiskNearlyFull,
+];
 
 const GREEN: Style = AnsiColor::Green.on_default().bold();
 const RED: Style = AnsiColor::Red.on_default().bold();
@@ -221,7 +225,7 @@ pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
     let warnings = report
         .findings
         .iter()
-        .filter(|(check, _)| WARNINGS.contains(&check.reason))
+        .filter(|(check, _)| WARNINGS.contains(&check.problem))
         .map(|(_, finding)| &finding.message);
     json!({
         "context": view.kubectl.context,

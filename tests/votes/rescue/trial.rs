@@ -7,7 +7,7 @@ use super::look::{NAMES, ordinal, time};
 use super::properties::Broken;
 use super::weaker::Rules;
 use super::world::{Fault, SERVERS, Setup, World};
-use convene_tools::rescue::{Action, Failed, History, Loss, Next, Request, Step, begin};
+use convene_tools::rescue::{Action, Consent, Failed, History, Loss, Next, Request, Step, begin};
 use std::collections::BTreeSet;
 
 /// A rescue has ended after so many looks.
@@ -208,7 +208,7 @@ impl Trial {
             request: Request {
                 is_confirmed: true,
                 lost: given_up.iter().map(|at| NAMES[*at].to_owned()).collect(),
-                allowed: BTreeSet::from(["--reset-acl", "--lose-writes"]),
+                allowed: BTreeSet::from([Consent::ResetAcl, Consent::LoseWrites]),
                 ..Request::default()
             },
             history: None,

@@ -1,5 +1,6 @@
 //! A check, and its answer: no, yes or unknown.
 
+use super::Problem;
 use crate::cluster::{ClusterView, PodState, Server};
 use serde::Serialize;
 
@@ -67,6 +68,7 @@ pub(super) enum Need {
 
 #[derive(Debug)]
 pub struct Check {
+    pub problem: Problem,
     /// The name of the check. It does not change between versions.
     pub reason: &'static str,
     pub severity: Severity,

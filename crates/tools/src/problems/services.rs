@@ -64,17 +64,7 @@ enum Lookup {
 fn lookup(view: &ClusterView) -> Lookup {
     let sources = setup::sources(&view.objects);
     let own = view.objects.stateful_set.service_name.as_deref();
-    let services = view.objects.services.seen();
-    // A Service of other Pods can lead to another StatefulSet of the same cluster.
-    let labels = view.objects.pod_labels();
-    let is_service = |name: &&str| {
-        own == Some(*name)
-            || services
-                .iter()
-                .filter(|service| service.name_any() == *name)
-                .flat_map(|service| &service.spec)
-                .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
-    };
+
     let names = sources
         .iter()
         .filter(|source| !source.contains('=') && !matches!(source.parse(), Ok(Source::Pods(_))))
@@ -89,15 +79,32 @@ fn lookup(view: &ClusterView) -> Lookup {
         name.split(['.', ':'])
             .find(|label| !label.starts_with('_') && view.server(label).is_none())
     });
-    if let Some(name) = named.find(is_service) {
+    if let Some(name) = named.find(|name| own == Some(*name) || selects_servers(view, name)) {
         return Lookup::Named(name.to_owned());
     }
-    let is_default = |source: &String| source == "statefulset" || source.contains('$');
-    if sources.is_empty() || sources.iter().any(is_default) {
+
+    if sources.is_empty()
+        || sources
+            .iter()
+            .any(|source| source == "statefulset" || source.contains('$'))
+    {
         Lookup::Likely
     } else {
         Lookup::Elsewhere
     }
+}
+
+/// Whether the Service with this name selects the servers. A Service of other Pods can lead to
+/// another StatefulSet of the same cluster.
+fn selects_servers(view: &ClusterView, name: &str) -> bool {
+    let labels = view.objects.pod_labels();
+    view.objects
+        .services
+        .seen()
+        .iter()
+        .filter(|service| service.name_any() == name)
+        .flat_map(|service| &service.spec)
+        .any(|spec| spec.selector.is_some() && selects(&spec.selector, &labels))
 }
 
 pub fn headless_service(view: &ClusterView) -> Option<Finding> {

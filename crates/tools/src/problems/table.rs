@@ -2,8 +2,8 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods, services,
-    setup, zones,
+    Problem, agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods,
+    services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -11,6 +11,7 @@ macro_rules! checks {
     ($($reason:ident $severity:ident $kind:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
         /// All checks, the most urgent first.
         pub const CHECKS: &[Check] = &[$(Check {
+            problem: Problem::$reason,
             reason: stringify!($reason),
             severity: Severity::$severity,
             kind: Kind::$kind,
@@ -183,24 +184,25 @@ pub fn examine(view: &ClusterView) -> Report {
     // While there are two clusters, each restart can destroy data.
     if findings
         .iter()
-        .any(|(check, _)| check.reason == "TwoClusters")
+        .any(|(check, _)| check.problem == Problem::TwoClusters)
     {
         findings.truncate(1);
     }
     report
 }
 
-/// Runs only the check with this reason.
-pub fn is_found(view: &ClusterView, reason: &str) -> bool {
+/// Runs only the checks for this problem.
+pub fn is_found(view: &ClusterView, problem: Problem) -> bool {
     CHECKS
         .iter()
-        .any(|check| check.reason == reason && (check.find)(view).is_some())
+        .any(|check| check.problem == problem && (check.find)(view).is_some())
 }
 
 /// Returns the findings that keep a server from working, whatever the time.
 pub fn causes(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
     // Empty volumes are an outage and its cause at once.
-    findings.retain(|(check, _)| check.kind == Kind::Cause || check.reason == "VolumesEmpty");
+    findings
+        .retain(|(check, _)| check.kind == Kind::Cause || check.problem == Problem::VolumesEmpty);
     findings
 }

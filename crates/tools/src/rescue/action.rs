@@ -4,8 +4,14 @@ use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
 
-/// The flag by which a person gives up a cluster that is smaller in every kind of data.
-pub(super) const LOSE_SMALLER_CLUSTER: &str = "--lose-smaller-cluster";
+/// A kind of loss that a person allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Consent {
+    LoseWrites,
+    /// The person gives up a cluster that is smaller in every kind of data.
+    LoseSmallerCluster,
+    ResetAcl,
+}
 
 /// One thing that a rescue does. The texts are names of servers, unless a field says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,15 +212,25 @@ impl Noted {
     }
 }
 
+impl Consent {
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::LoseWrites => "--lose-writes",
+            Self::LoseSmallerCluster => "--lose-smaller-cluster",
+            Self::ResetAcl => "--reset-acl",
+        }
+    }
+}
+
 impl Loss {
-    /// The flag that allows this loss if the plan did not show it.
-    pub fn flag(&self) -> Option<&'static str> {
+    /// What allows this loss if the plan did not show it.
+    pub fn consent(&self) -> Option<Consent> {
         match self {
             // `--restore` itself is the person's wish.
             Self::Nothing | Self::Unknown(_) | Self::Present => None,
-            Self::Writes(_) | Self::Entries(_) => Some("--lose-writes"),
-            Self::Cluster(_) => Some(LOSE_SMALLER_CLUSTER),
-            Self::Acl => Some("--reset-acl"),
+            Self::Writes(_) | Self::Entries(_) => Some(Consent::LoseWrites),
+            Self::Cluster(_) => Some(Consent::LoseSmallerCluster),
+            Self::Acl => Some(Consent::ResetAcl),
         }
     }
 

@@ -29,8 +29,8 @@ pub fn content(file: &Path) -> io::Result<Content> {
     } else {
         names(file)?
     };
-    let has = |wanted: &&str| names.iter().any(|name| name == Path::new(wanted));
-    Ok(if is_compressed && SNAPSHOT.iter().all(has) {
+    let is_snapshot = SNAPSHOT.iter().all(|name| names.contains(&name.into()));
+    Ok(if is_compressed && is_snapshot {
         Content::Snapshot
     } else if names.iter().any(|name| name.starts_with("raft")) {
         Content::SavedData

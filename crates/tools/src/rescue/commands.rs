@@ -82,7 +82,7 @@ impl Commands<'_> {
     /// Returns `None` if the view lacks a server or a fact that the action needs.
     pub fn of(&self, action: &Action) -> Option<Vec<Command>> {
         let view = self.view;
-        let set = format!("statefulset/{}", view.name);
+        let set = &format!("statefulset/{}", view.name);
         let aside = format!("raft.before-rescue-{}", view.now.as_second());
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
@@ -104,15 +104,17 @@ impl Commands<'_> {
                     "target": {"kind": "Node", "name": node},
                 });
                 self.apply(
-                    "create -f",
+                    &["create", "-f"],
                     server,
                     &format!("binds {server} to {node}"),
                     binding,
                 )
             }
-            Action::Scale(count) => self.change(vec![
-                self.kubectl(&format!("scale {set} --replicas={count}")),
-            ]),
+            Action::Scale(count) => self.change(vec![self.kubectl(&[
+                "scale",
+                set,
+                &format!("--replicas={count}"),
+            ])]),
             Action::Join { servers, to } => servers
                 .iter()
                 .map(|server| call(server, Method::PUT, &format!("/v1/agent/join/{to}"), ""))
@@ -127,33 +129,37 @@ impl Commands<'_> {
                 .collect(),
             Action::Undo {
                 revision, servers, ..
-            } => self.change(vec![
-                self.kubectl(&format!("rollout undo {set} --to-revision={revision}")),
-                self.kubectl(&format!("delete pod {}", servers.join(" "))),
-            ]),
+            } => {
+                let mut delete = vec!["delete", "pod"];
+                delete.extend(servers.iter().map(String::as_str));
+                self.change(vec![
+                    self.kubectl(&["rollout", "undo", set, &format!("--to-revision={revision}")]),
+                    self.kubectl(&delete),
+                ])
+            }
             Action::SetAside(server) => {
                 self.on_disk(server, &format!("{{ [ ! -e raft ] || mv raft {aside}; }}"))?
             }
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
             Action::RemoveMarker => {
-                vec![self.kubectl(&format!("delete configmap {}", marker_name(&view.name)))]
+                vec![self.kubectl(&["delete", "configmap", &marker_name(&view.name)])]
             }
             Action::CorrectExpect => {
                 // A rollout would replace the leader, whether or not the others vote.
                 let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
                 let correct = match with_expect(view) {
                     Some(template) => self.apply(
-                        &format!("patch {set} --type=merge --patch-file"),
+                        &["patch", set, "--type=merge", "--patch-file"],
                         "expect",
                         "has the new template of the Pods",
                         json!({"spec": {"template": template}}),
                     ),
-                    None => vec![self.kubectl(&format!("rollout undo {set}"))],
+                    None => vec![self.kubectl(&["rollout", "undo", set])],
                 };
                 self.change([vec![pause], correct].concat())
             }
-            Action::Renew(server) => vec![self.kubectl(&format!("delete pod {server}"))],
+            Action::Renew(server) => vec![self.kubectl(&["delete", "pod", server])],
             Action::Resume => vec![self.strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
                 vec![run(self.script(server, &["rm -f raft/peers.json"]))]
@@ -181,7 +187,7 @@ impl Commands<'_> {
         })
     }
 
-    fn kubectl(&self, words: &str) -> Command {
+    fn kubectl(&self, words: &[&str]) -> Command {
         run(self.view.kubectl.arguments(words))
     }
 
@@ -202,9 +208,9 @@ impl Commands<'_> {
     }
 
     /// Writes a file, and runs `kubectl` with these words and that file.
-    fn apply(&self, words: &str, name: &str, about: &str, content: Value) -> Vec<Command> {
+    fn apply(&self, words: &[&str], name: &str, about: &str, content: Value) -> Vec<Command> {
         let file = self.directory.join(format!("{name}.json"));
-        let kubectl = self.kubectl(&format!("{words} {}", file.display()));
+        let kubectl = self.kubectl(&[words, &[&file.to_string_lossy()]].concat());
         let about = about.to_owned();
         vec![
             Command::Write {
@@ -231,7 +237,8 @@ impl Commands<'_> {
 
     pub fn strategy(&self, strategy: &Value) -> Command {
         let change = json!({"spec": {"updateStrategy": strategy}});
-        self.kubectl(&format!("patch statefulset/{} -p {change}", self.view.name))
+        let set = format!("statefulset/{}", self.view.name);
+        self.kubectl(&["patch", &set, "-p", &change.to_string()])
     }
 
     fn lacks_gzip(&self, server: &str) -> bool {
@@ -284,7 +291,10 @@ impl Commands<'_> {
         let copy = servers.iter().map(|server| {
             let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", &unpack]);
             Command::Kubectl {
-                arguments: (self.view.kubectl).shell(&format!("-i {server}"), container, &script),
+                arguments: self
+                    .view
+                    .kubectl
+                    .shell_with_input(server, container, &script),
                 input: Some(self.archive(source, self.history.saves(source))),
             }
         });
@@ -308,13 +318,17 @@ impl Commands<'_> {
         let container = &self.view.objects.container;
         // With convene, only `convene recover` also changes the cluster marker.
         if server.uses_convene() {
-            return Some(self.kubectl(&format!(
-                "exec {} -c {} -- {} recover --yes --stopped={}",
-                server.name,
-                container.name,
+            return Some(self.kubectl(&[
+                "exec",
+                &server.name,
+                "-c",
+                &container.name,
+                "--",
                 convene(container),
-                lost.join(",")
-            )));
+                "recover",
+                "--yes",
+                &format!("--stopped={}", lost.join(",")),
+            ]));
         }
         let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
         let script = [
@@ -370,12 +384,16 @@ impl Commands<'_> {
             },
         });
         let about = format!("mounts the disk, and runs: {command}");
-        let mut commands = self.apply("create -f", &helper, &about, beside);
+        let mut commands = self.apply(&["create", "-f"], &helper, &about, beside);
         commands.extend([
-            self.kubectl(&format!(
-                "wait pod {helper} --for=jsonpath={{.status.phase}}=Succeeded --timeout=60s"
-            )),
-            self.kubectl(&format!("delete pod {name} --grace-period=1")),
+            self.kubectl(&[
+                "wait",
+                "pod",
+                &helper,
+                "--for=jsonpath={.status.phase}=Succeeded",
+                "--timeout=60s",
+            ]),
+            self.kubectl(&["delete", "pod", name, "--grace-period=1"]),
         ]);
         Some(commands)
     }
@@ -385,12 +403,12 @@ impl Commands<'_> {
         if let Some(claim) = server.claim() {
             if let Some(volume) = &claim.volume {
                 let retain = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
-                commands.push(self.kubectl(&format!("patch pv {volume} -p {retain}")));
+                commands.push(self.kubectl(&["patch", "pv", volume, "-p", retain]));
             }
-            commands.push(self.kubectl(&format!("delete pvc {} --wait=false", claim.name)));
+            commands.push(self.kubectl(&["delete", "pvc", &claim.name, "--wait=false"]));
         }
         let name = &server.name;
-        commands.push(self.kubectl(&format!("delete pod {name} --force --ignore-not-found")));
+        commands.push(self.kubectl(&["delete", "pod", name, "--force", "--ignore-not-found"]));
         commands
     }
 
@@ -425,7 +443,7 @@ impl Commands<'_> {
             },
         });
         self.apply(
-            "create -f",
+            &["create", "-f"],
             &server.name,
             "is the Pod that the StatefulSet would create",
             pod,

@@ -1,6 +1,6 @@
 //! What the person wants, and what has happened since.
 
-use super::action::{Action, Needs, Noted, Obstacle};
+use super::action::{Action, Consent, Needs, Noted, Obstacle};
 use crate::cluster::{ClusterView, Server};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -17,8 +17,8 @@ pub struct Request {
     pub lost: BTreeSet<String>,
     /// The snapshot that replaces all data at the end.
     pub restore: Option<PathBuf>,
-    /// The flags that allow a loss, whether or not the plan shows it.
-    pub allowed: BTreeSet<&'static str>,
+    /// The losses that flags allow, whether or not the plan shows them.
+    pub allowed: BTreeSet<Consent>,
     pub has_token: bool,
 }
 
@@ -44,8 +44,8 @@ pub struct History {
     /// What [`Action::noted`] says of the actions of this run, and of earlier runs that did not
     /// end.
     pub(super) noted: BTreeSet<String>,
-    /// The flags whose losses the person has allowed or seen.
-    pub(super) allowed: BTreeSet<&'static str>,
+    /// The losses that the person has allowed or seen.
+    pub(super) allowed: BTreeSet<Consent>,
     /// The servers that were empty at some time, or got other data. What they have since is not what
     /// the person gave up.
     pub(super) emptied: BTreeSet<String>,

@@ -41,15 +41,21 @@ impl<'a> Manager<'a> {
                  {application} \
                  --sync-policy=none"
             )),
-            Self::FluxKustomization => Ok(view.kubectl.arguments(&format!(
-                "annotate statefulset/{} {FLUX_RECONCILE}=disabled --overwrite",
-                view.name
-            ))),
+            Self::FluxKustomization => Ok(view.kubectl.arguments(&[
+                "annotate",
+                &format!("statefulset/{}", view.name),
+                &format!("{FLUX_RECONCILE}=disabled"),
+                "--overwrite",
+            ])),
             // The later namespace counts.
-            Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&format!(
-                "patch helmreleases.helm.toolkit.fluxcd.io/{name} --namespace={namespace} \
-                 --type=merge -p {{\"spec\":{{\"suspend\":true}}}}"
-            ))),
+            Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&[
+                "patch",
+                &format!("helmreleases.helm.toolkit.fluxcd.io/{name}"),
+                &format!("--namespace={namespace}"),
+                "--type=merge",
+                "-p",
+                r#"{"spec":{"suspend":true}}"#,
+            ])),
         }
     }
 
@@ -61,7 +67,11 @@ impl<'a> Manager<'a> {
                  --sync-policy=automated"
             ),
             Self::FluxKustomization => {
-                let resume = format!("annotate statefulset/{} {FLUX_RECONCILE}-", view.name);
+                let resume = [
+                    "annotate",
+                    &format!("statefulset/{}", view.name),
+                    &format!("{FLUX_RECONCILE}-"),
+                ];
                 format!("kubectl {}", view.kubectl.arguments(&resume).join(" "))
             }
             Self::FluxHelmRelease { namespace, name } => {

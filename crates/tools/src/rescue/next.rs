@@ -42,7 +42,7 @@ pub fn begin(view: &ClusterView, request: &Request) -> History {
     history.allowed.extend(
         shown
             .filter(|loss| *loss != Loss::Acl)
-            .filter_map(|loss| loss.flag()),
+            .filter_map(|loss| loss.consent()),
     );
     history
 }
@@ -79,11 +79,10 @@ fn first(
     history: &History,
 ) -> Result<Option<Step>, Obstacle> {
     for step in &steps {
-        if let Some(flag) = step
-            .loss
-            .flag()
-            .filter(|flag| !history.allowed.contains(flag))
+        if let Some(consent) = step.loss.consent()
+            && !history.allowed.contains(&consent)
         {
+            let flag = consent.flag();
             let advice = match step.loss {
                 Loss::Acl => "If somebody has a management token, set CONSUL_HTTP_TOKEN. Otherwise",
                 _ => "The plan did not show this. To allow it,",

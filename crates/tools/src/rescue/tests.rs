@@ -3,7 +3,7 @@
 
 use super::commands::{Command, Commands};
 use super::{
-    Action, Failed, History, Loss, Needs, Next, Request, begin, missing, next, plan, text,
+    Action, Consent, Failed, History, Loss, Needs, Next, Request, begin, missing, next, plan, text,
 };
 use crate::cluster::{
     Agent, CatalogNode, Claim, ClusterView, Disk, Known, PodState, RaftRole, RaftServer,
@@ -665,7 +665,7 @@ fn while_two_clusters_exist_nothing_else_happens() {
 #[test]
 fn a_person_chooses_between_two_clusters_with_data() {
     let smaller = Request {
-        allowed: ["--lose-smaller-cluster"].into(),
+        allowed: [Consent::LoseSmallerCluster].into(),
         ..Request::default()
     };
     for (stray, main, is_smaller) in [
@@ -1170,7 +1170,7 @@ fn if_the_data_cannot_be_saved_nothing_changes() {
 #[test]
 fn a_loss_that_the_plan_did_not_show_needs_a_flag() {
     let scaled_down = changed(leaderless(3), |view| scale(view, 1));
-    for (allowed, is_done) in [(None, false), (Some("--lose-writes"), true)] {
+    for (allowed, is_done) in [(None, false), (Some(Consent::LoseWrites), true)] {
         let request = Request {
             allowed: allowed.into_iter().collect(),
             ..Request::default()

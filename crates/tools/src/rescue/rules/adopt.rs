@@ -4,7 +4,7 @@
 
 use super::situation::{Advice, Situation, owned};
 use crate::cluster::{RaftRole, Server, Storage, Stored, names};
-use crate::rescue::action::{Action, LOSE_SMALLER_CLUSTER, Loss, Needs, Obstacle};
+use crate::rescue::action::{Action, Consent, Loss, Needs, Obstacle};
 use std::cmp::Reverse;
 
 pub fn adopt(now: &Situation) -> Advice {
@@ -40,8 +40,10 @@ pub fn adopt(now: &Situation) -> Advice {
             .filter(|server| server.agent.get().is_none()),
     )?;
     // Even if the person has given it up, such a server may lead the servers that get other data.
-    let is_silent = |server: &&Server| server.agent.get().is_none() && !server.is_down();
-    if let Some(server) = view.all().find(is_silent) {
+    if let Some(server) = view
+        .all()
+        .find(|server| server.agent.get().is_none() && !server.is_down())
+    {
         let what = format!("{what}, and {} {}", server.name, view.role_text(server));
         let advice = "It is unknown to which cluster this server belongs. Restart it.";
         return Err(Obstacle::person(what, advice).after(60, Needs::Person));
@@ -102,7 +104,7 @@ fn may_go(now: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
         return false;
     };
     own.is_nothing()
-        || now.request.allowed.contains(LOSE_SMALLER_CLUSTER)
+        || now.request.allowed.contains(&Consent::LoseSmallerCluster)
             && stored(main).is_some_and(|main| own.is_smaller_than(&main))
 }
 

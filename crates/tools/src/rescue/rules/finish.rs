@@ -2,7 +2,7 @@
 
 use super::situation::{Advice, Situation, owned};
 use crate::cluster::{Agent, ClusterView, PodState, Server, Voter, Writes};
-use crate::problems::is_found;
+use crate::problems::{Problem, is_found};
 use crate::rescue::action::{Action, Loss, Noted, Obstacle};
 use crate::rescue::history::History;
 use convene_consul::quorum::is_majority;
@@ -11,7 +11,11 @@ use convene_consul::survivors::Place;
 /// Serf's status of a member that has failed.
 const FAILED: u8 = 4;
 /// With these causes, Consul can work for a moment, and then fail again.
-const RELAPSES: [&str; 3] = ["DiskFull", "ProbeKillsServers", "DataDiverged"];
+const RELAPSES: [Problem; 3] = [
+    Problem::DiskFull,
+    Problem::ProbeKillsServers,
+    Problem::DataDiverged,
+];
 
 /// Returns what is missing until applications can rely on Consul. Empty if the cluster is whole. A
 /// Pod that no node takes does not count, unless such Pods may be the real cluster.
@@ -44,8 +48,8 @@ pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
     missing.extend(
         RELAPSES
             .iter()
-            .filter(|cause| is_found(view, cause))
-            .map(|cause| format!("{cause} is found")),
+            .filter(|cause| is_found(view, **cause))
+            .map(|cause| format!("{cause:?} is found")),
     );
     missing
 }
@@ -118,7 +122,7 @@ fn is_other(server: &Server, id: Option<&String>) -> bool {
 /// No step helps against a full disk, and most would write onto it. So only save the data.
 pub fn full_disk(now: &Situation) -> Advice {
     let is_given_up = now.view.servers.iter().any(|server| now.is_named(server));
-    if !is_found(now.view, "DiskFull") || is_given_up && now.view.accepts_writes() {
+    if !is_found(now.view, Problem::DiskFull) || is_given_up && now.view.accepts_writes() {
         return Ok(Vec::new());
     }
     let unsaved = owned(now.unsaved());

@@ -203,7 +203,11 @@ pub fn scale_by_hand(now: &Situation) -> String {
     let view = now.view;
     let last = view.all().map(|server| server.ordinal).max();
     let count = last.unwrap_or_default().saturating_sub(view.first_ordinal) + 1;
-    let scale = format!("scale statefulset/{} --replicas={count}", view.name);
+    let scale = [
+        "scale",
+        &format!("statefulset/{}", view.name),
+        &format!("--replicas={count}"),
+    ];
     format!(
         "If the claims of {} have the latest data of this cluster, start them:\n   kubectl {}",
         names(&view.extra),
