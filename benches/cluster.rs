@@ -17,12 +17,10 @@ mod support;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use support::clients::{Clients, Noticed};
 use support::locks::{Locks, Lost};
-use support::picture;
 use support::servers::Servers;
 use support::sides::{self, Side};
 use support::{Result, Spread, choose, exit_code, print_aims, setting};
@@ -38,8 +36,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const SERVERS: usize = 3;
 /// How long a slow restart takes longer, and how long a drained node stays away.
 const SLOW: Duration = Duration::from_secs(12);
-/// The picture in the README.
-const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/rolling-restart.svg");
 
 /// The measurements, in this order. Measurements after a formation use the cluster that has formed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -153,7 +149,7 @@ async fn bench() -> Result<bool> {
     let versions = versions.into_iter().flatten().next();
     println!("{}\n", versions.unwrap_or_default());
     let missed = print_table(&runs);
-    draw(&runs)?;
+
     Ok(print_aims(&missed))
 }
 
@@ -237,29 +233,6 @@ async fn disturb(servers: &Servers, row: Row) -> Result<Instant> {
         }
     }
     servers.wait_until_well(SERVERS, &gone, LIMIT).await
-}
-
-/// Draws the rolling restarts with and without convene, if both were measured.
-fn draw(runs: &[Run]) -> Result<()> {
-    let restarts = |side: &str| -> Vec<&Noticed> {
-        let runs = runs
-            .iter()
-            .filter(|run| run.side == side && run.row == Row::RollingRestart);
-        runs.filter_map(|run| Some(&run.seen.as_ref()?.noticed))
-            .collect()
-    };
-    let sides = [
-        ("with convene", restarts("convene")),
-        (
-            "as in HashiCorp's chart, with fast elections",
-            restarts("chart-shaped-fast"),
-        ),
-    ];
-    if sides.iter().all(|(_, runs)| !runs.is_empty()) {
-        picture::draw(Path::new(PICTURE), &sides)?;
-        println!("\nThe rolling restarts are drawn in {PICTURE}.");
-    }
-    Ok(())
 }
 
 /// Prints a line for each measurement and setup, and returns the aims that were missed.

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use uuid::Uuid;
 
 /// A server votes and keeps the data; a client forwards requests to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -380,14 +381,7 @@ impl Config {
         }
         let name = format!("{}/{}", self.access.datacenter(), self.node_name);
         let hash = digest(&SHA256, name.as_bytes());
-        let hex: String = hash
-            .as_ref()
-            .iter()
-            .take(16)
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        let parts = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| hex.get(part));
-        Some(parts.into_iter().flatten().collect::<Vec<_>>().join("-"))
+        Some(Uuid::from_bytes(*hash.as_ref().first_chunk()?).to_string())
     }
 
     /// Whether autopilot should keep failed servers in the cluster, unless the user decided

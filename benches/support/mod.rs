@@ -6,7 +6,7 @@
 
 pub mod clients;
 pub mod locks;
-pub mod picture;
+
 pub mod servers;
 pub mod sides;
 

@@ -4,7 +4,7 @@
 //! concatenated.
 
 use crate::access::Tls;
-use crate::{hcl, uuid};
+use crate::{hcl, is_uuid};
 use clap::ValueEnum;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
@@ -208,7 +208,7 @@ impl AgentConfig {
     /// volume.
     pub fn node_id(&self) -> Option<String> {
         let id = self.text("node_id")?.to_lowercase();
-        uuid::is_valid(&id).then_some(id)
+        is_uuid(&id).then_some(id)
     }
 
     /// The settings that `convene check`, `leave` and `recover` need if they cannot read the

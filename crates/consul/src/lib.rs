@@ -21,7 +21,6 @@ mod services;
 pub mod sockets;
 pub mod source;
 pub mod survivors;
-pub mod uuid;
 
 pub use access::Access;
 pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
@@ -31,6 +30,7 @@ pub use services::{Health, Registered, Service};
 use access::{Endpoint, HTTP_PORT};
 use convene_network::dns::Host;
 use log::Logged;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -38,6 +38,7 @@ use sockets::Listeners;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use uuid::fmt::Hyphenated;
 
 /// The timeout of a call that the agent answers from memory.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -425,16 +426,15 @@ pub async fn response(
     Ok(body.to_vec())
 }
 
-pub fn percent_encoded(text: &str) -> String {
-    text.bytes()
-        .map(|byte| {
-            if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
-                char::from(byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        })
-        .collect()
+/// Makes a text a part of a path or of a query.
+pub fn percent_encoded(text: &str) -> PercentEncode<'_> {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, ENCODED)
+}
+
+/// Whether Consul accepts a text as a UUID.
+pub fn is_uuid(text: &str) -> bool {
+    text.parse::<Hyphenated>().is_ok()
 }
 
 fn one_line(body: &[u8]) -> String {

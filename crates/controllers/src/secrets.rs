@@ -19,8 +19,8 @@ use convene_consul as consul;
 use convene_consul::acl::{Acl, Right};
 use convene_consul::agent_command::AgentCommand;
 use convene_kubernetes::{self as kubernetes, Kube};
+use convene_network::certificate;
 use convene_network::dns::{Dns, Host};
-use convene_network::tls;
 use convene_report::log::Limit;
 use convene_report::{Failure, Reason, chain};
 use k8s_openapi::ByteString;
@@ -168,12 +168,12 @@ impl Secrets {
 
     /// Warns once a day if the authorities end soon. Then the servers refuse each other.
     fn warn_of_end(&mut self, authorities: &str) {
-        let Some(end) = tls::ends(authorities).max() else {
+        let Some(end) = certificate::ends(authorities).max() else {
             return;
         };
         let rest = end.duration_since(Timestamp::now());
         let days = rest.as_hours() / 24;
-        if rest < tls::AUTHORITY_WARNING && self.days_told.replace(days) != Some(days) {
+        if rest < certificate::AUTHORITY_WARNING && self.days_told.replace(days) != Some(days) {
             warn!(
                 reason = %Reason::AuthorityEnds, %end, days,
                 "the certificate authority ends soon"

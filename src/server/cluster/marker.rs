@@ -7,7 +7,7 @@
 //! [`super::ledger`] decides what the marker says, and [`super::record`] writes it.
 
 use crate::volume::State;
-use convene_consul::{RaftPeer, RaftServer, uuid};
+use convene_consul::{RaftPeer, RaftServer};
 use convene_kubernetes::stateful_set::marker_name;
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::net::IpAddr;
 use std::str::FromStr;
+use uuid::Uuid;
 
 /// The key and value for the format of this version. Format 1 has no such key and no cluster ID.
 /// Format 2 has no claims and no addresses. An earlier version of convene keeps them, but does not
@@ -93,7 +94,7 @@ pub struct Marker {
 
 /// Returns a new ID for a cluster or a node.
 pub fn new_id() -> String {
-    uuid::random().unwrap_or_default()
+    Uuid::new_v4().to_string()
 }
 
 /// Whether `owner` is the PersistentVolumeClaim of `server`. The name of such a claim ends with the

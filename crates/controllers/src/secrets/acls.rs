@@ -3,7 +3,7 @@
 
 use super::tokens::{Tokens, secret_of};
 use convene_consul::acl::{Acl, Policy, Right};
-use convene_consul::{Error, uuid};
+use convene_consul::{Error, is_uuid};
 use convene_report::Reason;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
     if acl.accessor_id(token).await?.is_some() {
         return Ok(());
     }
-    if !uuid::is_valid(&token.0) {
+    if !is_uuid(&token.0) {
         warn!(
             reason = %Reason::SecretUnusable,
             "Consul does not know the token in the Secret {secret}, and would refuse to create \

@@ -1,8 +1,6 @@
 //! The certificate authority, and the certificates that it signs for the servers. Certificates and
 //! keys are texts in the format PEM.
 
-use convene_consul::uuid;
-use convene_network::tls::elements;
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -17,8 +15,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use uuid::Uuid;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::parse_x509_certificate;
 use yasna::models::ObjectIdentifier;
-use yasna::{ASN1Error, ASN1Result, Tag};
+use yasna::{ASN1Error, ASN1Result};
 
 const DAY: Duration = Duration::from_hours(24);
 const AUTHORITY_AGE: Duration = DAY.saturating_mul(3650);
@@ -31,12 +32,6 @@ const RSA: &[u64] = &[1, 2, 840, 113549, 1, 1, 1];
 const ELLIPTIC: &[u64] = &[1, 2, 840, 10045, 2, 1];
 const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
 const P384: &[u64] = &[1, 3, 132, 0, 34];
-/// The identifier of the extension that has the ID of a certificate's key.
-const KEY_ID: &[u64] = &[2, 5, 29, 14];
-
-/// With these bytes, two fields of a certificate begin.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -49,8 +44,6 @@ pub enum Error {
     Key,
     #[error("could not create a certificate")]
     Creation(#[from] rcgen::Error),
-    #[error("could not create a name")]
-    Name(#[from] std::io::Error),
 }
 
 impl From<ASN1Error> for Error {
@@ -76,7 +69,7 @@ pub struct Authority {
 /// Creates an authority.
 pub fn create(now: SystemTime) -> Result<Pair, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let name = format!("Consul Agent CA {}", uuid::random()?);
+    let name = format!("Consul Agent CA {}", Uuid::new_v4());
     let mut params = params(&name, now, AUTHORITY_AGE);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
@@ -126,10 +119,17 @@ impl Authority {
     pub fn read(certificate: &str, key: &str) -> Result<Self, Error> {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes());
         let certificate = certificate.map_err(|_| Error::Certificate)?;
-        let (name, key_id) = subject(&certificate)?;
+        let (_, certificate) =
+            parse_x509_certificate(&certificate).map_err(|_| Error::Certificate)?;
+        let key_id = certificate.iter_extensions().find_map(|extension| {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+                _ => None,
+            }
+        });
         Ok(Self {
             key: read_key(key)?,
-            name,
+            name: certificate.subject().as_raw().to_vec(),
             key_id,
         })
     }
@@ -230,37 +230,11 @@ fn read_key(text: &str) -> Result<KeyPair, Error> {
     read.find_map(Result::ok).ok_or(Error::Key)
 }
 
-/// Returns the name in a certificate, and the ID of its key.
-fn subject(certificate: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>), Error> {
-    let content = elements(certificate)?.into_iter().next();
-    let mut fields = elements(&content.ok_or(Error::Certificate)?)?;
-    let begins_with = |field: &[u8], tag: u8| field.first() == Some(&tag);
-    // Certificates of the oldest version do not have this field.
-    fields.retain(|field| !begins_with(field, VERSION));
-    let extensions = fields.iter().find(|field| begins_with(field, EXTENSIONS));
-    let key_id = extensions.map(|field| key_id(field)).transpose()?.flatten();
-    // The serial number, the algorithm, the authority's name and the validity come first.
-    Ok((fields.into_iter().nth(4).ok_or(Error::Certificate)?, key_id))
-}
-
-fn key_id(extensions: &[u8]) -> ASN1Result<Option<Vec<u8>>> {
-    let extensions = yasna::parse_der(extensions, |reader| {
-        reader.read_tagged(Tag::context(3), |reader| {
-            reader.collect_sequence_of(|reader| {
-                reader.read_sequence(|reader| {
-                    let kind = reader.next().read_oid()?;
-                    reader.read_default(false, |reader| reader.read_bool())?;
-                    Ok((kind, reader.next().read_bytes()?))
-                })
-            })
-        })
-    })?;
-    let found = extensions
-        .into_iter()
-        .find(|(kind, _)| kind.components().as_slice() == KEY_ID);
-    found
-        .map(|(_, value)| yasna::parse_der(&value, |reader| reader.read_bytes()))
-        .transpose()
+/// Splits a sequence of ASN.1 into its elements.
+fn elements(sequence: &[u8]) -> ASN1Result<Vec<Vec<u8>>> {
+    yasna::parse_der(sequence, |reader| {
+        reader.collect_sequence_of(|reader| reader.read_der())
+    })
 }
 
 fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {

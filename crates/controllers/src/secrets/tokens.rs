@@ -5,8 +5,9 @@ use super::Error;
 use super::objects::{Entries, Store, StoredObject};
 use convene_consul::access::Secret;
 use convene_consul::agent_config::{AgentConfig, Format};
-use convene_consul::uuid;
+use convene_consul::is_uuid;
 use std::collections::BTreeMap;
+use uuid::Uuid;
 
 /// The Secret with the management token, which may do everything.
 pub const MANAGEMENT: &str = "consul-management-acl";
@@ -53,7 +54,7 @@ pub async fn ensure(
             let is_own = servers.as_ref().is_some_and(|secret| secret.is_own);
             let token = match old.clone().filter(|_| !is_own) {
                 Some(token) => token,
-                None => uuid::random()?,
+                None => Uuid::new_v4().to_string(),
             };
             let data = Entries::from([(TOKEN.to_owned(), token.clone())]);
             objects.create_secret(MANAGEMENT, &data).await?;
@@ -61,7 +62,7 @@ pub async fn ensure(
         }
     };
     let replaced = old.filter(|old| *old != management);
-    if replaced.is_some() && !uuid::is_valid(&management) {
+    if replaced.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
             "the new token in the Secret {MANAGEMENT} is no UUID, so Consul would refuse it. The \
              old token stays valid"
@@ -107,7 +108,7 @@ fn replace(settings: &str, old: &str, new: &str) -> Result<String, Error> {
 }
 
 async fn create(objects: &Store, name: &str, management: &str) -> Result<String, Error> {
-    let token = uuid::random()?;
+    let token = Uuid::new_v4().to_string();
     let management = match name {
         SERVERS => format!(", initial_management = {management:?}"),
         _ => String::new(),

@@ -3,7 +3,7 @@
 use crate::cluster::{Disk, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
-use convene_network::tls;
+use convene_network::certificate;
 use k8s_openapi::jiff::Timestamp;
 use std::io;
 use std::net::SocketAddr;
@@ -135,8 +135,8 @@ impl Shell<'_> {
                 let mut words = text.split_whitespace();
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
-            certificate_end: certificate.and_then(|pem| tls::ends(&pem).next()),
-            authority_end: authority.and_then(|pem| tls::ends(&pem).max()),
+            certificate_end: certificate.and_then(|pem| certificate::ends(&pem).next()),
+            authority_end: authority.and_then(|pem| certificate::ends(&pem).max()),
             variables: variables
                 .iter()
                 .flat_map(|names| names.lines())

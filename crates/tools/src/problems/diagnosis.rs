@@ -6,7 +6,7 @@ use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
 use crate::cluster::{ClusterView, PodState, Server, Writes, names};
 use convene_consul::log::Logged;
-use convene_network::tls::AUTHORITY_WARNING;
+use convene_network::certificate::AUTHORITY_WARNING;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
