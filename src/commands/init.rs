@@ -8,10 +8,16 @@ use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
-use crate::settings::Config;
+use crate::settings::{Config, Role};
 use convene_consul::agent_command::AgentCommand;
 use convene_report::{Failure, Reason};
+use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a client waits for its Pod, which it needs only for warnings.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::install()?;
@@ -44,14 +50,23 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     warn_of(&config);
     let mut context = Context::new(config).await?;
     let prepared = async {
-        add_bootstrap_flag_of_pod(&mut context).await;
+        if let Some(pod) = read_this_pod(&context).await {
+            add_bootstrap_flag_of_pod(&mut context, &pod);
+            variables::warn_of_pod(&pod);
+        }
         prepare(&context).await
     };
     match until_stopped(&mut signals, prepared).await {
-        Ok(prepared) => {
-            variables::warn_of_pod(&context).await;
-            prepared.map(|_| ExitCode::SUCCESS)
-        }
+        Ok(prepared) => prepared.map(|_| ExitCode::SUCCESS),
         Err(code) => Ok(code),
+    }
+}
+
+/// Reads this Pod, which shows the agent's container. `None` without the right, or without an answer.
+async fn read_this_pod(context: &Context) -> Option<Pod> {
+    let pod = context.kube.as_ref()?.get(&context.config.pod_name);
+    match context.config.role {
+        Role::Server => pod.await.ok()?,
+        Role::Client => timeout(CLIENT_TIMEOUT, pod).await.ok()?.ok()?,
     }
 }

@@ -1,16 +1,10 @@
 //! Warns of variables that only the entrypoint of Consul's image reads, if they have no effect.
 
-use crate::server::context::Context;
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ignored_in;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
-use std::time::Duration;
-use tokio::time::timeout;
 use tracing::warn;
-
-/// How long a warning may delay the agent's start.
-const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For `run`, which starts the agent with its own variables.
 pub(super) fn warn_of_own(command: &AgentCommand) {
@@ -35,10 +29,7 @@ pub(super) fn warn_of_init_container(command: &AgentCommand) {
 
 /// For `init`, which sees the variables of the agent's container only in its Pod. Without the right
 /// to read the Pod, only `convene doctor` can warn.
-pub(super) async fn warn_of_pod(context: &Context) {
-    let Some(kube) = &context.kube else { return };
-    let pod = timeout(TIMEOUT, kube.get::<Pod>(&context.config.pod_name)).await;
-    let Ok(Ok(Some(pod))) = pod else { return };
+pub(super) fn warn_of_pod(pod: &Pod) {
     for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
         ignored_in(container, &[]).into_iter().for_each(ignored);
     }

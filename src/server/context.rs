@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
-use tracing::{info, warn};
+use tracing::info;
 
 #[derive(Clone)]
 pub struct Context {
@@ -135,10 +135,7 @@ impl Context {
                  Save the data with `consul snapshot save`. Then mount the volume {template} \
                  there, instead of at {path}"
             );
-            warn!(reason = %Reason::DataNotPersistent, "{message}");
-            self.events
-                .publish(Reason::DataNotPersistent, &message)
-                .await;
+            self.events.warn(Reason::DataNotPersistent, &message).await;
         }
         Ok(None)
     }

@@ -232,11 +232,7 @@ async fn decide_start(
 /// Reports that a person ended a wait.
 async fn override_wait(context: &Context, reason: Reason, message: &str) {
     let message = format!("starting although a start would wait ({reason}: {message})");
-    warn!(reason = %Reason::WaitOverridden, "{message}");
-    context
-        .events
-        .publish(Reason::WaitOverridden, &message)
-        .await;
+    context.events.warn(Reason::WaitOverridden, &message).await;
 }
 
 /// Records a start, in the marker and on the volume. Returns an obstacle in its place if the start
@@ -356,8 +352,7 @@ async fn report_loss(context: &Context, found: &Found) {
          volumes had are lost",
         context.config.pod_name,
     );
-    warn!(reason = %Reason::DataLost, "{message}");
-    context.events.publish(Reason::DataLost, &message).await;
+    context.events.warn(Reason::DataLost, &message).await;
 }
 
 /// Writes the agent's configuration. Returns the last argument for the agent's command.

@@ -3,6 +3,7 @@
 
 mod by_itself;
 pub mod cause;
+mod leaderless;
 pub mod leadership;
 mod leave;
 pub mod preconditions;
@@ -38,8 +39,6 @@ pub const KILL_AFTER: Duration = Duration::from_secs(3);
 const STOP_RESERVE: Duration = Duration::from_secs(5);
 /// How long the Kubernetes API may fail before convene continues without the restart lock.
 const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for other servers while there is no leader.
-const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server waits for others if its node may be shutting down, or all servers may be
 /// stopping.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,6 +90,8 @@ struct Shutdown<'a> {
     begun: Instant,
     grace_period: Duration,
     left: Left,
+    /// Whether ACLs have refused a transfer of leadership. Then no other one is tried.
+    is_transfer_denied: bool,
     /// What each step did. The last Event reports these texts.
     steps: Vec<String>,
     /// How long each step took, in seconds, for the metrics.
@@ -145,6 +146,7 @@ pub async fn shut_down(
         begun,
         grace_period: stop.grace_period.unwrap_or(args.grace_period),
         left: Left::No,
+        is_transfer_denied: false,
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };

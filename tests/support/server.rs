@@ -288,9 +288,19 @@ impl Server {
         self.log().into_iter().find(|line| line["reason"] == reason)
     }
 
-    /// Waits for a log line with this reason, and returns it.
+    /// Waits for a log line with this reason, and returns it. Fails at once if the process ends
+    /// without that line.
     pub fn until_logged(&self, reason: &str) -> Value {
-        self.until(reason, || self.logged(reason))
+        self.until(reason, || {
+            let runs = self.process.is_some() && !has_ended(self.pid());
+            let line = self.logged(reason);
+            assert!(
+                runs || line.is_some(),
+                "{} ended without {reason}",
+                self.name
+            );
+            line
+        })
     }
 
     /// Waits for a condition of this server.

@@ -142,6 +142,21 @@ fn a_rescue_keeps_its_promises() {
     }
 }
 
+/// Finds a schedule in which these rules break a promise, and checks that today's rules keep it.
+fn assert_only_they_fail(
+    rules: Rules,
+    expected: Broken,
+    mut schedules: impl Iterator<Item = (Setup, Vec<Move>)>,
+) {
+    let found = schedules.find(|(setup, moves)| broken(*setup, rules, moves) == Some(expected));
+    let (setup, moves) = found.unwrap_or_else(|| panic!("{rules:?} cannot fail"));
+    assert_eq!(
+        broken(setup, Rules::Production, &moves),
+        None,
+        "{setup:?} {moves:?}"
+    );
+}
+
 #[test]
 fn each_rule_of_the_first_release_breaks_a_promise() {
     for (rules, expected) in [
@@ -152,16 +167,10 @@ fn each_rule_of_the_first_release_breaks_a_promise() {
         (Rules::StartsEveryClaim, Broken::Worse),
         (Rules::UndoesEndedRollout, Broken::Worse),
     ] {
-        let found = (random_schedules().take(100_000).enumerate())
-            .filter(|(_, (setup, moves))| rules.may_matter(setup.size, moves))
-            .find(|(_, (setup, moves))| broken(*setup, rules, moves) == Some(expected));
-        let (count, (setup, moves)) = found.unwrap_or_else(|| panic!("{rules:?} cannot fail"));
-        assert_eq!(
-            broken(setup, Rules::Production, &moves),
-            None,
-            "{setup:?} {moves:?}"
-        );
-        println!("{rules:?} fails in schedule {}", count + 1);
+        let schedules = random_schedules()
+            .take(100_000)
+            .filter(|(setup, moves)| rules.may_matter(setup.size, moves));
+        assert_only_they_fail(rules, expected, schedules);
     }
 }
 
@@ -175,15 +184,7 @@ fn each_rule_that_guessed_breaks_a_promise() {
         (Rules::KeepsClaims, Broken::Rival),
         (Rules::RepeatsChanges, Broken::Fights),
     ] {
-        let found = (rare_schedules().take(2000).enumerate())
-            .find(|(_, (setup, moves))| broken(*setup, rules, moves) == Some(expected));
-        let (count, (setup, moves)) = found.unwrap_or_else(|| panic!("{rules:?} cannot fail"));
-        assert_eq!(
-            broken(setup, Rules::Production, &moves),
-            None,
-            "{setup:?} {moves:?}"
-        );
-        println!("{rules:?} fails in schedule {}", count + 1);
+        assert_only_they_fail(rules, expected, rare_schedules().take(2000));
     }
     let moves = rescued(&[ExpectOne, Damage(vec![2]), Settle(0)], Names::Broken);
     let ends = [Rules::IgnoresExpect, Rules::Production]

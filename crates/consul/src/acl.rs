@@ -1,11 +1,13 @@
 //! Consul's ACL API: <https://developer.hashicorp.com/consul/api-docs/acl>. `convene secrets` calls
 //! it at a Service, behind which any server can answer.
 
+use super::access::Token;
+use super::api::{Api, parse};
 use crate::access::Secret;
-use crate::{Error, client, percent_encoded, response};
+use crate::{Error, client, percent_encoded};
 use convene_network::dns::{Dns, Host};
 use reqwest::header::HeaderValue;
-use reqwest::{Certificate, Client, Method};
+use reqwest::{Certificate, Method};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,10 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
 
 /// The servers' API, with a client that accepts only the servers' certificate.
-pub struct Acl {
-    client: Client,
-    url: String,
-}
+pub struct Acl(Api);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -73,10 +72,10 @@ impl Acl {
             .tls_danger_accept_invalid_certs(false)
             .resolve_to_addrs(name, &addresses);
         let port = service.port.unwrap_or(super::access::HTTPS_PORT);
-        Ok(Self {
-            client: client::build(builder)?,
-            url: format!("https://{name}:{port}"),
-        })
+        Ok(Self(Api::new(
+            client::build(builder)?,
+            format!("https://{name}:{port}"),
+        )))
     }
 
     /// Succeeds if there is a leader, and the token may manage ACLs.
@@ -144,20 +143,16 @@ impl Acl {
         token: &Secret,
         body: Option<Value>,
     ) -> Result<T, Error> {
-        let url = format!("{}{path}", self.url);
-        let unexpected = |reason: String| Error::Unexpected {
-            url: url.clone(),
-            reason,
+        let url = format!("{}{path}", self.0.url);
+        if HeaderValue::from_str(&token.0).is_err() {
+            let reason = "the token has characters that no token has".to_owned();
+            return Err(Error::Unexpected { url, reason });
+        }
+        let api = Api {
+            token: Some(Token::Given(token.clone())),
+            ..self.0.clone()
         };
-        let mut header = HeaderValue::from_str(&token.0)
-            .map_err(|_| unexpected("the token has characters that no token has".to_owned()))?;
-        header.set_sensitive(true);
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let request = self.client.request(method, &url);
-        let request = request.header("X-Consul-Token", header).body(body);
-        let answer = response(request, url.clone(), TIMEOUT).await?;
-        // The message of serde_json could quote a token.
-        serde_json::from_slice(&answer)
-            .map_err(|error| unexpected(format!("not the expected JSON, line {}", error.line())))
+        parse(&url, &api.send(method, path, body.into(), TIMEOUT).await?)
     }
 }

@@ -128,8 +128,10 @@ impl AgentCommand {
     /// that have no effect on this command.
     pub fn ignored_variables(&self) -> Vec<&'static str> {
         let command = self.words.join(OsStr::new(" "));
-        let value_of = |name: &str| variable(name).map(entrypoint::Value::Is);
-        let mut ignored = entrypoint::ignored(&command.to_string_lossy(), value_of);
+
+        let mut ignored = entrypoint::ignored(&command.to_string_lossy(), |name| {
+            variable(name).map(entrypoint::Value::Is)
+        });
         // A script that ran before convene may have written these into the agent's files.
         ignored.retain(|name| match *name {
             LOCAL_CONFIG => !self.has_local_config,

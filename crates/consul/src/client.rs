@@ -32,7 +32,7 @@ impl Resolve for Resolver {
 /// for an agent that demands one from its clients. The agent's certificate is not verified: the
 /// agent is in the same Pod, and with auto-encryption only Consul knows the certificate authority.
 /// For an agent on another host, use [`verify_authority`] too.
-pub fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
+pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
     convene_network::tls::choose_provider();
     let builder = Client::builder()
         .redirect(redirect::Policy::none())
@@ -75,7 +75,7 @@ pub(super) fn verify_authority(builder: ClientBuilder, tls: &Tls) -> Result<Clie
     })
 }
 
-pub fn build(builder: ClientBuilder) -> Result<Client, Error> {
+pub(super) fn build(builder: ClientBuilder) -> Result<Client, Error> {
     builder.build().map_err(|error| Error::Tls {
         reason: innermost(&error),
     })

@@ -66,24 +66,23 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
     };
     let reads_file =
         command.contains(directory.trim_end_matches('/')) || words.contains(&"CONSUL_CONFIG_DIR");
-    let is_applied = |usage: Use| match (first_argument, usage) {
-        (None, _) => false,
-        (Some("agent"), _) | (Some("consul"), Use::User) => true,
-        (Some(_), Use::File) => reads_file,
-        (Some(_), _) => false,
-    };
-    // The command can pass a variable on by itself: by its name, or with its value in place.
-    let is_passed_on = |name: &str, value: Value| match value {
-        _ if words.contains(&name) => true,
-        Value::Is(text) => parts(&text).all(|part| words.contains(&part)),
-        Value::Unknown => false,
-    };
+
     VARIABLES
         .into_iter()
-        .filter(|(_, usage)| !is_applied(*usage))
-        .filter(|(name, _)| value_of(name).is_some_and(|value| !is_passed_on(name, value)))
+        .filter(|(_, usage)| match (first_argument, usage) {
+            (Some("agent"), _) | (Some("consul"), Use::User) => false,
+            (Some(_), Use::File) => !reads_file,
+            _ => true,
+        })
+        .filter(|(name, _)| value_of(name).is_some_and(|value| !is_passed_on(&words, name, value)))
         .map(|(name, _)| name)
         .collect()
+}
+
+/// Whether the command passes a variable on by itself: by its name, or with its value in place.
+fn is_passed_on(words: &[&str], name: &str, value: Value) -> bool {
+    words.contains(&name)
+        || matches!(value, Value::Is(text) if parts(&text).all(|part| words.contains(&part)))
 }
 
 /// Does the same as [`ignored`] for a container of a manifest. `inherited` has the names of the
@@ -109,9 +108,10 @@ pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static s
 /// Splits a command into its flags, values and names of variables. `convene run -- agent` runs the
 /// script, so this puts the script's name there.
 fn parts(command: &str) -> impl Iterator<Item = &str> {
-    let is_separator = |next: char| next.is_whitespace() || "=:\"'\\$(){}".contains(next);
-    let words = command.split(is_separator).filter(|word| !word.is_empty());
-    let mut words = words.peekable();
+    let mut words = command
+        .split(|next: char| next.is_whitespace() || "=:\"'\\$(){}".contains(next))
+        .filter(|word| !word.is_empty())
+        .peekable();
     std::iter::from_fn(move || match words.next()? {
         "--" if words.peek() == Some(&"agent") => Some(ENTRYPOINT),
         word => Some(word),

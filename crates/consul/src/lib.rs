@@ -9,7 +9,8 @@ pub mod acl;
 pub mod agent_command;
 pub mod agent_config;
 mod answers;
-pub mod client;
+pub mod api;
+mod client;
 pub mod entrypoint;
 pub mod gossip;
 mod hcl;
@@ -28,10 +29,11 @@ pub use answers::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
 
 use access::{Endpoint, HTTP_PORT};
+use api::Api;
 use convene_network::dns::Host;
 use log::Logged;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use reqwest::{Client, Method};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sockets::Listeners;
@@ -318,11 +320,8 @@ impl Access {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Error> {
-        let body = self.send(Method::GET, path, String::new(), within).await?;
-        serde_json::from_slice(&body).map_err(|error| Error::Unexpected {
-            url: format!("{}{path}", self.local),
-            reason: error.to_string(),
-        })
+        let body = self.call(Method::GET, path, within).await?;
+        api::parse(&format!("{}{path}", self.local), &body)
     }
 
     async fn call(&self, method: Method, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
@@ -336,28 +335,18 @@ impl Access {
         body: String,
         within: Duration,
     ) -> Result<Vec<u8>, Error> {
-        let url = self.url(path)?;
-        let mut request = self.client()?.request(method, &url).body(body);
-        // Do not send the token to the status endpoints: they need no token, but would refuse an
-        // unknown one.
-        if let Some(token) = self
-            .token
-            .as_ref()
-            .filter(|_| !path.starts_with("/v1/status/"))
-            && let Some(value) = client::token_header(token)?
-        {
-            request = request.header("X-Consul-Token", value);
-        }
-        if let Some(basic) = &self.basic_auth {
-            let (user, password) = basic.0.split_once(':').unwrap_or((&basic.0, ""));
-            request = request.basic_auth(user, Some(password));
-        }
-        response(request, url, within).await
+        let url = self.url()?;
+        let api = Api {
+            token: self.token.clone(),
+            basic_auth: self.basic_auth.clone(),
+            ..Api::new(self.client()?, url)
+        };
+        api.send(method, path, body.into(), within).await
     }
 
-    fn url(&self, path: &str) -> Result<String, Error> {
+    fn url(&self) -> Result<String, Error> {
         Ok(match (&self.local, &self.listener_of) {
-            (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}{path}"),
+            (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}"),
             (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
                 let port = host.port.unwrap_or(HTTP_PORT);
                 let ip = Listeners::find(port, data_dir).only();
@@ -369,9 +358,9 @@ impl Access {
                     name: ip.to_string(),
                     port: Some(port),
                 };
-                format!("{}{path}", Endpoint::tcp(*tls, host, prefix))
+                Endpoint::tcp(*tls, host, prefix).to_string()
             }
-            (tcp, None) => format!("{tcp}{path}"),
+            (tcp, None) => tcp.to_string(),
         })
     }
 
@@ -406,26 +395,6 @@ pub fn variable(name: &str) -> Option<String> {
         .filter(|value| !value.trim().is_empty())
 }
 
-/// Sends a request, and returns the body of the answer. `url` names the request in errors.
-pub async fn response(
-    request: RequestBuilder,
-    url: String,
-    within: Duration,
-) -> Result<Vec<u8>, Error> {
-    let failed = |error| client::failed(url.clone(), within, &error);
-    let response = request.timeout(within).send().await.map_err(failed)?;
-    let status = response.status();
-    let body = response.bytes().await.map_err(failed)?;
-    if status != StatusCode::OK {
-        return Err(Error::Status {
-            url,
-            status: status.as_u16(),
-            message: one_line(&body),
-        });
-    }
-    Ok(body.to_vec())
-}
-
 /// Makes a text a part of a path or of a query.
 pub fn percent_encoded(text: &str) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -435,16 +404,6 @@ pub fn percent_encoded(text: &str) -> PercentEncode<'_> {
 /// Whether Consul accepts a text as a UUID.
 pub fn is_uuid(text: &str) -> bool {
     text.parse::<Hyphenated>().is_ok()
-}
-
-fn one_line(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(body);
-    text.split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
-        .chars()
-        .take(300)
-        .collect()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::{Resource, ResourceExt};
 use tokio::sync::OnceCell;
-use tracing::debug;
+use tracing::{debug, info, warn};
 
 /// The longest message that the API server accepts, in bytes.
 const MAX_MESSAGE: usize = 1024;
@@ -46,6 +46,18 @@ impl Events {
                 .ok_or(())
         };
         Some((kube, self.pod.get_or_try_init(|| find).await.ok()?))
+    }
+
+    /// Logs a warning, and writes it as an Event.
+    pub async fn warn(&self, reason: Reason, message: &str) {
+        warn!(%reason, "{message}");
+        self.publish(reason, message).await;
+    }
+
+    /// Logs what convene has done, and writes it as an Event.
+    pub async fn info(&self, reason: Reason, message: &str) {
+        info!(%reason, "{message}");
+        self.publish(reason, message).await;
     }
 
     /// Writes one Event. A failure is only logged.

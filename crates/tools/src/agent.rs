@@ -235,7 +235,7 @@ async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str)
 /// Tries a write, and returns whether it was committed. The proxy cannot write, so there the
 /// server's word about its leader counts.
 async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
-    if has_leader && matches!(api, Remote::Tunnel { .. }) {
+    if has_leader && matches!(api, Remote::Tunnel(_)) {
         api.send(Method::DELETE, NO_KEY, Vec::new(), LONG_TIMEOUT)
             .await?;
     }

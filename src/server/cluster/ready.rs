@@ -15,7 +15,7 @@ use convene_consul::{Access, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tracing::{info, warn};
+use tracing::info;
 
 /// Releases the restart lock, and records that this server is part of a cluster.
 pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
@@ -93,9 +93,8 @@ async fn warn_of_deletion(context: &Context) {
         claim.name,
         volume.unwrap_or_default()
     );
-    warn!(reason = %Reason::ClaimTerminating, "{message}");
     context
         .events
-        .publish(Reason::ClaimTerminating, &message)
+        .warn(Reason::ClaimTerminating, &message)
         .await;
 }

@@ -44,10 +44,9 @@ pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leade
     match try_remove_predecessor(context, own, leader).await {
         Ok(true) => {
             let message = "the leader removed this server's old Raft peer, whose volume is lost";
-            info!(reason = %Reason::PredecessorRemoved, "{message}");
             context
                 .events
-                .publish(Reason::PredecessorRemoved, message)
+                .info(Reason::PredecessorRemoved, message)
                 .await;
         }
         Err(failure) if context.may_log() => {

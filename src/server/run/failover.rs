@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, warn};
+use tracing::debug;
 
 /// How often to connect to each Pod, and how long to wait for its answer.
 const ROUND: Duration = Duration::from_millis(500);
@@ -127,8 +127,7 @@ async fn mark(
         pod.name_any(),
         (ROUND * SILENT_ROUNDS).as_secs()
     );
-    warn!(%reason, "{message}");
-    Events::on(kube, pod).publish(reason, &message).await;
+    Events::on(kube, pod).warn(reason, &message).await;
     Ok(())
 }
 

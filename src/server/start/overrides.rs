@@ -12,21 +12,13 @@ use serde_json::Value;
 use tracing::warn;
 
 /// Notices `-bootstrap` and `-bootstrap-expect=1` if only the agent's own container has them. That
-/// needs the right to read this Pod, and matters only for a server without data.
-pub async fn add_bootstrap_flag_of_pod(context: &mut Context) {
-    let Context {
-        config, kube, data, ..
-    } = context;
+/// matters only for a server without data.
+pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
+    let Context { config, data, .. } = context;
     let is_empty_server =
         config.role == Role::Server && data.has_raft_data().is_ok_and(|has_data| !has_data);
-    let Some(kube) = kube.as_ref().filter(|_| is_empty_server) else {
-        return;
-    };
-    let Ok(Some(pod)) = kube.get::<Pod>(&config.pod_name).await else {
-        return;
-    };
     let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    if containers.any(forces_bootstrap) && !config.forces_bootstrap() {
+    if is_empty_server && containers.any(forces_bootstrap) && !config.forces_bootstrap() {
         config.overrides.put("bootstrap_expect", 1.into());
         config.expect.get_or_insert(1);
     }

@@ -9,7 +9,6 @@ use crate::server::context::Context;
 use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
 use convene_report::{Failure, Reason};
 use serde_json::Value;
-use tracing::warn;
 
 /// Moves a damaged state file aside, if that is safe. The start then writes a new one.
 pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Result<(), Failure> {
@@ -25,10 +24,9 @@ pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Res
         "{STATE} is damaged ({damage}). Consul's data stays as it is, and convene writes a new \
          state file. The damaged file is now {DAMAGED_STATE}"
     );
-    warn!(reason = %Reason::StateFileDamaged, "{message}");
     context
         .events
-        .publish(Reason::StateFileDamaged, &message)
+        .warn(Reason::StateFileDamaged, &message)
         .await;
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
         super::not_writable(context, error)?;

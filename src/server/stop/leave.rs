@@ -10,10 +10,11 @@ mod removal;
 
 pub(super) use removal::Left;
 
+use super::leaderless::Leaderless;
 use super::leadership::Successor;
 use super::preconditions::{OtherVoters, other_voters};
 use super::steps::Lock;
-use super::{LEAVE_RESERVE, NO_LEADER_TIMEOUT, POLL_INTERVAL, STOP_RESERVE, Shutdown};
+use super::{LEAVE_RESERVE, POLL_INTERVAL, STOP_RESERVE, Shutdown};
 use crate::server::cluster::ready::{has_committed_peers, leads};
 use crate::server::cluster::record::record;
 use crate::server::cluster::remove::remove_scaled_away;
@@ -95,7 +96,12 @@ impl Shutdown<'_> {
             );
         }
         let mut others = self.wait_for_quorum(until).await?;
-        if !matches!(lock, Lock::Taken) && self.must_leave_last().await {
+        let has_lock = matches!(lock, Lock::Taken);
+        if !has_lock {
+            // Leadership may have come to this server since it began to stop.
+            self.transfer_leadership(Successor::Lower).await;
+        }
+        if !has_lock && leads(self.context, &self.agent).await {
             let until = self.last_moment(REMOVED_AFTER + STOP_RESERVE);
             self.let_others_leave(&others, until).await;
             if self.is_last().await {
@@ -124,13 +130,6 @@ impl Shutdown<'_> {
             ));
         }
         Ok(others)
-    }
-
-    /// Whether this server leads, and no server with a lower number takes over. Leadership may have
-    /// come to this server since it began to stop.
-    async fn must_leave_last(&mut self) -> bool {
-        self.transfer_leadership(Successor::Lower).await;
-        leads(self.context, &self.agent).await
     }
 
     /// Stays the leader until each server that stops at the same time has been removed.
@@ -192,20 +191,17 @@ impl Shutdown<'_> {
     /// the lowest address decides first, and the others stay when they see that it has left.
     async fn do_successors_go_on(&self, until: Instant) -> bool {
         let begun = Instant::now();
-        let mut led = begun;
+        let mut leaderless = Leaderless::start();
         loop {
             let others = other_voters(&self.agent, &self.own).await;
             let is_first = others.voters.first() < self.successors.first();
             let watch = if is_first { WATCH } else { WATCH * 2 };
-            if others.go_on(&self.successors) {
-                led = Instant::now();
-            }
+            let go_on = others.go_on(&self.successors);
             let have_left = !self.successors.is_subset(&others.voters);
-            let is_over = Instant::now() >= until || led.elapsed() >= NO_LEADER_TIMEOUT;
-            if have_left || is_over {
+            if have_left || Instant::now() >= until || leaderless.is_too_long(go_on) {
                 return false;
             }
-            if led.elapsed() < POLL_INTERVAL && begun.elapsed() >= watch {
+            if go_on && begun.elapsed() >= watch {
                 return true;
             }
             sleep(POLL_INTERVAL).await;

@@ -1,9 +1,10 @@
 //! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
 //! and transfer leadership.
 
+use super::leaderless::Leaderless;
 use super::leadership::{self, Successor};
 use super::preconditions::{OtherVoters, other_voters};
-use super::{KUBERNETES_TIMEOUT, NO_LEADER_TIMEOUT, POLL_INTERVAL, Shutdown};
+use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, Shutdown};
 use crate::server::cluster::restart_lock;
 use convene_kubernetes as kubernetes;
 use convene_report::{Reason, chain};
@@ -38,7 +39,7 @@ impl Shutdown<'_> {
         let begun = Instant::now();
         let mut holder: Option<Holder> = None;
         let mut api_answered = begun;
-        let mut leader_seen = begun;
+        let mut leaderless = Leaderless::start();
         loop {
             let overdue = holder
                 .as_ref()
@@ -62,9 +63,7 @@ impl Shutdown<'_> {
                             since: api_answered,
                         });
                     }
-                    if matches!(self.agent.leader().await, Ok(Some(_))) {
-                        leader_seen = Instant::now();
-                    } else if leader_seen.elapsed() >= NO_LEADER_TIMEOUT {
+                    if leaderless.is_too_long(self.sees_leader().await) {
                         let text = "continued without the restart lock, since there is no leader";
                         self.step("lock", text, begun);
                         return Lock::Skipped;
@@ -106,15 +105,12 @@ impl Shutdown<'_> {
         enough: impl Fn(&OtherVoters) -> bool,
     ) -> OtherVoters {
         let begun = Instant::now();
-        let mut leader_seen = begun;
+        let mut leaderless = Leaderless::start();
         loop {
-            if matches!(self.agent.leader().await, Ok(Some(_))) {
-                leader_seen = Instant::now();
-            }
+            let is_lost = leaderless.is_too_long(self.sees_leader().await);
             let others = other_voters(&self.agent, &self.own).await;
             let is_enough = enough(&others);
-            let is_over = Instant::now() >= until || leader_seen.elapsed() >= NO_LEADER_TIMEOUT;
-            if is_enough || is_over || self.is_uninstalled().await {
+            if is_enough || is_lost || Instant::now() >= until || self.is_uninstalled().await {
                 if !is_enough || begun.elapsed() >= POLL_INTERVAL * 2 {
                     let text = format!(
                         "{} other servers saw a leader, and the cluster has {} voters",
@@ -129,8 +125,15 @@ impl Shutdown<'_> {
         }
     }
 
+    async fn sees_leader(&self) -> bool {
+        matches!(self.agent.leader().await, Ok(Some(_)))
+    }
+
     /// Transfers leadership if this server leads.
     pub(super) async fn transfer_leadership(&mut self, successor: Successor) {
+        if self.is_transfer_denied {
+            return;
+        }
         let begun = Instant::now();
         // Only a connection to a server's own Service can hang after its return.
         let kube = self
@@ -145,11 +148,11 @@ impl Shutdown<'_> {
                 &format!("leadership transferred to {name}"),
                 begun,
             ),
-            Err(error) => self.step(
-                "leadership",
-                &format!("leadership not transferred: {}", chain(&error)),
-                begun,
-            ),
+            Err(error) => {
+                self.is_transfer_denied = error.is_denied();
+                let text = format!("leadership not transferred: {}", chain(&error));
+                self.step("leadership", &text, begun);
+            }
         }
     }
 }

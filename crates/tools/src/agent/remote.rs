@@ -1,13 +1,13 @@
 //! Calls a server's HTTP API from outside of its Pod, as `convene doctor` and `convene rescue` do.
 
+use convene_consul::Error;
 use convene_consul::access::Secret;
-use convene_consul::{Error, client, response};
+use convene_consul::api::{Api, parse};
 use convene_kubernetes::Kube;
-use reqwest::{Client, Identity, Method};
+use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long a call that changes something may take. A join can take Serf's own timeout of 10 s.
@@ -17,13 +17,8 @@ const BOOTSTRAP: &str = "/v1/acl/bootstrap";
 /// A way to a server's HTTP API.
 #[derive(Clone)]
 pub enum Remote {
-    /// A local port that leads into the Pod. The API server has authenticated the other end, so the
-    /// agent's certificate is not verified.
-    Tunnel {
-        client: Client,
-        url: String,
-        token: Option<Secret>,
-    },
+    /// A local port that leads into the Pod.
+    Tunnel(Api),
     /// The API server's proxy, with `NAME:PORT` or `https:NAME:PORT`. It only reads, and gets no
     /// token, since its last hop may be plain text.
     Proxy { kube: Kube, pod: String },
@@ -38,26 +33,6 @@ pub enum Bootstrap {
 }
 
 impl Remote {
-    /// `identity` has a certificate and its key, in the format PEM.
-    pub fn tunnel(
-        address: SocketAddr,
-        is_tls: bool,
-        identity: Option<&Secret>,
-        token: Option<&Secret>,
-    ) -> Result<Self, Error> {
-        // A new connection can cost a new `kubectl`.
-        let mut builder = client::builder(None)?.pool_max_idle_per_host(usize::MAX);
-        if let Some(Ok(identity)) = identity.map(|pem| Identity::from_pem(pem.0.as_bytes())) {
-            builder = builder.identity(identity);
-        }
-        let scheme = if is_tls { "https" } else { "http" };
-        Ok(Self::Tunnel {
-            client: client::build(builder)?,
-            url: format!("{scheme}://{address}"),
-            token: token.cloned(),
-        })
-    }
-
     pub(super) async fn send(
         &self,
         method: Method,
@@ -66,14 +41,7 @@ impl Remote {
         within: Duration,
     ) -> Result<Vec<u8>, Error> {
         match self {
-            Self::Tunnel { client, url, token } => {
-                let mut request = client.request(method, format!("{url}{path}")).body(body);
-                // The status endpoints need no token, but would refuse an unknown one.
-                if let Some(token) = token.as_ref().filter(|_| !path.starts_with("/v1/status/")) {
-                    request = request.header("X-Consul-Token", &token.0);
-                }
-                response(request, path.to_owned(), within).await
-            }
+            Self::Tunnel(api) => api.send(method, path, body, within).await,
             Self::Proxy { kube, pod } if method == Method::GET => {
                 let answer = kube.get_from_pod(pod, path).await;
                 answer
@@ -151,13 +119,6 @@ impl Remote {
 fn reset_index(refusal: &str) -> Option<u64> {
     let (_, index) = refusal.split_once("reset index: ")?;
     index.split(')').next()?.parse().ok()
-}
-
-fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(body).map_err(|error| Error::Unexpected {
-        url: path.to_owned(),
-        reason: error.to_string(),
-    })
 }
 
 /// The proxy passes on Consul's refusal as if it were its own.

@@ -9,6 +9,7 @@ use crate::cluster::objects::words;
 use crate::cluster::{Agent, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
 use convene_consul::access::{Secret, Tls};
+use convene_consul::api::Api;
 use convene_consul::log::without_secrets;
 use convene_consul::{self as consul, rpc};
 use convene_kubernetes::{self as kubernetes, Kube};
@@ -38,7 +39,9 @@ pub struct Link {
 impl Link {
     pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
         let (address, is_tls) = (self.api.as_ref()?.address, self.settings.api_tls.is_some());
-        Remote::tunnel(address, is_tls, self.api_identity.as_ref(), token).ok()
+        Api::tunnel(address, is_tls, self.api_identity.as_ref(), token)
+            .ok()
+            .map(Remote::Tunnel)
     }
 }
 
@@ -128,13 +131,8 @@ impl Asker {
             &mut link.api,
             async |address| {
                 let identity = link.api_identity.as_ref();
-                Agent::ask(&Remote::tunnel(
-                    address,
-                    is_tls,
-                    identity,
-                    self.token.as_ref(),
-                )?)
-                .await
+                let api = Api::tunnel(address, is_tls, identity, self.token.as_ref())?;
+                Agent::ask(&Remote::Tunnel(api)).await
             },
         )
         .await;
