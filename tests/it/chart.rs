@@ -6,6 +6,7 @@ use crate::support::skip::{needs_helm, needs_kubectl};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 mod notes;
@@ -53,6 +54,22 @@ fn template(chart: &str, arguments: &[&str]) -> Result<String, String> {
         .args(["template", "consul", chart])
         .args(arguments)
         .env("KUBECONFIG", "/dev/null"))
+}
+
+/// Copies the chart to `path`, and adds a template that makes an object of the chart's notes.
+/// `helm template` prints no notes, and Helm 3's `install --dry-run=client` needs a cluster.
+fn copy_with_notes(path: &Path) {
+    run(Command::new("cp").args(["-r", DEPLOY]).arg(path)).unwrap();
+    let own = include_str!("chart/notes.tpl");
+    fs::write(path.join("templates/notes-object.yaml"), own).unwrap();
+}
+
+/// Returns the notes of a first install. The chart, or a chart below it, must be a
+/// [`copy_with_notes`].
+fn render_notes(chart: &Path, arguments: &[&str]) -> Result<String, String> {
+    let objects = objects(&template(chart.to_str().unwrap(), arguments)?);
+    let notes = &objects["\"Notes\" \"notes\""];
+    Ok(notes["text"].as_str().unwrap().to_owned())
 }
 
 /// Returns the objects by kind and name, without what is meant to differ: generated
@@ -300,7 +317,12 @@ fn wrong_values_are_refused_by_name() {
         ),
     ] {
         let refused = template(DEPLOY, &["--set", values]).expect_err(values);
-        assert!(refused.contains(named), "{values}: {refused}");
+        // Older versions of Helm 3 write `a.b` for `/a/b`, and no quotes around a name.
+        let dotted = named.trim_matches(['/', '\'']).replace('/', ".");
+        assert!(
+            refused.contains(named) || refused.contains(&format!(" {dotted}")),
+            "{values}: {refused}"
+        );
     }
 }
 

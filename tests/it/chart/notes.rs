@@ -1,24 +1,22 @@
 //! Tests that the chart's notes warn of values that open Consul or lose its data, and that the chart
 //! still accepts them.
 
-use super::DEPLOY;
-use crate::support::kustomize::run;
+use super::{copy_with_notes, render_notes};
 use crate::support::skip::needs_helm;
 use serde_json::{Value, json};
-use std::io::Write;
-use std::process::Command;
+use std::fs;
 
 const OPEN: &[&str] = &["OpenApi"];
 const LOST: &[&str] = &["DataNotPersistent"];
 
 /// Returns the checks of `convene doctor` that the notes name.
 fn warnings(values: &Value) -> Vec<String> {
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(values.to_string().as_bytes()).unwrap();
-    let output = run(Command::new("helm")
-        .args(["install", "consul", DEPLOY, "--dry-run=client", "-f"])
-        .arg(file.path())
-        .env("KUBECONFIG", "/dev/null"));
+    let directory = tempfile::tempdir().unwrap();
+    let chart = directory.path().join("chart");
+    copy_with_notes(&chart);
+    let file = directory.path().join("values.json");
+    fs::write(&file, values.to_string()).unwrap();
+    let output = render_notes(&chart, &["-f", file.to_str().unwrap()]);
     let output = output.unwrap_or_else(|error| panic!("{values}: {error}"));
     let named = output.lines().filter_map(|line| {
         let (check, _) = line.strip_prefix("WARNING (")?.split_once(')')?;

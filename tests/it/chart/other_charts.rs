@@ -1,11 +1,9 @@
 //! Tests that the chart ignores no value of HashiCorp's or Bitnami's chart in silence.
 
-use super::{DEPLOY, template};
-use crate::support::kustomize::run;
+use super::{DEPLOY, copy_with_notes, render_notes, template};
 use crate::support::skip::needs_helm;
 use std::fs;
-use std::os::unix::fs::symlink;
-use std::process::Command;
+use std::path::Path;
 use tempfile::TempDir;
 
 /// Values that the chart once accepted, and their counterparts.
@@ -25,17 +23,13 @@ fn parent() -> TempDir {
     let chart = "{apiVersion: v2, name: parent, version: 1.0.0}";
     fs::write(parent.path().join("Chart.yaml"), chart).unwrap();
     fs::create_dir(parent.path().join("charts")).unwrap();
-    symlink(DEPLOY, parent.path().join("charts/convene")).unwrap();
+    copy_with_notes(&parent.path().join("charts/convene"));
     parent
 }
 
 /// Returns the notes of a first install.
-fn notes(chart: &str, values: &str) -> String {
-    let output = run(Command::new("helm")
-        .args(["install", "consul", chart, "--set", values])
-        .args(["--dry-run=client", "--render-subchart-notes"])
-        .env("KUBECONFIG", "/dev/null"));
-    output.unwrap().split_once("\nNOTES:").unwrap().1.to_owned()
+fn notes(chart: &Path, values: &str) -> String {
+    render_notes(chart, &["--set", values]).unwrap()
 }
 
 #[test]
@@ -71,14 +65,15 @@ fn the_notes_name_what_is_ignored() {
     if !needs_helm("the_notes_name_what_is_ignored") {
         return;
     }
+    let parent = parent();
+    let chart = parent.path().join("charts/convene");
     let harmless = "global.name=consul,global.datacenter=dc1,global.logJSON=false,global.team=a";
-    let top = notes(DEPLOY, harmless);
+    let top = notes(&chart, harmless);
     assert!(top.contains("global.name") && top.contains("global.team"));
-    assert!(!notes(DEPLOY, "global.imageRegistry=a").contains("global."));
+    assert!(!notes(&chart, "global.imageRegistry=a").contains("global."));
 
     // `global.team` may be for another chart.
-    let parent = parent();
     let values = "global.datacenter=prod,global.team=a";
-    let below = notes(parent.path().to_str().unwrap(), values);
+    let below = notes(parent.path(), values);
     assert!(below.contains("extraConfig.datacenter") && !below.contains("global.team"));
 }
