@@ -15,7 +15,8 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - run: cargo install --locked cargo-deny
+      - run: .github/rust
+      - run: cargo install --locked cargo-deny@0.20.2
       - run: cargo deny check advisories
 
   consul:
@@ -34,6 +35,7 @@ jobs:
       CONSUL_UPGRADES: ${{ matrix.upgrades }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: .github/rust
       # This version runs Kubernetes 1.37. The machine's own can be older.
       - run: go install sigs.k8s.io/kind@v0.33.0 && echo "$HOME/go/bin" >>"$GITHUB_PATH"
       - run: make e2e
