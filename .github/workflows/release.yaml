@@ -1,5 +1,9 @@
 # Runs when a tag vX.Y.Z is pushed. Publishes the images for amd64 and arm64, with SBOM and signed provenance. Then publishes a release with
 # the files that `.github/package` makes, and the Helm chart beside the images, at oci://ghcr.io/OWNER/charts/convene.
+#
+# The order keeps a failed run from publishing half of a release. First the tag's version is checked. Then everything is built, uploaded and
+# signed: the images and the chart with the tag candidate-COMMIT, the files in a draft. Only the last job gives them their public names.
+#
 # A pull request that changes the release builds the same images and files, but publishes nothing.
 name: release
 on:
@@ -11,13 +15,25 @@ permissions:
   contents: read
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    outputs:
+      convene: ${{ steps.version.outputs.convene }}
+      consul: ${{ steps.version.outputs.consul }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - id: version
+        env:
+          TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
+        run: .github/version "$TAG" >>"$GITHUB_OUTPUT"
+
   images:
+    needs: version
     strategy:
       matrix:
         include:
           - {target: convene, image: convene}
-          # The prefix is the version of Consul in this image, which the Dockerfile sets.
-          - {target: consul, image: consul-convene, prefix: 1.22.6-}
+          - {target: consul, image: consul-convene}
     # This workflow builds each image on a machine of the image's own architecture.
     uses: docker/github-builder/.github/workflows/build.yml@58cb9f5b71b1836d6f690c1e95effdeb9b98cb8a # v1
     permissions:
@@ -31,7 +47,7 @@ jobs:
       platforms: linux/amd64,linux/arm64
       target: ${{ matrix.target }}
       meta-images: ghcr.io/${{ github.repository_owner }}/${{ matrix.image }}
-      meta-tags: type=semver,pattern={{version}},prefix=${{ matrix.prefix }}
+      meta-tags: type=raw,value=candidate-${{ github.sha }}
     secrets:
       registry-auths: |
         - registry: ghcr.io
@@ -39,9 +55,11 @@ jobs:
           password: ${{ secrets.GITHUB_TOKEN }}
 
   macos:
+    needs: version
     runs-on: macos-15
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: .github/rust
       - run: |
           for target in amd64:x86_64 arm64:aarch64; do
             rustup target add "${target#*:}-apple-darwin"
@@ -53,7 +71,7 @@ jobs:
         with: {name: macos, path: dist}
 
   files:
-    needs: [images, macos]
+    needs: [version, images, macos]
     runs-on: ubuntu-24.04
     permissions:
       artifact-metadata: write
@@ -65,8 +83,15 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       OWNER: ${{ github.repository_owner }}
       URL: ${{ github.server_url }}/${{ github.repository }}
+      VERSION: ${{ needs.version.outputs.convene }}
+    services:
+      # `helm push` always takes the chart's version as the tag. So the chart goes to this registry first.
+      registry:
+        image: registry:3
+        ports: ["5000:5000"]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - run: .github/rust
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with: {name: macos, path: dist}
       - name: Make the files from an image of this machine
@@ -80,33 +105,62 @@ jobs:
           registry: ghcr.io
           username: ${{ github.actor }}
           password: ${{ github.token }}
-      - name: Make the files from the published image
+      - name: Make the files from the uploaded image
         if: github.event_name == 'push'
         run: |
-          version=${GITHUB_REF_NAME#v}
-          .github/package dist "$version" "$URL" "ghcr.io/${OWNER,,}/convene:$version" amd64 arm64
-          test "$(dist/linux-amd64/convene --version)" = "convene $version"
+          image=ghcr.io/${OWNER,,}/convene
+          CANDIDATE=$image:candidate-$GITHUB_SHA .github/package dist "$VERSION" "$URL" "$image:$VERSION" amd64 arm64
+          test "$(dist/linux-amd64/convene --version)" = "convene $VERSION"
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         if: github.event_name == 'push'
         with:
           subject-checksums: dist/SHA256SUMS
-      - name: Publish the Helm chart
+      - name: Upload the Helm chart
         id: chart
         if: github.event_name == 'push'
-        # With this line, a failed push fails the step.
-        shell: bash
         run: |
-          helm push "dist/convene-${GITHUB_REF_NAME#v}.tgz" "oci://ghcr.io/${OWNER,,}/charts" 2>&1 | tee pushed
-          echo "name=ghcr.io/${OWNER,,}/charts/convene" >>"$GITHUB_OUTPUT"
-          sed -n 's/^Digest: */digest=/p' pushed >>"$GITHUB_OUTPUT"
+          chart=ghcr.io/${OWNER,,}/charts/convene
+          helm push --plain-http "dist/convene-$VERSION.tgz" oci://localhost:5000/charts
+          skopeo copy --preserve-digests --src-tls-verify=false --digestfile=digest \
+            "docker://localhost:5000/charts/convene:$VERSION" "docker://$chart:candidate-$GITHUB_SHA"
+          printf '%s\n' "name=$chart" "digest=$(cat digest)" >>"$GITHUB_OUTPUT"
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         if: github.event_name == 'push'
         with:
           subject-name: ${{ steps.chart.outputs.name }}
           subject-digest: ${{ steps.chart.outputs.digest }}
           push-to-registry: true
-      - name: Publish the release
+      - name: Upload the files into a draft of the release
         if: github.event_name == 'push'
         run: |
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "$URL/blob/$GITHUB_REF_NAME/CHANGELOG.md" \
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "$URL/blob/$GITHUB_REF_NAME/CHANGELOG.md" \
             dist/*.tar.gz dist/*.tgz dist/SHA256SUMS dist/convene.yaml
+
+  # The digests stay the same, so the signatures stay valid. If this job fails, run it again.
+  publish:
+    if: github.event_name == 'push'
+    needs: [version, files]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    env:
+      CONSUL_VERSION: ${{ needs.version.outputs.consul }}
+      GH_REPO: ${{ github.repository }}
+      GH_TOKEN: ${{ github.token }}
+      OWNER: ${{ github.repository_owner }}
+      VERSION: ${{ needs.version.outputs.convene }}
+    steps:
+      - uses: docker/login-action@4907a6ddec9925e35a0a9e82d7399ccc52663121 # v4.1.0
+        with:
+          registry: ghcr.io
+          username: ${{ github.actor }}
+          password: ${{ github.token }}
+      - name: Tag the images and the chart
+        run: |
+          for name in "convene:$VERSION" "consul-convene:$CONSUL_VERSION-$VERSION" "charts/convene:$VERSION"; do
+            skopeo copy --all --preserve-digests --retry-times=3 \
+              "docker://ghcr.io/${OWNER,,}/${name%:*}:candidate-$GITHUB_SHA" "docker://ghcr.io/${OWNER,,}/$name"
+          done
+      - name: Publish the release
+        run: gh release edit "$GITHUB_REF_NAME" --draft=false
