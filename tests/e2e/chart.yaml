@@ -69,6 +69,8 @@ spec:
         - name: locality-init
           image: IMAGE
           command: [/usr/local/bin/docker-entrypoint.sh, version]
+          # Without this variable, the image's entrypoint runs su-exec, which only root may do.
+          env: [{name: CONSUL_DISABLE_PERM_MGMT, value: "true"}]
           securityContext: &restricted {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       containers:
         - name: consul

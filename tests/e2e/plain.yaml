@@ -20,6 +20,8 @@ spec:
         - name: consul
           image: CONSUL_IMAGE
           args: [agent, -server, -bootstrap-expect=3, -retry-join=consul, -client=0.0.0.0]
+          # Without this variable, the image's entrypoint runs chown and su-exec, which only root may do.
+          env: [{name: CONSUL_DISABLE_PERM_MGMT, value: "true"}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: data, mountPath: /consul/data}]
   volumeClaimTemplates:

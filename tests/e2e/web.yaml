@@ -1,4 +1,4 @@
-# The example application of docs/applications.md. It has five Pods that answer at port 8080. A rollout replaces one Pod at a time.
+# The example application of docs/applications.md. It has five Pods that listen at port 8080. A rollout replaces one Pod at a time.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,7 +18,8 @@ spec:
       containers:
         - name: web
           image: hashicorp/consul
-          command: [busybox, httpd, -f, -p, "8080"]
+          # Accepts each connection, and closes it. The BusyBox of Consul's image has no httpd.
+          command: [nc, -ll, -p, "8080", -e, /bin/true]
           ports: [{containerPort: 8080}]
           readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
           lifecycle: {preStop: {sleep: {seconds: 5}}}
