@@ -33,7 +33,7 @@ spec:
       automountServiceAccountToken: false
       securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       affinity:
-        podAntiAffinity: # One server on each node. Remove this to try the example on a single node.
+        podAntiAffinity: # One server on each node. Remove the next line to try the example on a single node.
           requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: *labels}}]
       initContainers:
         - name: convene
