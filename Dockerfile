@@ -15,7 +15,8 @@ WORKDIR /build
 COPY . .
 # The two caches keep the compiled dependencies for the next build. `touch` makes cargo compile our own crates each time. Without it, cargo
 # could keep an old build, since the copied files can be older than the cached build.
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/build/target \
+# The builds for two platforms take turns, since cargo's own lock is outside of these caches.
+RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry --mount=type=cache,sharing=locked,target=/build/target \
     target=$(rustc -vV | sed -n 's/^host: //p') && touch src/lib.rs src/main.rs crates/*/src/lib.rs && \
     RUSTFLAGS="-C target-feature=+crt-static" cargo auditable build --release --locked --bin convene --target "$target" && \
     mkdir -p /consul/usr/local/bin && cp "target/$target/release/convene" /convene && cp /convene /consul/usr/local/bin/ && \
