@@ -17,7 +17,7 @@ mod unknown;
 use crate::check::healthy;
 use crate::support::http::serve;
 use crate::support::server::{Server, descendants, has_ended};
-use crate::support::skip::{needs_consul, needs_unshare};
+use crate::support::skip::{needs_consul, needs_dumb_init, needs_unshare};
 use nix::sys::signal::{Signal, kill, killpg};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
@@ -89,6 +89,27 @@ fn an_agent_that_ignores_sigterm_is_killed() {
     });
     assert_eq!(server.stop(), 0);
     server.until_logged("AgentKilled");
+}
+
+/// The entrypoint of Consul's image runs under `dumb-init`.
+#[test]
+fn an_agent_behind_dumb_init_is_killed_too() {
+    if !needs_dumb_init("an_agent_behind_dumb_init_is_killed_too") {
+        return;
+    }
+    let mut server = fake("trap '' TERM; echo up; for _ in $(seq 600); do sleep 1; done");
+    server.run(
+        &ALONE,
+        &[vec!["dumb-init".to_owned()], agent(&server)].concat(),
+    );
+    server.until("its start", || {
+        server.output().contains("up\n").then_some(())
+    });
+    let processes = descendants(server.pid());
+    assert_eq!(server.stop(), 0);
+    server.until("the end of all processes", || {
+        processes.iter().all(|pid| has_ended(*pid)).then_some(())
+    });
 }
 
 /// With a grace period like that of other agents, convene would kill this one after 3 s.

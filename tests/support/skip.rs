@@ -51,6 +51,11 @@ pub fn needs_helm(test: &str) -> bool {
     needs(test, &["helm", "version"], "there is no helm")
 }
 
+/// Returns whether `test` can run `dumb-init`. If not, reports the test as skipped.
+pub fn needs_dumb_init(test: &str) -> bool {
+    needs(test, &["dumb-init", "true"], "there is no dumb-init")
+}
+
 fn needs(test: &str, command: &[&str], reason: &str) -> bool {
     let tried = Command::new(command[0])
         .args(&command[1..])

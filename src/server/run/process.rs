@@ -34,6 +34,9 @@ pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
 /// The name under which convene starts itself, so that this second process becomes the agent.
 pub const AGENT: &str = "convene-agent";
+/// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
+/// Consul's image runs under `dumb-init`, which otherwise gives the agent a session of its own.
+const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The variable with which systemd names the socket for a service of `Type=notify`.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -98,6 +101,7 @@ impl Process {
             .arg0(AGENT)
             .args(words)
             .envs(prepared.then_some((PREPARED, "true")))
+            .envs(prepared.then_some(SAME_GROUP))
             .envs(socket.map(|socket| (NOTIFY_SOCKET, socket)))
             .process_group(0)
             .spawn()
