@@ -1,6 +1,7 @@
 //! Makes the calls to the Kubernetes API: each with a deadline, and again while the API server is
 //! overloaded.
 
+use super::FailedCall;
 use crate::{Error, Kube, TIMEOUT};
 use convene_report::chain;
 use convene_report::metrics::METRICS;
@@ -49,7 +50,6 @@ impl Kube {
         name: &str,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (kind, name) = (K::kind(&()).into_owned(), name.to_owned());
         let (limit, is_silent) = self.limit(target);
         let answer = self.repeat(Instant::now() + limit, call).await;
         if let Ok(mut since) = self.silent_since.lock() {
@@ -59,19 +59,17 @@ impl Kube {
                 Err(_) => {}
             }
         }
-        let message = match answer {
+        let failed = |message| FailedCall {
+            verb,
+            kind: K::kind(&()).into_owned(),
+            name: name.to_owned(),
+            message,
+        };
+        let error = match answer {
             Ok(Ok(answer)) => return Ok(answer),
-            Err(_) => format!(
-                "{} did not answer within {} ms",
-                self.asked(),
-                limit.as_millis()
-            ),
             Ok(Err(kube::Error::Api(status))) => {
-                let causes = status.details.iter().flat_map(|details| &details.causes);
-                if causes
-                    .into_iter()
-                    .any(|cause| cause.reason == "NamespaceTerminating")
-                {
+                let mut causes = status.details.iter().flat_map(|details| &details.causes);
+                if causes.any(|cause| cause.reason == "NamespaceTerminating") {
                     return Err(Error::NamespaceTerminating);
                 }
                 // For an update, "not found" means that the object was deleted. For a new object,
@@ -80,41 +78,29 @@ impl Kube {
                     || status.is_already_exists()
                     || status.is_not_found() && verb == "update"
                 {
-                    return Err(Error::Conflict { name });
+                    return Err(Error::Conflict {
+                        name: name.to_owned(),
+                    });
                 }
                 if status.code == StatusCode::UNAUTHORIZED.as_u16() {
-                    METRICS.kubernetes_failures.inc();
-                    return Err(Error::Unauthorized {
-                        verb,
-                        kind,
-                        name,
-                        message: format!("{}: {}", self.asked(), status.message),
-                    });
-                }
-                if status.is_forbidden() {
-                    METRICS.kubernetes_failures.inc();
-                    return Err(Error::Forbidden {
-                        verb,
-                        kind,
-                        name,
-                        message: status.message,
-                    });
-                }
-                // Without a text, a number is better than nothing.
-                match status.message.trim() {
-                    "" => format!("{} answered {}", self.asked(), status.code),
-                    message => message.to_owned(),
+                    Error::Unauthorized(failed(format!("{}: {}", self.asked(), status.message)))
+                } else if status.is_forbidden() {
+                    Error::Forbidden(failed(status.message))
+                } else if status.message.trim().is_empty() {
+                    Error::Failed(failed(format!("{} answered {}", self.asked(), status.code)))
+                } else {
+                    Error::Failed(failed(status.message.trim().to_owned()))
                 }
             }
-            Ok(Err(error)) => format!("{}: {}", self.asked(), chain(&error)),
+            Ok(Err(error)) => Error::Failed(failed(format!("{}: {}", self.asked(), chain(&error)))),
+            Err(_) => Error::Failed(failed(format!(
+                "{} did not answer within {} ms",
+                self.asked(),
+                limit.as_millis()
+            ))),
         };
         METRICS.kubernetes_failures.inc();
-        Err(Error::Failed {
-            verb,
-            kind,
-            name,
-            message,
-        })
+        Err(error)
     }
 
     /// Returns how long a call may take, and whether its target did not answer lately. A person

@@ -51,38 +51,33 @@ const LOG_AGE_S: i64 = 600;
 /// Enough for two minutes, even if Consul logs ten errors a second.
 const LOG_LINES: i64 = 1500;
 
-/// Why a call to the Kubernetes API failed. `name` is the object's name, or the selector of a list.
+/// A call that has failed. `name` is the object's name, or the selector of a list.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{verb} {kind} {name}: {message}")]
+pub struct FailedCall {
+    verb: &'static str,
+    kind: String,
+    name: String,
+    pub message: String,
+}
+
+/// Why a call to the Kubernetes API failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    #[error("forbidden: {verb} {kind} {name}: {message}")]
-    Forbidden {
-        verb: &'static str,
-        kind: String,
-        name: String,
-        message: String,
-    },
+    #[error("forbidden: {0}")]
+    Forbidden(FailedCall),
     /// The API server does not know the token. It refuses the token of a ServiceAccount that was
     /// deleted.
-    #[error("unauthorized: {verb} {kind} {name}: {message}")]
-    Unauthorized {
-        verb: &'static str,
-        kind: String,
-        name: String,
-        message: String,
-    },
+    #[error("unauthorized: {0}")]
+    Unauthorized(FailedCall),
     #[error("another program changed {name}")]
     Conflict { name: String },
     #[error("{name} does not exist")]
     Missing { name: String },
     #[error("the namespace is being deleted")]
     NamespaceTerminating,
-    #[error("could not {verb} {kind} {name}: {message}")]
-    Failed {
-        verb: &'static str,
-        kind: String,
-        name: String,
-        message: String,
-    },
+    #[error("could not {0}")]
+    Failed(FailedCall),
     #[error("no access to the Kubernetes API: {0}")]
     NoAccess(String),
 }
@@ -137,17 +132,17 @@ pub struct Kube {
 
 impl Error {
     pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Forbidden { .. })
+        matches!(self, Self::Forbidden(_))
     }
 
     pub fn is_unauthorized(&self) -> bool {
-        matches!(self, Self::Unauthorized { .. })
+        matches!(self, Self::Unauthorized(_))
     }
 
     /// The reason to log while convene tries again.
     pub fn reason(&self) -> Reason {
         match self {
-            Self::Forbidden { .. } => Reason::KubernetesForbidden,
+            Self::Forbidden(_) => Reason::KubernetesForbidden,
             _ => Reason::KubernetesUnavailable,
         }
     }
@@ -226,21 +221,14 @@ impl Kube {
             .within::<K, _, _>(verb, name, || call(self.api()))
             .await
         {
-            Err(Error::Forbidden { .. }) if self.has_started().await => {
+            Err(Error::Forbidden(_)) if self.has_started().await => {
                 self.within::<K, _, _>(verb, name, || call(self.api()))
                     .await
             }
-            Err(Error::Forbidden {
-                verb,
-                kind,
-                name,
-                message,
-            }) => Err(Error::Failed {
-                verb,
-                kind,
-                name,
-                message: format!("{message}; the API server is starting"),
-            }),
+            Err(Error::Forbidden(mut call)) => {
+                call.message += "; the API server is starting";
+                Err(Error::Failed(call))
+            }
             answer => answer,
         }
     }
@@ -249,7 +237,7 @@ impl Kube {
     /// service account may read by default.
     async fn has_started(&self) -> bool {
         match self.get_text(API_SERVER, "/readyz", "/readyz").await {
-            Err(Error::Forbidden { .. }) => self.since.elapsed() >= START_TIMEOUT,
+            Err(Error::Forbidden(_)) => self.since.elapsed() >= START_TIMEOUT,
             answer => answer.is_ok(),
         }
     }

@@ -90,7 +90,7 @@ impl Kube {
     /// Whether the API server answers, and accepts the login.
     pub async fn answers(&self) -> bool {
         let answer = self.get_text(API_SERVER, "/version", "/version").await;
-        matches!(answer, Ok(_) | Err(Error::Forbidden { .. }))
+        matches!(answer, Ok(_) | Err(Error::Forbidden(_)))
     }
 }
 

@@ -173,7 +173,7 @@ async fn of_deletion(context: &Context, kube: &Kube) -> Cause {
             }
             _ => Cause::PodDeleted,
         },
-        Err(kubernetes::Error::NamespaceTerminating | kubernetes::Error::Unauthorized { .. }) => {
+        Err(kubernetes::Error::NamespaceTerminating | kubernetes::Error::Unauthorized(_)) => {
             Cause::TornDown
         }
         Err(error) if error.is_forbidden() => Cause::PodDeleted,

@@ -36,6 +36,13 @@ pub struct Link {
     rpc: Option<Tunnel>,
 }
 
+/// A way to a port of a Pod.
+enum Way {
+    Kept(Tunnel),
+    Forward,
+    Pipe(IpAddr),
+}
+
 impl Link {
     pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
         let (address, is_tls) = (self.api.as_ref()?.address, self.settings.api_tls.is_some());
@@ -183,10 +190,15 @@ impl Asker {
             metrics.map(|text| text.lines().any(|line| line == "convene_unprotected 1"));
         if !server.is_ready
             && server.is_unprotected.is_some()
-            && let Err(kubernetes::Error::Failed { message, .. }) =
+            && let Err(kubernetes::Error::Failed(call)) =
                 self.kube.get_from_pod(&pod, "/ready").await
         {
-            server.probe = Some(message.trim_matches('"').trim_end_matches("\\n").to_owned());
+            server.probe = Some(
+                call.message
+                    .trim_matches('"')
+                    .trim_end_matches("\\n")
+                    .to_owned(),
+            );
         }
     }
 }
@@ -206,12 +218,18 @@ async fn reach(
         container,
     } = *shell;
     let mut why = None;
-    for attempt in 0..3 {
-        let tunnel = match (attempt, kept.take(), ip) {
-            (0, Some(tunnel), _) => Ok(tunnel),
-            (1, ..) => kubectl.forward(pod, port).await,
-            (2, _, Some(ip)) => kubectl.pipe(pod, container, ip, port).await,
-            _ => continue,
+    for way in [
+        kept.take().map(Way::Kept),
+        Some(Way::Forward),
+        ip.map(Way::Pipe),
+    ]
+    .into_iter()
+    .flatten()
+    {
+        let tunnel = match way {
+            Way::Kept(tunnel) => Ok(tunnel),
+            Way::Forward => kubectl.forward(pod, port).await,
+            Way::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
         };
         match tunnel {
             Err(error) => _ = why.insert(error.to_string()),

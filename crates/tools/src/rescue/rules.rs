@@ -82,21 +82,21 @@ fn is_needed(step: &Step) -> bool {
 }
 
 /// Saves each server once, and the leader again just before a restore.
-fn save(now: &Situation, steps: &[Step]) -> Option<Step> {
-    let mut unsaved = now.unsaved();
+fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
+    let mut unsaved = situation.unsaved();
     // A join must also work without a shell. And a follower that was empty has only a copy.
     if !steps.iter().any(|step| step.action.is_grave()) {
         unsaved.retain(|server| {
-            let is_copy = server.sees_leader() && now.history.emptied.contains(&server.name);
+            let is_copy = server.sees_leader() && situation.history.emptied.contains(&server.name);
             server.disk.get().is_some() && !is_copy
         });
     }
     let is_fresh = matches!(
-        now.history.successes().next_back(),
+        situation.history.successes().next_back(),
         Some(Action::Save(_) | Action::Restore)
     );
     if unsaved.is_empty() && !is_fresh && steps.iter().any(|step| step.action == Action::Restore) {
-        unsaved.extend(now.view.leader());
+        unsaved.extend(situation.view.leader());
     }
     unsaved.first()?;
     let reason = format!(

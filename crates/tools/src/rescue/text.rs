@@ -126,8 +126,8 @@ pub fn without_node(view: &ClusterView) -> Option<String> {
 }
 
 /// Says what to change in the manifest, so that the same does not happen again.
-pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
-    let (view, history, replicas) = (now.view, now.history, now.view.servers.len());
+pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
+    let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
     let undo = match view.objects.label("meta.helm.sh/release-name") {
         Some(release) => format!(
             "take back your last change in Helm too, with its ConfigMaps: helm rollback {release}"
@@ -181,10 +181,10 @@ pub fn advice(now: &Commands, replicas_before: usize) -> Option<String> {
 }
 
 /// Says what a rescue leaves behind, however it ends.
-pub fn left_behind(now: &Commands) -> Vec<String> {
-    let (view, mut lines) = (now.view, Vec::new());
-    if now.directory.exists() {
-        let directory = now.directory.display();
+pub fn left_behind(commands: &Commands) -> Vec<String> {
+    let (view, mut lines) = (commands.view, Vec::new());
+    if commands.directory.exists() {
+        let directory = commands.directory.display();
         lines.push(wrapped(
             &format!(
                 "{directory} has the files of this rescue. Saved data is as secret as a token. \
@@ -194,7 +194,7 @@ pub fn left_behind(now: &Commands) -> Vec<String> {
         ));
     }
     if let Some(strategy) = view.paused_strategy() {
-        let resume = command(&now.strategy(strategy));
+        let resume = command(&commands.strategy(strategy));
         lines.push(format!(
             "Rollouts are paused. The next rescue ends that, or this, when all \
             servers vote:\n{resume}"
@@ -203,7 +203,7 @@ pub fn left_behind(now: &Commands) -> Vec<String> {
     if let Some(manager) = Manager::of(view).filter(|_| {
         [Noted::Start, Noted::Undo, Noted::Expect]
             .into_iter()
-            .any(|noted| now.history.has(noted))
+            .any(|noted| commands.history.has(noted))
     }) {
         lines.push(format!(
             "When your manifest is right, let it be managed again:\n   {}",

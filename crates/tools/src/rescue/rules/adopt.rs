@@ -7,8 +7,8 @@ use crate::cluster::{RaftRole, Server, Storage, Stored, names};
 use crate::rescue::action::{Action, Consent, Loss, Needs, Obstacle};
 use std::cmp::Reverse;
 
-pub fn adopt(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn adopt(situation: &Situation) -> Advice {
+    let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
         let what = format!(
             "it is unknown whether {} has data of the same cluster as the others",
@@ -34,7 +34,7 @@ pub fn adopt(now: &Situation) -> Advice {
             "They run with convene: see docs/runbook.md#restored-volumes",
         ));
     }
-    now.require_known(
+    situation.require_known(
         view.servers
             .iter()
             .filter(|server| server.agent.get().is_none()),
@@ -48,11 +48,11 @@ pub fn adopt(now: &Situation) -> Advice {
         let advice = "It is unknown to which cluster this server belongs. Restart it.";
         return Err(Obstacle::person(what, advice).after(60, Needs::Person));
     }
-    let Some(kept) = choose(now, &clusters) else {
-        return Err(ask_person(now, &what, &clusters));
+    let Some(kept) = choose(situation, &clusters) else {
+        return Err(ask_person(situation, &what, &clusters));
     };
     let main = clusters.remove(kept);
-    let stopped = to_stop(now, &what, &clusters)?;
+    let stopped = to_stop(situation, &what, &clusters)?;
     let foreign = clusters.concat();
     foreign
         .iter()
@@ -60,7 +60,7 @@ pub fn adopt(now: &Situation) -> Advice {
     let leader = main
         .iter()
         .find(|server| view.role(server) == RaftRole::Leader);
-    let source = leader.map_or_else(|| now.newest(&main), |leader| Ok(*leader))?;
+    let source = leader.map_or_else(|| situation.newest(&main), |leader| Ok(*leader))?;
     let reason = format!(
         "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",
         source.name
@@ -80,22 +80,22 @@ pub fn adopt(now: &Situation) -> Advice {
 
 /// Returns the position of the cluster that stays, if all others may go. Of empty clusters, the one
 /// with the most servers stays.
-fn choose(now: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
-    let is_given_up = |cluster: &[&Server]| cluster.iter().all(|server| now.is_named(server));
+fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
+    let is_given_up = |cluster: &[&Server]| cluster.iter().all(|server| situation.is_named(server));
     let (kept, _) = clusters
         .iter()
         .enumerate()
         .filter(|(kept, main)| {
             let mut others = clusters.iter().enumerate().filter(|(at, _)| at != kept);
             !is_given_up(main)
-                && others.all(|(_, other)| is_given_up(other) || may_go(now, other, main))
+                && others.all(|(_, other)| is_given_up(other) || may_go(situation, other, main))
         })
         .min_by_key(|(_, main)| Reverse(main.len()))?;
     Some(kept)
 }
 
 /// Whether a cluster may go although the person has not named its servers.
-fn may_go(now: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
+fn may_go(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
     // After a recovery, two clusters have the same ID. The emptier one may be the one that went on.
     if id(cluster).is_some() && id(cluster) == id(main) {
         return false;
@@ -104,7 +104,10 @@ fn may_go(now: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
         return false;
     };
     own.is_nothing()
-        || now.request.allowed.contains(&Consent::LoseSmallerCluster)
+        || situation
+            .request
+            .allowed
+            .contains(&Consent::LoseSmallerCluster)
             && stored(main).is_some_and(|main| own.is_smaller_than(&main))
 }
 
@@ -119,7 +122,7 @@ fn stored(cluster: &[&Server]) -> Option<Stored> {
 }
 
 /// Shows each cluster, with the command that keeps it.
-fn ask_person(now: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacle {
+fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacle {
     let mut advice =
         "Only you know which data you need. Each command prints a plan that keeps one \
         cluster, and first saves all:"
@@ -137,7 +140,7 @@ fn ask_person(now: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacl
         advice += &format!(
             "\nTo keep {} ({content}):\n   {} --lost={}",
             names(cluster.iter().copied()),
-            now.view.rescue_command(),
+            situation.view.rescue_command(),
             owned(others.concat()).join(",")
         );
     }
@@ -148,7 +151,11 @@ fn ask_person(now: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacl
 
 /// Returns the servers that must stop before any of them gets other data: their leader would append
 /// its own entries to that data.
-fn to_stop(now: &Situation, what: &str, foreign: &[Vec<&Server>]) -> Result<Vec<String>, Obstacle> {
+fn to_stop(
+    situation: &Situation,
+    what: &str,
+    foreign: &[Vec<&Server>],
+) -> Result<Vec<String>, Obstacle> {
     let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
     let servers: Vec<_> = shared.flatten().copied().collect();
     if servers.iter().all(|server| !server.is_first_process) {
@@ -160,7 +167,7 @@ fn to_stop(now: &Situation, what: &str, foreign: &[Vec<&Server>]) -> Result<Vec<
          bootstrap_expect is {}. Then delete the claims of these servers, and all of their Pods \
          with one command. They join as empty servers.",
         names(servers),
-        now.view.servers.len()
+        situation.view.servers.len()
     );
     Err(Obstacle::person(what, advice))
 }

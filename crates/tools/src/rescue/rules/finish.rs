@@ -120,12 +120,18 @@ fn is_other(server: &Server, id: Option<&String>) -> bool {
 }
 
 /// No step helps against a full disk, and most would write onto it. So only save the data.
-pub fn full_disk(now: &Situation) -> Advice {
-    let is_given_up = now.view.servers.iter().any(|server| now.is_named(server));
-    if !is_found(now.view, Problem::DiskFull) || is_given_up && now.view.accepts_writes() {
+pub fn full_disk(situation: &Situation) -> Advice {
+    let is_given_up = situation
+        .view
+        .servers
+        .iter()
+        .any(|server| situation.is_named(server));
+    if !is_found(situation.view, Problem::DiskFull)
+        || is_given_up && situation.view.accepts_writes()
+    {
         return Ok(Vec::new());
     }
-    let unsaved = owned(now.unsaved());
+    let unsaved = owned(situation.unsaved());
     if unsaved.is_empty() {
         return Err(Obstacle::person(
             "a disk is full",
@@ -138,8 +144,8 @@ pub fn full_disk(now: &Situation) -> Advice {
 
 /// Removes what lost servers left behind: otherwise Consul's DNS returns them, and an old
 /// `peers.json` would change the cluster at the next start.
-pub fn clean(now: &Situation) -> Advice {
-    let (view, mut steps) = (now.view, Vec::new());
+pub fn clean(situation: &Situation) -> Advice {
+    let (view, mut steps) = (situation.view, Vec::new());
     let Some(leader) = view.leader().and_then(|leader| leader.agent.get()) else {
         return Ok(steps);
     };
@@ -164,7 +170,7 @@ pub fn clean(now: &Situation) -> Advice {
         steps.extend(id.map(|id| Action::RemovePeer(id).because(reason)));
     }
     for member in leader.members.iter().flatten() {
-        if member.status == FAILED && now.named.contains(&member.name) {
+        if member.status == FAILED && situation.named.contains(&member.name) {
             let reason = format!("remove the lost server {} from gossip", member.name);
             steps.push(Action::Prune(member.name.clone()).because(reason));
         }
@@ -175,16 +181,19 @@ pub fn clean(now: &Situation) -> Advice {
 /// After a server was replaced, Consul's DNS still returns the old one. Where ACLs hide that, and
 /// nobody has a token, the leader's disk allows a new one. convene itself removes what lost servers
 /// left behind.
-pub fn token(now: &Situation) -> Advice {
-    let is_denied = now.view.leader().is_some_and(|leader| {
+pub fn token(situation: &Situation) -> Advice {
+    let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)
     });
-    let has_token = now.request.has_token
-        || now
+    let has_token = situation.request.has_token
+        || situation
             .history
             .successes()
             .any(|action| *action == Action::NewToken);
-    if !is_denied || has_token || !(now.history.has(Noted::Lead) || now.history.has(Noted::Adopt)) {
+    if !is_denied
+        || has_token
+        || !(situation.history.has(Noted::Lead) || situation.history.has(Noted::Adopt))
+    {
         return Ok(Vec::new());
     }
     let reason =
@@ -193,20 +202,20 @@ pub fn token(now: &Situation) -> Advice {
 }
 
 /// Once all servers work, sets the update strategy back, and then restores the person's snapshot.
-pub fn last(now: &Situation) -> Advice {
-    if !missing(now.view, now.history).is_empty() {
+pub fn last(situation: &Situation) -> Advice {
+    if !missing(situation.view, situation.history).is_empty() {
         return Ok(Vec::new());
     }
-    if now.view.paused_strategy().is_some() {
+    if situation.view.paused_strategy().is_some() {
         return Ok(vec![
             Action::Resume.because("let Kubernetes replace Pods again"),
         ]);
     }
-    let is_restored = now
+    let is_restored = situation
         .history
         .successes()
         .any(|action| *action == Action::Restore);
-    let snapshot = now.request.restore.iter().filter(|_| !is_restored);
+    let snapshot = situation.request.restore.iter().filter(|_| !is_restored);
     Ok(snapshot
         .map(|file| {
             Action::Restore

@@ -14,32 +14,37 @@ use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Place;
 
-pub fn force(now: &Situation) -> Advice {
-    let view = now.view;
-    if now.has_leader() || now.has_majority(&view.voters()) || is_all_lost(now) {
+pub fn force(situation: &Situation) -> Advice {
+    let view = situation.view;
+    if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
         return Ok(Vec::new());
     }
-    now.require_known(&view.servers)?;
-    let present = now.present();
+    situation.require_known(&view.servers)?;
+    let present = situation.present();
     if present.is_empty() {
         let advice = if view.extra.is_empty() {
             String::new()
         } else {
-            scale_by_hand(now)
+            scale_by_hand(situation)
         };
         return Err(Obstacle::person("no server that runs has data", advice));
     }
-    let chosen = now.newest(&present)?;
+    let chosen = situation.newest(&present)?;
     // Of a server and the copies of its data, the server itself leads.
     let original = present.iter().find(|other| {
-        is_copy(now, chosen, other) && now.view.voters_of(other).iter().any(|it| it.is(other))
+        is_copy(situation, chosen, other)
+            && situation
+                .view
+                .voters_of(other)
+                .iter()
+                .any(|it| it.is(other))
     });
     let chosen = original.map_or(chosen, |original| *original);
     let voters = view.voters_of(chosen);
-    if now.has_majority(&voters) {
+    if situation.has_majority(&voters) {
         return Ok(Vec::new());
     }
-    require_all_accounted_for(now, chosen, &voters)?;
+    require_all_accounted_for(situation, chosen, &voters)?;
     require_restartable(chosen)?;
     if chosen.node_id.is_none() {
         let what = format!("the node ID of {} is unknown", chosen.name);
@@ -48,15 +53,15 @@ pub fn force(now: &Situation) -> Advice {
             "Set CONSUL_HTTP_TOKEN to a token with agent:read.",
         ));
     }
-    let mut steps = fence_others(now, chosen)?;
-    let (new_claims, warning) = fence_unseen(now, chosen);
+    let mut steps = fence_others(situation, chosen)?;
+    let (new_claims, warning) = fence_unseen(situation, chosen);
     steps.extend(new_claims);
     let mut lost = owned(
         view.all()
-            .filter(|server| now.data(server) != Data::Present),
+            .filter(|server| situation.data(server) != Data::Present),
     );
     let outside = voters.iter().filter(|voter| match view.server_of(voter) {
-        Some(server) => is_copy(now, server, chosen) && !lost.contains(&server.name),
+        Some(server) => is_copy(situation, server, chosen) && !lost.contains(&server.name),
         None => true,
     });
     let outside: Vec<_> = outside.collect();
@@ -67,7 +72,7 @@ pub fn force(now: &Situation) -> Advice {
     );
     let count = voters
         .iter()
-        .filter(|voter| now.data_of_voter(voter) == Data::Present)
+        .filter(|voter| situation.data_of_voter(voter) == Data::Present)
         .count();
     let (server, all) = (chosen.name.clone(), voters.len());
     let reason = format!(
@@ -82,18 +87,18 @@ pub fn force(now: &Situation) -> Advice {
 /// Fails if a voter may be alive somewhere else, or if a server may have joined while `chosen` was
 /// away.
 fn require_all_accounted_for(
-    now: &Situation,
+    situation: &Situation,
     chosen: &Server,
     voters: &[Voter],
 ) -> Result<(), Obstacle> {
-    let view = now.view;
+    let view = situation.view;
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
-    now.require_known(view.extra.iter().filter(|extra| {
+    situation.require_known(view.extra.iter().filter(|extra| {
         extra.state != PodState::Missing || extra.claim().map(|claim| claim.created) > first_start
     }))?;
     let unknown: Vec<_> = voters
         .iter()
-        .filter(|voter| now.data_of_voter(voter) == Data::Unknown)
+        .filter(|voter| situation.data_of_voter(voter) == Data::Unknown)
         // The name of a server that runs with other data would give up that data too.
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
@@ -120,20 +125,20 @@ fn require_all_accounted_for(
 }
 
 /// Returns the steps after which only `chosen` has data that can start.
-fn fence_others(now: &Situation, chosen: &Server) -> Advice {
-    let view = now.view;
-    let has_marker = has_marker(now, chosen);
+fn fence_others(situation: &Situation, chosen: &Server) -> Advice {
+    let view = situation.view;
+    let has_marker = has_marker(situation, chosen);
     let mut others: Vec<_> = view
         .servers
         .iter()
-        .filter(|other| other.name != chosen.name && may_have_data(now, other))
-        .filter(|other| !is_copy(now, other, chosen))
-        .filter(|other| !has_marker || now.is_named(other))
+        .filter(|other| other.name != chosen.name && may_have_data(situation, other))
+        .filter(|other| !is_copy(situation, other, chosen))
+        .filter(|other| !has_marker || situation.is_named(other))
         .collect();
     if others
         .iter()
-        .any(|other| now.is_named(other) && other.has_data())
-        && view.is_within(ELECTION, now.history.led_at)
+        .any(|other| situation.is_named(other) && other.has_data())
+        && view.is_within(ELECTION, situation.history.led_at)
     {
         return Err(Obstacle::time(
             "servers that you gave up answer with data, and may still elect a leader",
@@ -143,7 +148,7 @@ fn fence_others(now: &Situation, chosen: &Server) -> Advice {
     others.sort_by_key(|server| (server.log_end().is_none(), server.log_end()));
     let mut steps = Vec::new();
     for server in others {
-        match fence(now, server)? {
+        match fence(situation, server)? {
             Some(step) => steps.push(step),
             None if has_marker => {}
             // Nobody knows which voters this data lists, and empty servers would vote for it.
@@ -162,26 +167,26 @@ fn fence_others(now: &Situation, chosen: &Server) -> Advice {
 }
 
 /// Whether convene's marker is the fence: convene starts no data from before a recovery.
-fn has_marker(now: &Situation, chosen: &Server) -> bool {
-    chosen.uses_convene() && now.view.has_marker == Some(true)
+fn has_marker(situation: &Situation, chosen: &Server) -> bool {
+    chosen.uses_convene() && situation.view.has_marker == Some(true)
 }
 
 /// Whether a server has the same log as `original`, but is none of its voters. Such a server can
 /// neither be elected nor vote.
-fn is_copy(now: &Situation, server: &Server, original: &Server) -> bool {
-    let voters = now.view.voters_of(original);
+fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
+    let voters = situation.view.voters_of(original);
     server.log_end().is_some()
         && server.log_end() == original.log_end()
-        && now.view.voters_of(server) == voters
+        && situation.view.voters_of(server) == voters
         && !voters.iter().any(|voter| voter.reaches(server))
 }
 
 /// Gives new claims to the servers whose data was given up, but cannot be moved aside: it may only
 /// not be mounted, or is beyond the replicas. Returns these steps, and a warning about the servers
 /// for which that is impossible.
-fn fence_unseen(now: &Situation, chosen: &Server) -> (Vec<Step>, String) {
-    let (view, mut steps, mut unfenced) = (now.view, Vec::new(), Vec::new());
-    if has_marker(now, chosen) {
+fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
+    let (view, mut steps, mut unfenced) = (situation.view, Vec::new(), Vec::new());
+    if has_marker(situation, chosen) {
         return (steps, String::new());
     }
     let unmounted = view
@@ -197,10 +202,10 @@ fn fence_unseen(now: &Situation, chosen: &Server) -> (Vec<Step>, String) {
         .map(|server| (server, true));
     for (server, is_possible) in unmounted.chain(beyond) {
         let (name, action) = (&server.name, Action::ReplaceDisk(server.name.clone()));
-        if !now.is_named(server) {
+        if !situation.is_named(server) {
             continue;
         }
-        if !is_possible || now.history.is_spent(&action) {
+        if !is_possible || situation.history.is_spent(&action) {
             unfenced.push(server);
             continue;
         }
@@ -222,8 +227,8 @@ fn fence_unseen(now: &Situation, chosen: &Server) -> (Vec<Step>, String) {
 }
 
 /// Fails if the server would form a cluster of its own once it has no data.
-fn require_joins_empty(now: &Situation, server: &Server) -> Result<(), Obstacle> {
-    let view = now.view;
+fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obstacle> {
+    let view = situation.view;
     let has_setting = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
     } else {
@@ -247,26 +252,26 @@ fn require_joins_empty(now: &Situation, server: &Server) -> Result<(), Obstacle>
     Err(Obstacle::person(what, advice))
 }
 
-fn may_have_data(now: &Situation, server: &Server) -> bool {
-    !server.is_empty() && now.view.place(server) != Place::Gone
+fn may_have_data(situation: &Situation, server: &Server) -> bool {
+    !server.is_empty() && situation.view.place(server) != Place::Gone
 }
 
 /// Returns the step that keeps a server's data from starting. `None` if there is no way.
-fn fence(now: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
+fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
     let name = server.name.clone();
     if matches!(server.state, PodState::Changing(_)) {
         return Err(Obstacle::time(format!("{name} {}", server.state.text())));
     }
-    require_joins_empty(now, server)?;
+    require_joins_empty(situation, server)?;
     let aside = Action::SetAside(name.clone());
-    if !now.is_named(server) {
+    if !situation.is_named(server) {
         require_restartable(server)?;
         let reason = format!(
             "{name} has no newer data, but could be elected beside the leader: move its data aside"
         );
         return Ok(Some(aside.because(reason)));
     }
-    let step = if can_reach_disk(server) && !now.history.is_spent(&aside) {
+    let step = if can_reach_disk(server) && !situation.history.is_spent(&aside) {
         aside.because(format!(
             "you gave up the data of {name}: move it aside, so that it cannot return"
         ))
@@ -289,8 +294,8 @@ fn fence(now: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
 }
 
 /// Beside a majority that works, a server that the person has given up joins as an empty one.
-pub fn fence_named(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn fence_named(situation: &Situation) -> Advice {
+    let view = situation.view;
     if !view.accepts_writes() {
         return Ok(Vec::new());
     }
@@ -304,31 +309,33 @@ pub fn fence_named(now: &Situation) -> Advice {
     let steps: Vec<_> = view
         .servers
         .iter()
-        .filter(|server| now.is_named(server) && may_have_data(now, server) && !works(server))
-        .filter_map(|server| fence(now, server).transpose())
+        .filter(|server| {
+            situation.is_named(server) && may_have_data(situation, server) && !works(server)
+        })
+        .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
     // An empty server would vote for old data that returns.
     if !steps.is_empty() {
-        now.require_known(&view.servers)?;
+        situation.require_known(&view.servers)?;
     }
     Ok(steps)
 }
 
 /// With convene, empty servers form no cluster while the marker says that there is one.
-pub fn new_cluster(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn new_cluster(situation: &Situation) -> Advice {
+    let view = situation.view;
     let all_wait = view
         .servers
         .iter()
         .all(|server| server.uses_convene() && server.is_empty() && server.is_down());
-    let is_removed = now
+    let is_removed = situation
         .history
         .successes()
         .any(|it| *it == Action::RemoveMarker);
-    if view.has_marker != Some(true) || now.named.is_empty() || is_removed {
+    if view.has_marker != Some(true) || situation.named.is_empty() || is_removed {
         return Ok(Vec::new());
     }
-    if !all_wait || !is_all_lost(now) {
+    if !all_wait || !is_all_lost(situation) {
         return Ok(Vec::new());
     }
     let step = Action::RemoveMarker.because(

@@ -7,15 +7,15 @@ use crate::rescue::action::{Action, Loss, Obstacle};
 use convene_consul::quorum::is_majority;
 use std::cmp::Reverse;
 
-pub fn join(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn join(situation: &Situation) -> Advice {
+    let view = situation.view;
     let Some((hub, _)) = view.best().or(view.agents().next()) else {
         return Ok(Vec::new());
     };
     let alone: Vec<_> = view
         .servers
         .iter()
-        .filter(|server| server.name != hub.name && may_join(now, server))
+        .filter(|server| server.name != hub.name && may_join(situation, server))
         .filter(|server| knows(server, hub) == Some(false) || knows(hub, server) == Some(false))
         .collect();
     let Some(&to) = hub.addresses.first().filter(|_| !alone.is_empty()) else {
@@ -23,8 +23,8 @@ pub fn join(now: &Situation) -> Advice {
     };
     let harmless = harmless(view, hub, &alone);
     let (first, loss) = if !harmless.is_empty() {
-        (harmless, loss(now, hub))
-    } else if has_majority(view, &met(view, hub, &[])) && !now.is_election_over() {
+        (harmless, loss(situation, hub))
+    } else if has_majority(view, &met(view, hub, &[])) && !situation.is_election_over() {
         return Err(Obstacle::time(format!(
             "{} has the newest log, and is to be elected before older logs join",
             hub.name
@@ -42,7 +42,7 @@ pub fn join(now: &Situation) -> Advice {
         String::new()
     };
     let servers = owned(first);
-    let failed = now
+    let failed = situation
         .history
         .done
         .last()
@@ -128,8 +128,8 @@ fn newest_entries(view: &ClusterView, hub: &Server) -> String {
 
 /// Says what is lost if all servers follow the log of `hub`. That is known to be nothing only if
 /// their logs are a part of that one.
-fn loss(now: &Situation, hub: &Server) -> Loss {
-    let view = now.view;
+fn loss(situation: &Situation, hub: &Server) -> Loss {
+    let view = situation.view;
     let others = view
         .with_data()
         .filter(|server| server.name != hub.name && !server.sees_leader());
@@ -152,7 +152,7 @@ fn loss(now: &Situation, hub: &Server) -> Loss {
         let unread = view
             .servers
             .iter()
-            .filter(|it| now.data(it) == Data::Unknown);
+            .filter(|it| situation.data(it) == Data::Unknown);
         unknown.extend(unread.map(|it| format!("the data of {} was not read", it.name)));
     }
     if unknown.is_empty() {
@@ -163,19 +163,22 @@ fn loss(now: &Situation, hub: &Server) -> Loss {
 
 /// An empty server in a voter's place votes for anybody, also for a server with old data. So it
 /// joins only a leader, or forms a new cluster if all data is lost.
-fn may_join(now: &Situation, server: &Server) -> bool {
-    let view = now.view;
+fn may_join(situation: &Situation, server: &Server) -> bool {
+    let view = situation.view;
     if view.accepts_writes() {
-        return server.is_empty() || !now.is_named(server) && !view.has_diverged(server);
+        return server.is_empty() || !situation.is_named(server) && !view.has_diverged(server);
     }
     let voters = view.voters();
     let is_safe = server.has_data() || !voters.iter().any(|voter| voter.reaches(server));
-    is_safe && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(now)
+    is_safe && has_majority(view, &Vec::from_iter(view.all())) || is_all_lost(situation)
 }
 
-pub fn is_all_lost(now: &Situation) -> bool {
-    now.view.with_data().next().is_none()
-        && now.view.all().all(|server| now.data(server) == Data::Lost)
+pub fn is_all_lost(situation: &Situation) -> bool {
+    situation.view.with_data().next().is_none()
+        && situation
+            .view
+            .all()
+            .all(|server| situation.data(server) == Data::Lost)
 }
 
 /// Whether a server sees another one alive in gossip, at its present address.

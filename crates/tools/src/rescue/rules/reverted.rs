@@ -6,11 +6,11 @@ use super::situation::{Advice, Situation};
 use crate::rescue::action::{Action, Obstacle};
 use crate::rescue::manager::Manager;
 
-pub fn reverted(now: &Situation) -> Advice {
-    let Some(change) = reverted_change(now) else {
+pub fn reverted(situation: &Situation) -> Advice {
+    let Some(change) = reverted_change(situation) else {
         return Ok(Vec::new());
     };
-    let manager = Manager::of(now.view);
+    let manager = Manager::of(situation.view);
     let name = manager.map_or("a person or a program", |manager| manager.name());
     Err(Obstacle::person(
         format!("{name} has changed the StatefulSet again, after this rescue had {change}"),
@@ -20,16 +20,16 @@ pub fn reverted(now: &Situation) -> Advice {
 }
 
 /// Says which change of this run is not in the StatefulSet any more.
-fn reverted_change(now: &Situation) -> Option<String> {
-    let (view, rollout) = (now.view, &now.view.rollout);
-    let scaled = now.history.successes().rev().find_map(|it| match it {
+fn reverted_change(situation: &Situation) -> Option<String> {
+    let (view, rollout) = (situation.view, &situation.view.rollout);
+    let scaled = situation.history.successes().rev().find_map(|it| match it {
         Action::Scale(replicas) => Some(*replicas),
         _ => None,
     });
     if let Some(replicas) = scaled.filter(|count| *count as usize != view.servers.len()) {
         return Some(format!("set its replicas to {replicas}"));
     }
-    let last = now
+    let last = situation
         .history
         .successes()
         .rfind(|action| matches!(action, Action::Undo { .. } | Action::CorrectExpect))?;

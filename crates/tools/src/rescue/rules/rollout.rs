@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 const VOTES_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
 /// Takes back only a rollout that is under way, and none of whose servers works.
-pub fn undo(now: &Situation) -> Advice {
-    let (view, rollout) = (now.view, &now.view.rollout);
+pub fn undo(situation: &Situation) -> Advice {
+    let (view, rollout) = (situation.view, &situation.view.rollout);
     let (new, old): (Vec<_>, Vec<_>) = view
         .servers
         .iter()
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
     // The last change may be the rescue's own.
-    if new.iter().all(|server| now.is_named(server))
+    if new.iter().all(|server| situation.is_named(server))
         || new.iter().any(|server| view.votes(server))
-        || now.history.has(Noted::Expect)
+        || situation.history.has(Noted::Expect)
     {
         return Ok(Vec::new());
     }
@@ -66,13 +66,13 @@ pub fn undo(now: &Situation) -> Advice {
         servers: owned(new),
     };
     let step = undo.because(format!("{what}. Take the change back"));
-    Ok(vec![now.starting(step, &unread)])
+    Ok(vec![situation.starting(step, &unread)])
 }
 
 /// Servers that each start as a cluster of their own are never added to one. Replaces one Pod at a
 /// time.
-pub fn expect(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn expect(situation: &Situation) -> Advice {
+    let view = situation.view;
     let alone: Vec<_> = view
         .with_data()
         .filter(|server| server.settings.bootstraps_alone)
@@ -91,7 +91,7 @@ pub fn expect(now: &Situation) -> Advice {
         return Ok(Vec::new());
     };
     // Do not wait for its vote: while two servers have this setting, the leader may promote nobody.
-    for action in now.history.successes() {
+    for action in situation.history.successes() {
         if let Action::Renew(name) = action
             && let Some(server) = view.server(name).filter(|server| !server.sees_leader())
         {
@@ -104,7 +104,7 @@ pub fn expect(now: &Situation) -> Advice {
     );
     let renew = Action::Renew(first.name.clone())
         .because(format!("replace the Pods one by one: now {}", first.name));
-    if now.history.has(Noted::Expect) {
+    if situation.history.has(Noted::Expect) {
         return Ok(vec![renew]);
     }
     let replicas = view.servers.len();

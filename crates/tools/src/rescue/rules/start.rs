@@ -17,16 +17,16 @@ const FILES: [(Logged, &str); 3] = [
 ];
 
 /// Removes a file only if the agent's own log names it.
-pub fn repair(now: &Situation) -> Advice {
-    let (view, mut steps) = (now.view, Vec::new());
+pub fn repair(situation: &Situation) -> Advice {
+    let (view, mut steps) = (situation.view, Vec::new());
     for server in view
         .servers
         .iter()
-        .filter(|server| server.is_down() && !now.is_named(server))
+        .filter(|server| server.is_down() && !situation.is_named(server))
     {
         // Consul refuses a server that was off for long, since its cluster may have gone on without
         // it.
-        let is_listed = view.best().is_none() || is_voter(now, server);
+        let is_listed = view.best().is_none() || is_voter(situation, server);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
             let reason = format!(
@@ -35,7 +35,9 @@ pub fn repair(now: &Situation) -> Advice {
             );
             let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
             let server = server.name.clone();
-            steps.push(now.starting(Action::RemoveFile { server, file }.because(reason), &unread));
+            steps.push(
+                situation.starting(Action::RemoveFile { server, file }.because(reason), &unread),
+            );
         }
     }
     Ok(steps)
@@ -48,10 +50,11 @@ pub fn can_reach_disk(server: &Server) -> bool {
     server.disk.get().is_some() || has_mounted && server.keeps_data()
 }
 
-fn is_voter(now: &Situation, server: &Server) -> bool {
-    let voters = now.view.voters();
+fn is_voter(situation: &Situation, server: &Server) -> bool {
+    let voters = situation.view.voters();
     voters.iter().any(|voter| {
-        now.view
+        situation
+            .view
             .server_of(voter)
             .is_some_and(|found| found.name == server.name)
     })
@@ -60,12 +63,12 @@ fn is_voter(now: &Situation, server: &Server) -> bool {
 /// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
 /// a server without a leader never is. After a refusal, such as by a quota, Kubernetes waits for up
 /// to a quarter of an hour.
-pub fn create_pods(now: &Situation) -> Advice {
+pub fn create_pods(situation: &Situation) -> Advice {
     // No server is emptied while the data of another one is unknown. So `--lost` needs all Pods.
-    if now.view.accepts_writes() && now.named.is_empty() {
+    if situation.view.accepts_writes() && situation.named.is_empty() {
         return Ok(Vec::new());
     }
-    Ok(now
+    Ok(situation
         .view
         .servers
         .iter()
@@ -76,7 +79,7 @@ pub fn create_pods(now: &Situation) -> Advice {
                 "Kubernetes waits before it creates {}: create the Pod now",
                 server.name
             );
-            now.starting(
+            situation.starting(
                 Action::CreatePod(server.name.clone()).because(reason),
                 &server.name,
             )
@@ -85,8 +88,8 @@ pub fn create_pods(now: &Situation) -> Advice {
 }
 
 /// A Pod that only anti-affinity keeps from a node can start beside another server.
-pub fn place(now: &Situation) -> Advice {
-    let (view, mut steps) = (now.view, Vec::new());
+pub fn place(situation: &Situation) -> Advice {
+    let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
         return Ok(steps);
     }
@@ -112,7 +115,7 @@ pub fn place(now: &Situation) -> Advice {
                 server: server.name.clone(),
                 node,
             };
-            steps.push(now.starting(place.because(reason), &server.name));
+            steps.push(situation.starting(place.because(reason), &server.name));
         }
     }
     Ok(steps)
@@ -132,29 +135,29 @@ fn can_mount_beside(server: &Server, other: &Server) -> bool {
     }
 }
 
-pub fn scale(now: &Situation) -> Advice {
-    let view = now.view;
+pub fn scale(situation: &Situation) -> Advice {
+    let view = situation.view;
     if view.servers.is_empty() {
-        return scale_from_zero(now);
+        return scale_from_zero(situation);
     }
-    if now.has_leader() || view.extra.is_empty() || now.has_majority(&view.voters()) {
+    if situation.has_leader() || view.extra.is_empty() || situation.has_majority(&view.voters()) {
         return Ok(Vec::new());
     }
     let above = view
         .extra
         .iter()
         .filter(|extra| extra.ordinal >= view.first_ordinal);
-    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| is_voter(now, extra));
+    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| is_voter(situation, extra));
     let needed: Vec<_> = voters
         .into_iter()
-        .filter(|voter| now.data(voter) != Data::Lost)
+        .filter(|voter| situation.data(voter) != Data::Lost)
         .collect();
     let Some(last) = needed.last() else {
         return Ok(Vec::new());
     };
     // Only the newest data says who votes.
-    now.require_known(&view.servers)?;
-    now.newest(&now.present())?;
+    situation.require_known(&view.servers)?;
+    situation.newest(&situation.present())?;
     let what = format!(
         "the StatefulSet does not ask for the voters {}",
         names(needed.iter().copied())
@@ -173,18 +176,18 @@ pub fn scale(now: &Situation) -> Advice {
         return Err(Obstacle::person(what, advice));
     }
     let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(what);
-    Ok(vec![now.starting(step, &names(needed))])
+    Ok(vec![situation.starting(step, &names(needed))])
 }
 
 /// Without a server, nobody lists voters. So start only the first, which then does.
-fn scale_from_zero(now: &Situation) -> Advice {
-    let (view, what) = (now.view, "the StatefulSet was scaled to 0");
+fn scale_from_zero(situation: &Situation) -> Advice {
+    let (view, what) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
     match view.extra.first() {
         Some(first) if first.ordinal != view.first_ordinal => Err(Obstacle::person(
             format!("{what}, and its first server has no claim that could say who votes"),
-            scale_by_hand(now),
+            scale_by_hand(situation),
         )),
         None if !may_have_data => {
             let reason = format!("{what}, and no server has data");
@@ -193,14 +196,14 @@ fn scale_from_zero(now: &Situation) -> Advice {
         _ => {
             let reason = format!("{what}: start the first server, which says who else votes");
             let step = Action::Scale(1).because(reason);
-            Ok(vec![now.starting(step, "the stopped servers")])
+            Ok(vec![situation.starting(step, "the stopped servers")])
         }
     }
 }
 
 /// Says how to start all claims.
-pub fn scale_by_hand(now: &Situation) -> String {
-    let view = now.view;
+pub fn scale_by_hand(situation: &Situation) -> String {
+    let view = situation.view;
     let last = view.all().map(|server| server.ordinal).max();
     let count = last.unwrap_or_default().saturating_sub(view.first_ordinal) + 1;
     let scale = [
