@@ -229,7 +229,7 @@ impl AgentConfig {
         saved.0
     }
 
-    /// Sets the value at a path such as `ports.http`, as [`hcl::put`] does. Ignores settings that
+    /// Sets the value at a path such as `ports.http`, as `hcl::put` does. Ignores settings that
     /// convene does not need.
     pub fn put(&mut self, path: &str, value: Value) {
         let (key, value) = match path.split_once('.') {

@@ -22,8 +22,10 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// How long all of this may delay the agent's start.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long all of this may delay the agent's start. Most of it is the wait until the others suspect
+/// the old agent. A server that has lost two peers needs up to 7 s for that, since each probe that
+/// fails makes its next one slower.
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may take, to another server or to the old address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long one server may take to answer. A slower one is not asked again.
@@ -48,7 +50,7 @@ enum Step {
     /// The name belongs to another node.
     Refuse,
     /// The old agent may still run, for example if this volume is a copy. If not, the servers
-    /// suspect it a second or two later.
+    /// suspect it some seconds later.
     Wait,
     /// Say that the member has left, unless one of these old addresses accepts a connection.
     Tell(BTreeSet<SocketAddr>),
@@ -173,12 +175,13 @@ impl Attempt<'_> {
             match decide(&self.this, entries.iter().map(|(_, member)| member)) {
                 Step::Done => return Ok(()),
                 Step::Refuse => return Err(Obstacle::OtherNodeId),
-                Step::Tell(old) if !any_accepts(&old).await => {
+                Step::Wait => self.pending = Obstacle::MayStillRun,
+                Step::Tell(old) if any_accepts(&old).await => return Err(Obstacle::MayStillRun),
+                Step::Tell(old) => {
                     self.pending = Obstacle::NotConfirmed;
                     self.tell(&encryption, &entries, &old).await;
                     self.told.extend(old);
                 }
-                Step::Tell(_) | Step::Wait => self.pending = Obstacle::MayStillRun,
             }
             sleep(PAUSE).await;
         }

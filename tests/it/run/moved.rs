@@ -12,6 +12,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
@@ -57,6 +58,15 @@ impl Setup {
 
     fn run(&self, server: &mut Server) {
         server.run(&self.options(), &self.command(server));
+    }
+
+    /// The others hear this server, but its gossip address refuses connections.
+    fn run_hidden(&self, server: &mut Server) {
+        let hidden = new_ip();
+        forward_packets(server.ip, hidden);
+        let mut command = self.command(server);
+        command.push(format!("-serf-lan-bind={hidden}"));
+        server.run(&self.options(), &command);
     }
 
     fn form(&self, servers: &mut [Server; 3]) {
@@ -249,12 +259,7 @@ fn the_copy_of_a_volume_leaves_its_running_original_alone() {
     let [peer, reachable, unreachable] = &mut servers;
     setup.run(peer);
     setup.run(reachable);
-    // The others hear this server, but its gossip address refuses connections.
-    let hidden = new_ip();
-    forward_packets(unreachable.ip, hidden);
-    let mut command = setup.command(unreachable);
-    command.push(format!("-serf-lan-bind={hidden}"));
-    unreachable.run(&setup.options(), &command);
+    setup.run_hidden(unreachable);
 
     let originals = [&*reachable, unreachable];
     for original in originals {
@@ -275,4 +280,28 @@ fn the_copy_of_a_volume_leaves_its_running_original_alone() {
             .iter()
             .all(|original| before.contains(&original.name))
     );
+}
+
+/// After two servers were killed, the third can need this long to suspect the second one.
+const LATE_SUSPICION: Duration = Duration::from_secs(4);
+
+#[test]
+fn a_server_waits_for_a_late_suspicion() {
+    let Some(consul) = needs_consul("a_server_waits_for_a_late_suspicion") else {
+        return;
+    };
+    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
+    let [first, second, original] = &mut servers;
+    setup.run(first);
+    setup.run(second);
+    setup.run_hidden(original);
+    original.until_logged("Ready");
+    let mut copy = copy_of(original);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(LATE_SUSPICION);
+            original.kill();
+        });
+        assert_eq!(setup.init(&mut copy), ["OldAddressLeft"]);
+    });
 }
