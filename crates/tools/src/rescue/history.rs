@@ -49,6 +49,9 @@ pub struct History {
     /// The servers that were empty at some time, or got other data. What they have since is not what
     /// the person gave up.
     pub(super) emptied: BTreeSet<String>,
+    /// The servers that were voters at the last look without a leader. A new leader at once removes
+    /// those that do not run.
+    pub(super) voted: BTreeSet<String>,
     /// When this run began, or a server last saw a leader.
     pub(super) led_at: Timestamp,
     /// When this run began, or its last action ended.
@@ -64,6 +67,12 @@ impl History {
         self.emptied.extend(empty.map(|server| server.name.clone()));
         if view.all().any(Server::sees_leader) {
             self.led_at = view.now;
+        } else {
+            self.voted = view
+                .voters()
+                .iter()
+                .filter_map(|voter| Some(view.server_of(voter)?.name.clone()))
+                .collect();
         }
     }
 

@@ -623,6 +623,13 @@ fn only_a_file_that_the_log_names_is_removed() {
             .for_each(|number| lists(agent(view, number), &[0, 2]));
     });
     assert_eq!(outcome(&unlisted), Ok(vec![]));
+    // The server was a voter until this rescue brought the leader back.
+    let request = Request::default();
+    let history = begin(&leaderless(3), &request);
+    assert_eq!(
+        outcome_after(&unlisted, &request, &history),
+        remove("server_metadata.json")
+    );
 }
 
 #[test]

@@ -26,7 +26,9 @@ pub fn repair(situation: &Situation) -> Advice {
     {
         // Consul refuses a server that was off for long, since its cluster may have gone on without
         // it.
-        let is_listed = view.best().is_none() || is_voter(situation, server);
+        let is_listed = view.best().is_none()
+            || is_voter(situation, server)
+            || situation.history.voted.contains(&server.name);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
             let reason = format!(
