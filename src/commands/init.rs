@@ -62,7 +62,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Reads this Pod, which shows the agent's container. `None` without the right, or without an answer.
+/// Reads this Pod, which shows the agent's container. `None` if it cannot be read.
 async fn read_this_pod(context: &Context) -> Option<Pod> {
     let pod = context.kube.as_ref()?.get(&context.config.pod_name);
     match context.config.role {

@@ -260,7 +260,11 @@ async fn record_start(
         Ok(decision) => return Ok(decision),
         Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
         Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, found) && was_read) => {
-            warn!(reason = %Reason::ClusterMarkerUnreadable, %failure, "could not write the cluster marker");
+            warn!(
+                reason = %Reason::ClusterMarkerUnreadable,
+                %failure,
+                "could not write the cluster marker"
+            );
         }
         Err(error) => return Err(error.into()),
     }

@@ -1,5 +1,5 @@
 //! What is left after an outage: whose data is lost, whose is of the same cluster, and whose is the
-//! newest. `convene recover` and `convene rescue` share these rules, so both choose the same server.
+//! newest. `convene recover` and `convene rescue` share these rules, so they choose alike.
 
 use crate::rpc::LogEnd;
 use std::cmp::Reverse;

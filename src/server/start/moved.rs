@@ -22,9 +22,9 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// How long all of this may delay the agent's start. Most of it is the wait until the others suspect
-/// the old agent. A server that has lost two peers needs up to 7 s for that, since each probe that
-/// fails makes its next one slower.
+/// How long all of this may delay the agent's start. Most of it is the wait until the others
+/// suspect the old agent. A server that has lost two peers needs up to 7 s for that, since each
+/// probe that fails makes its next one slower.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may take, to another server or to the old address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
