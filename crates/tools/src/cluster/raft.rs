@@ -126,6 +126,14 @@ impl ClusterView {
             .map_or_else(Vec::new, |(server, _)| self.voters_of(server))
     }
 
+    /// Returns the names of the servers that are among [`Self::voters`].
+    pub fn voter_names(&self) -> BTreeSet<String> {
+        self.voters()
+            .iter()
+            .filter_map(|voter| Some(self.server_of(voter)?.name.clone()))
+            .collect()
+    }
+
     /// Returns the voters that a server lists. If ACLs hide who votes, these are all its Raft
     /// peers.
     pub fn voters_of(&self, server: &Server) -> Vec<Voter> {

@@ -68,11 +68,7 @@ impl History {
         if view.all().any(Server::sees_leader) {
             self.led_at = view.now;
         } else {
-            self.voted = view
-                .voters()
-                .iter()
-                .filter_map(|voter| Some(view.server_of(voter)?.name.clone()))
-                .collect();
+            self.voted = view.voter_names();
         }
     }
 

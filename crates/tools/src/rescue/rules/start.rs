@@ -27,7 +27,7 @@ pub fn repair(situation: &Situation) -> Advice {
         // Consul refuses a server that was off for long, since its cluster may have gone on without
         // it.
         let is_listed = view.best().is_none()
-            || is_voter(situation, server)
+            || view.voter_names().contains(&server.name)
             || situation.history.voted.contains(&server.name);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
@@ -50,16 +50,6 @@ pub fn can_reach_disk(server: &Server) -> bool {
     let has_mounted =
         server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some() || has_mounted && server.keeps_data()
-}
-
-fn is_voter(situation: &Situation, server: &Server) -> bool {
-    let voters = situation.view.voters();
-    voters.iter().any(|voter| {
-        situation
-            .view
-            .server_of(voter)
-            .is_some_and(|found| found.name == server.name)
-    })
 }
 
 /// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
@@ -149,7 +139,8 @@ pub fn scale(situation: &Situation) -> Advice {
         .extra
         .iter()
         .filter(|extra| extra.ordinal >= view.first_ordinal);
-    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| is_voter(situation, extra));
+    let voting = view.voter_names();
+    let (voters, others): (Vec<_>, Vec<_>) = above.partition(|extra| voting.contains(&extra.name));
     let needed: Vec<_> = voters
         .into_iter()
         .filter(|voter| situation.data(voter) != Data::Lost)
