@@ -44,7 +44,8 @@ impl Context {
     /// with their Pods.
     pub async fn cluster(&self) -> Option<Cluster<'_>> {
         let claim = match self.try_claim().await {
-            Ok(claim) => Some(claim?),
+            Ok(Some(claim)) => Some(claim),
+            Ok(None) => return None,
             Err(_) => None,
         };
         let (kube, stateful_set) = self.stateful_set_api()?;
