@@ -18,6 +18,7 @@
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;
+mod gossip;
 #[doc(hidden)]
 pub mod peers;
 pub mod ready;

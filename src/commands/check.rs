@@ -68,8 +68,15 @@ async fn rejoin(config: Config) {
         return;
     };
     // `convene run` holds this lock, and searches itself.
-    if let Ok(Some(_lock)) = context.data.try_lock() {
-        join_running_servers(&context).await;
+    let Ok(Some(_lock)) = context.data.try_lock() else {
+        return;
+    };
+    let discovery = join_running_servers(&context).await;
+    for failure in &discovery.failures {
+        warn!(reason = %Reason::DiscoveryFailed, failure, "could not find all servers");
+    }
+    for hint in discovery.hints(&context.config) {
+        warn!(reason = %Reason::NoServerFound, "{hint}");
     }
 }
 

@@ -160,12 +160,11 @@ impl Others<'_> {
         {
             return Some(&member.name);
         }
-        let listed = self
-            .discovery
+        self.discovery
             .in_cluster()
-            .flat_map(|(_, view)| &view.node_ids);
-        let mut names = listed.filter(|(_, found)| *found == id);
-        names.find_map(|(name, _)| (name != "(unknown)").then_some(name.as_str()))
+            .flat_map(|(_, view)| view.servers())
+            .find(|server| server.id == id && !server.is_nameless())
+            .map(|server| server.node.as_str())
     }
 
     /// Finds out whether a server still has its data. Without proof that the data is lost, the user

@@ -114,6 +114,8 @@ fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
         addresses: BTreeSet::new(),
         service: Vec::new(),
         serf_port: None,
+        is_discovered: true,
+        node_name: None,
         status: Status::InCluster(view),
     });
     refuses(&found, &["NoLeader"]);

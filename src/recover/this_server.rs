@@ -38,7 +38,7 @@ impl ThisServer {
         let cluster_id = server.cluster_id().await.ok();
         own.is_same(&Membership {
             cluster_id: cluster_id.as_deref(),
-            node_ids: view.node_ids.values().map(String::as_str).collect(),
+            ..view.membership()
         })
     }
 }

@@ -11,6 +11,7 @@ pub use candidates::{OwnService, service_addresses, service_by_api};
 pub use probe::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
 use crate::settings::Config;
+use convene_consul::quorum::is_majority;
 use convene_consul::source::Source;
 use convene_kubernetes::Kube;
 use futures_util::future::join_all;
@@ -29,6 +30,11 @@ pub struct Peer {
     pub service: Vec<IpAddr>,
     /// Serf's port, if `retry_join`, `--discover` or the Pod's annotation sets one.
     pub serf_port: Option<u16>,
+    /// False if only another server's Raft peers have this address. A server of another cluster may
+    /// have it by now, so convene asks there, but never joins it.
+    pub is_discovered: bool,
+    /// The server's name in Consul, if the server has told it.
+    pub node_name: Option<String>,
     pub status: Status,
 }
 
@@ -77,10 +83,21 @@ pub async fn discover_within(
         .flat_map(|view| &view.raft_peers)
         .map(SocketAddr::ip)
         .collect();
-    let mut unasked: Vec<Peer> = listed.difference(&seen).map(|ip| Peer::at(*ip)).collect();
+    let mut only_listed: Vec<Peer> = listed
+        .difference(&seen)
+        .map(|ip| Peer {
+            is_discovered: false,
+            ..Peer::at(*ip)
+        })
+        .collect();
     let rest = limit.saturating_sub(begun.elapsed());
-    join_all(unasked.iter_mut().map(|peer| peer.ask(config, rest))).await;
-    found.peers.extend(unasked);
+    join_all(only_listed.iter_mut().map(|peer| peer.ask(config, rest))).await;
+    for peer in &mut only_listed {
+        if peer.view().is_some_and(|view| found.is_foreign(view)) {
+            peer.status = Status::Foreign("is in another cluster".to_owned());
+        }
+    }
+    found.peers.extend(only_listed);
     found
 }
 
@@ -144,6 +161,27 @@ impl Discovery {
             .filter_map(|peer| Some((peer, peer.view()?)))
     }
 
+    /// Returns a server that sees itself as the leader, with its address as the leader.
+    pub fn leader(&self) -> Option<(&Peer, &View, SocketAddr)> {
+        self.in_cluster().find_map(|(peer, view)| {
+            let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
+            Some((peer, view, leader))
+        })
+    }
+
+    /// Whether a majority of the voters answers, and sees the same leader.
+    pub fn has_quorum(&self) -> bool {
+        let Some((_, view, leader)) = self.leader() else {
+            return false;
+        };
+        let voters = view.possible_voters();
+        let following = voters.iter().filter(|voter| {
+            self.in_cluster()
+                .any(|(peer, view)| peer.is_at(voter.ip()) && view.leader == Some(leader))
+        });
+        is_majority(following.count(), voters.len())
+    }
+
     /// Says what to check if no source has failed, and yet none has led to another server.
     pub fn hints(&self, config: &Config) -> Vec<String> {
         if !self.peers.is_empty() || !self.failures.is_empty() {
@@ -157,10 +195,18 @@ impl Discovery {
         config.sources.iter().map(why_empty).collect()
     }
 
+    /// Whether a view is known to share no node ID with that of any server here.
+    fn is_foreign(&self, other: &View) -> bool {
+        self.in_cluster()
+            .all(|(_, view)| view.membership().is_same(&other.membership()) == Some(false))
+    }
+
     /// Returns the node ID with which the others list a server.
     pub fn listed_id(&self, name: &str) -> Option<&String> {
-        let mut views = self.in_cluster();
-        views.find_map(|(_, view)| view.node_ids.get(name))
+        self.in_cluster()
+            .flat_map(|(_, view)| view.servers())
+            .find(|server| server.node == name)
+            .map(|server| &server.id)
     }
 
     /// Adds the addresses at which Consul lists the servers, by their names. They differ from the
@@ -192,14 +238,10 @@ impl Discovery {
         own
     }
 
-    /// Returns the addresses that the agent can join: those of all servers, except servers of other
-    /// clusters. Servers that run come first.
+    /// Returns the addresses that the agent can join: see [`Peer::join_address`]. Servers that run
+    /// come first.
     pub fn join_addresses(&self, config: &Config) -> Vec<String> {
-        let mut peers: Vec<&Peer> = self
-            .peers
-            .iter()
-            .filter(|peer| !matches!(peer.status, Status::Foreign(_)))
-            .collect();
+        let mut peers: Vec<&Peer> = self.peers.iter().collect();
         peers.sort_by_key(|peer| !peer.runs());
         peers
             .iter()
@@ -226,6 +268,8 @@ impl Peer {
             addresses,
             service: Vec::new(),
             serf_port: None,
+            is_discovered: true,
+            node_name: None,
             status,
         }
     }
@@ -245,7 +289,8 @@ impl Peer {
     async fn ask_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
-            self.status = probe::ask(config, *ip, serf_port).await;
+            let answer = probe::ask(config, *ip, serf_port).await;
+            (self.status, self.node_name) = (answer.status, answer.node_name);
             if !matches!(self.status, Status::NotRunning(_) | Status::Unknown(_)) {
                 break;
             }
@@ -293,7 +338,11 @@ impl Peer {
         ))
     }
 
+    /// `None` if the server is, or may be, of another cluster.
     pub fn join_address(&self, serf_port: u16) -> Option<String> {
+        if !self.is_discovered || matches!(self.status, Status::Foreign(_)) {
+            return None;
+        }
         Some(self.gossip_address(serf_port)?.to_string())
     }
 }

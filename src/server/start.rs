@@ -25,7 +25,9 @@ use crate::settings::{Config, Role};
 use crate::volume::{RENDERED_CONFIG, START_NOW, State};
 use advertise::Address;
 use convene_report::{Failure, Reason};
-use decide::{Decision, Rule, Start, decide, servers_with_data, start_now, wait};
+use decide::{
+    Decision, Rule, Start, decide, inherited_node_id, servers_with_data, start_now, wait,
+};
 use found::{Found, Stored, find_out, read_stored};
 use progress::{Progress, set_obstacle};
 use std::ffi::OsString;
@@ -120,10 +122,11 @@ async fn prepare_server(
     }
     set_obstacle(None);
     if let Some(advertise) = address.ip
-        && found.volume.has_data
-        && !start.archive
+        && start.rule != Rule::Bootstrap
     {
-        moved::announce(context, &found, advertise, &own).await;
+        let keeps_data = found.volume.has_data && !start.archive;
+        let node_id = found.volume.node_id.as_deref().filter(|_| keeps_data);
+        moved::announce(context, &found, node_id, advertise, &own).await;
     }
     write_start_files(context, start, &address, &found.discovery)
 }
@@ -140,8 +143,10 @@ fn warn_of_missing_token(config: &Config) {
     };
     warn!(
         reason = %Reason::TokenMissing,
-        "Consul has ACLs, and convene has no token. So it cannot choose the next leader, see whether \
-         this server votes, join servers again, or remove the Raft peer of a lost disk. {fix}"
+        "Consul has ACLs, and convene has no token. So it cannot choose the next leader, join \
+         servers again, or remove the Raft peer of a lost disk. This server is ready before it \
+         votes, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. A leave can \
+         break off, and only `convene run` without --exec completes it. {fix}"
     );
 }
 
@@ -251,7 +256,7 @@ async fn record_start(
     let starting = Starting {
         archive: start.archive,
         votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-        node_id: node_id(context, &found.discovery),
+        node_id: node_id(context, start, &found.discovery),
         cluster_id: new_id(),
         settings: settings(context, address, start.bootstrap_expect),
     };
@@ -327,7 +332,7 @@ fn recheck(
 }
 
 /// Returns where this server's node ID comes from if it starts empty.
-fn node_id(context: &Context, discovery: &Discovery) -> NodeId {
+fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
     let agent = &context.config.agent;
     if let Some(id) = agent.node_id() {
         NodeId::Configured(id)
@@ -336,25 +341,33 @@ fn node_id(context: &Context, discovery: &Discovery) -> NodeId {
     } else {
         NodeId::Chosen {
             new: new_id(),
-            listed: discovery.listed_id(&context.config.node_name).cloned(),
+            inherited: inherited_node_id(start, discovery, &context.config.node_name),
         }
     }
 }
 
-/// Says that the cluster continues with the data of one server.
+/// Says that the cluster continues with the data of a minority.
 async fn report_loss(context: &Context, found: &Found) {
-    let with_data: String = found
-        .marker
-        .content()
-        .into_iter()
-        .flat_map(|marker| servers_with_data(marker, &found.discovery))
-        .map(|(peer, _)| peer.name.as_str())
+    let (with_data, why) = match found.marker.content() {
+        Some(marker) => (
+            servers_with_data(marker, &found.discovery),
+            "its PersistentVolumeClaim was deleted",
+        ),
+        None => (
+            found.discovery.in_cluster().collect(),
+            "its volume is empty, and all other voters have answered",
+        ),
+    };
+    let names: Vec<&str> = with_data
+        .iter()
+        .map(|(peer, _)| peer.node_name.as_deref().unwrap_or(&peer.name))
         .collect();
     let message = format!(
-        "the data of {} is lost for good, since its PersistentVolumeClaim was deleted. Only \
-         {with_data} still has data, so this server votes for it. Writes that only deleted \
+        "the data of {} counts as lost, since {why}. Too few servers have data to elect a leader, \
+         so this server votes. The cluster continues with the data of {}. Writes that only lost \
          volumes had are lost",
         context.config.pod_name,
+        names.join(" and "),
     );
     context.events.warn(Reason::DataLost, &message).await;
 }

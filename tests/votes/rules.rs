@@ -7,6 +7,7 @@ use convene::server::cluster::ledger::Volume;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{Decision, Expect, Facts, Identity, Rule, Start, decide};
+use convene_consul::RaftServer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -61,11 +62,18 @@ pub fn address(server: usize) -> SocketAddr {
 
 /// Returns what a running server reports about its cluster.
 pub fn status(leader: Option<usize>, peers: impl Iterator<Item = usize>) -> Status {
-    let raft_peers: BTreeSet<SocketAddr> = peers.map(address).collect();
+    let peers: Vec<usize> = peers.collect();
+    let listed = |server: &usize| RaftServer {
+        id: String::new(),
+        node: name(*server),
+        address: address(*server).to_string(),
+        leader: leader == Some(*server),
+        voter: true,
+    };
     let view = View {
         leader: leader.map(address),
-        voters: Some(raft_peers.clone()),
-        raft_peers,
+        raft_peers: peers.iter().copied().map(address).collect(),
+        servers: Some(peers.iter().map(listed).collect()),
         ..View::default()
     };
     if view.raft_peers.is_empty() {
@@ -84,6 +92,8 @@ fn peer(server: usize, status: Option<&Status>) -> Peer {
         addresses: BTreeSet::from([address(server).ip()]),
         service: Vec::new(),
         serf_port: None,
+        is_discovered: true,
+        node_name: None,
         status,
     }
 }
@@ -213,6 +223,7 @@ fn decide_for(
     };
     let decision = decide(&Facts {
         pod_name: &name(number),
+        node_name: &name(number),
         identity: Identity::default(),
         own_addresses: BTreeSet::from([address(number).ip()]),
         expect: Expect::Servers(discovery.replicas.unwrap_or_default()),

@@ -25,7 +25,8 @@ pub struct Member {
 pub struct RaftServer {
     #[serde(rename = "ID")]
     pub id: String,
-    /// The node's name. `(unknown)` if the server is not a gossip member.
+    /// The name of any gossip member at the server's address, even of one that has left.
+    /// `(unknown)` if there is none.
     pub node: String,
     /// Address and server port.
     pub address: String,
@@ -110,6 +111,11 @@ pub fn voters<C: FromIterator<SocketAddr> + Clone>(
 impl Member {
     pub fn is_alive(&self) -> bool {
         self.status == 1
+    }
+
+    /// Whether the member has left, or has begun to leave.
+    pub fn has_left(&self) -> bool {
+        matches!(self.status, 2 | 3)
     }
 }
 

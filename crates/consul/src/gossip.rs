@@ -102,14 +102,13 @@ struct Tags {
     id: String,
 }
 
-/// Sends `news` to an agent, which passes them on. Returns the member `name` as the agent listed it
+/// Sends `news` to an agent, which passes them on. Returns the members as the agent listed them
 /// before. The agent closes the connection when it has applied the news. Has no deadline.
 pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     encryption: &Encryption,
     news: &[Member],
-    name: &str,
-) -> Result<Option<Member>, Error> {
+) -> Result<Vec<Member>, Error> {
     let message = encryption.seal(write_members(news)?)?;
     stream.write_all(&message).await?;
     let mut answer = Vec::new();
@@ -120,7 +119,7 @@ pub async fn exchange(
     if answer.len() > MAX_ANSWER {
         return Err(Error::TooLarge);
     }
-    find_member(&decompress(encryption.open(answer)?)?, name)
+    read_members(&decompress(encryption.open(answer)?)?)
 }
 
 fn write_members(members: &[Member]) -> io::Result<Vec<u8>> {
@@ -137,20 +136,14 @@ fn write_members(members: &[Member]) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-fn find_member(message: &[u8], name: &str) -> Result<Option<Member>, Error> {
+fn read_members(message: &[u8]) -> Result<Vec<Member>, Error> {
     let mut rest = match message {
         [PUSH_PULL, rest @ ..] => rest,
         [REFUSAL, ..] => return Err(Error::Refused),
         _ => return Err(Error::Malformed),
     };
     let header: Header = read(&mut rest)?;
-    for _ in 0..header.nodes {
-        let member: Member = read(&mut rest)?;
-        if member.name == name {
-            return Ok(Some(member));
-        }
-    }
-    Ok(None)
+    (0..header.nodes).map(|_| read(&mut rest)).collect()
 }
 
 /// Takes one MessagePack value from the beginning of `bytes`.
@@ -248,6 +241,11 @@ impl Member {
         Some(id)
     }
 
+    /// Whether Consul counts the member as alive, as it does until a suspicion is confirmed.
+    pub fn is_present(&self) -> bool {
+        matches!(self.state, State::Alive | State::Suspect)
+    }
+
     /// Returns the news that turn this entry into that of a member that has left.
     pub fn leave(&self) -> Vec<Self> {
         let news = |state, incarnation| Self {
@@ -258,7 +256,8 @@ impl Member {
         match self.state {
             // With the same incarnation, the news are void if the member has denied its failure.
             State::Alive | State::Suspect => vec![news(State::Left, self.incarnation)],
-            // A dead member cannot leave, so it must be alive for a moment.
+            // A dead member cannot leave, so it must be alive for a moment. For Consul, that is a
+            // join at the member's address.
             State::Dead => [State::Alive, State::Left]
                 .map(|state| news(state, self.incarnation.saturating_add(1)))
                 .into(),

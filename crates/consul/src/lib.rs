@@ -166,6 +166,13 @@ impl Access {
             .is_err_and(|error| error.is_about_closed_connection())
     }
 
+    /// Whether this server says that it cannot pass a request on to a leader. Needs no token.
+    pub async fn misses_leader(&self) -> bool {
+        // Any node will do. Consul itself tries for 7 s.
+        let answer = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
+        matches!(answer.await, Err(Error::Status { status: 500, .. }))
+    }
+
     /// The addresses of all servers in this agent's copy of the Raft configuration, even of those
     /// without a vote. The latest change in the copy may not be committed yet. Empty if the agent
     /// was never part of a cluster. Needs neither a token nor a leader.

@@ -12,6 +12,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,6 +86,7 @@ struct Arguments {
     id: String,
     node: String,
     key: String,
+    service_name: String,
 }
 
 #[derive(Deserialize)]
@@ -121,6 +123,21 @@ struct HealthCheck {
     #[serde(rename = "CheckID")]
     id: String,
     status: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceNodes {
+    /// `None` if there are none.
+    service_nodes: Option<Vec<ServiceNode>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceNode {
+    #[serde(rename = "ID")]
+    id: String,
+    node: String,
 }
 
 /// A server that was just recovered has a snapshot and an empty log, and reports the index 0.
@@ -290,6 +307,19 @@ impl Connection {
             .call::<RaftConfiguration>("Operator.RaftGetConfiguration", &arguments)
             .await?
             .servers)
+    }
+
+    /// The names of the servers in this server's copy of the catalog, by their node IDs. Empty
+    /// without `node:read` and `service:read`.
+    pub async fn server_names(&mut self) -> Result<BTreeMap<String, String>, Error> {
+        let arguments = Arguments {
+            allow_stale: true,
+            service_name: "consul".to_owned(),
+            ..self.authorized()
+        };
+        let found: ServiceNodes = self.call("Catalog.ServiceNodes", &arguments).await?;
+        let servers = found.service_nodes.into_iter().flatten();
+        Ok(servers.map(|server| (server.id, server.node)).collect())
     }
 
     /// Removes a Raft peer by its node ID. Needs `operator:write`.

@@ -62,9 +62,11 @@ pub enum NodeId {
     /// Consul derives it from the host.
     OfHost,
     /// With a cluster marker, the server gets a `new` one, so that all of its earlier data is old.
-    /// Without a marker, it keeps the one that the others list: with a new ID, Consul could take a
-    /// minute to accept the server.
-    Chosen { new: String, listed: Option<String> },
+    /// Without a marker, Consul chooses one, unless the server has `inherited` that of a voter.
+    Chosen {
+        new: String,
+        inherited: Option<String>,
+    },
 }
 
 /// The start of an agent, as the decision allows it: what must be recorded before the agent runs.
@@ -151,7 +153,7 @@ impl Ledger<'_> {
                 let kept = marker.kept_node_id(self.server).filter(|_| votes);
                 Some(kept.unwrap_or(new).to_owned())
             }
-            (NodeId::Chosen { listed, .. }, MarkerStatus::Unused) => listed.clone(),
+            (NodeId::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
             (NodeId::Chosen { .. }, MarkerStatus::Unreadable(_)) | (NodeId::OfHost, _) => None,
         };
         self.volume = Volume {

@@ -164,7 +164,7 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
         {
             static TOLD: Once = Once::new();
             TOLD.call_once(
-                || info!(reason = %Reason::KubernetesForbidden, %error, "continuing without the Kubernetes API"),
+                || info!(reason = %Reason::KubernetesForbidden, %error, "continuing without the cluster marker"),
             );
             MarkerStatus::Unused
         }

@@ -73,17 +73,22 @@ async fn try_remove_predecessor(
         return Ok(false);
     }
     let servers = leader.raft_configuration().await.map_err(unavailable)?;
+    let is_here = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
     // If all other servers have restarted since, they no longer know the old peer's name. Then look
     // for its address.
     let by_name = servers.iter().find(|server| server.node == *name);
     let predecessor = by_name.or_else(|| {
         servers
             .iter()
-            .find(|server| server.is_nameless() && server.ip().is_some_and(|ip| own.contains(&ip)))
+            .find(|server| server.is_nameless() && is_here(server))
     });
     let Some(predecessor) = predecessor else {
         return Ok(false);
     };
+    // Consul can give this name to a server that has got the old peer's address.
+    if !is_here(predecessor) && answers(&context.config.access, predecessor).await {
+        return Ok(false);
+    }
     let (name, id) = (&context.config.pod_name, &predecessor.id);
     record(context, |ledger| ledger.remove(name, id)).await?;
     let removed = leader.remove_raft_peer(id).await;

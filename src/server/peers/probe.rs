@@ -1,9 +1,10 @@
 //! Asks one server what it knows about a cluster.
 
 use crate::settings::Config;
-use convene_consul::rpc::{Connection, connect};
+use convene_consul::rpc::{Connection, LogEnd, connect, known_end};
+use convene_consul::survivors::Membership;
 use convene_consul::{Error, RaftServer};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -17,8 +18,10 @@ const GREETED: Duration = Duration::from_millis(300);
 /// What convene sends on the server port while it prepares a server's start. Consul itself never
 /// sends anything first there.
 pub const GREETING: &str = "convene prepares\n";
-/// The greeting of a server without data.
+/// The greeting of a server without data. A third line may have the server's node name.
 pub const EMPTY_GREETING: &str = "convene prepares\nwithout data\n";
+/// The most bytes of a greeting that are read.
+const MAX_GREETING: u64 = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
@@ -27,11 +30,13 @@ pub enum Status {
     Uninitialized,
     /// convene prepares the server, which has no data.
     Empty,
+    /// convene prepares the server, which has data.
+    Starting,
     /// The server does not run. The text says how convene knows.
     NotRunning(String),
     /// The server may be part of a cluster, but gave no answer. The text says why.
     Unknown(String),
-    /// The server belongs to another datacenter. The text says to which.
+    /// The server belongs to another cluster. The text says how convene knows.
     Foreign(String),
 }
 
@@ -40,22 +45,63 @@ pub enum Status {
 pub struct View {
     pub leader: Option<SocketAddr>,
     pub raft_peers: BTreeSet<SocketAddr>,
-    /// Those of them that vote. `None` if convene has no right to read this.
-    pub voters: Option<BTreeSet<SocketAddr>>,
-    /// The servers' node IDs, by their names. Empty if convene has no right to read them.
-    pub node_ids: BTreeMap<String, String>,
+    /// The same with their votes, node IDs and names. `None` if convene has no right to read them,
+    /// or if the server has not heard another one since its start.
+    pub servers: Option<Vec<RaftServer>>,
+    /// Where the server's log ends. Asked only of a server that sees no leader.
+    pub log_end: Option<LogEnd>,
 }
 
-pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> Status {
+/// What a server has answered.
+pub(super) struct Answer {
+    pub(super) status: Status,
+    /// The name that an empty server gives in its greeting.
+    pub(super) node_name: Option<String>,
+}
+
+impl From<Status> for Answer {
+    fn from(status: Status) -> Self {
+        Self {
+            status,
+            node_name: None,
+        }
+    }
+}
+
+impl View {
+    /// The Raft peers that vote, or all of them if that is unknown.
+    pub fn possible_voters(&self) -> BTreeSet<SocketAddr> {
+        let Some(servers) = &self.servers else {
+            return self.raft_peers.clone();
+        };
+        let voters = servers.iter().filter(|server| server.voter);
+        voters.filter_map(RaftServer::socket).collect()
+    }
+
+    /// The Raft peers with their node IDs and names. Empty if these are unknown.
+    pub fn servers(&self) -> &[RaftServer] {
+        self.servers.as_deref().unwrap_or_default()
+    }
+
+    /// What shows to which cluster the server belongs.
+    pub fn membership(&self) -> Membership<'_> {
+        Membership {
+            cluster_id: None,
+            node_ids: self.servers().iter().map(|server| &*server.id).collect(),
+        }
+    }
+}
+
+pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> Answer {
     let address = SocketAddr::new(ip, config.server_port);
     match answer(config, address).await {
-        Ok(status) => status,
+        Ok(status) => status.into(),
         Err(Error::Refused { .. }) => {
-            Status::NotRunning("does not listen on the server port".to_owned())
+            Status::NotRunning("does not listen on the server port".to_owned()).into()
         }
         // This server's own certificates cannot be used.
         Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
-            Status::Unknown(format!("was not asked: {error}"))
+            Status::Unknown(format!("was not asked: {error}")).into()
         }
         Err(error) => without_answer(config, address, serf_port, &error).await,
     }
@@ -80,19 +126,32 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
             config.access.datacenter()
         )));
     }
-    let configuration = server.raft_configuration().await.ok();
-    let voters = configuration.as_ref().map(|servers| {
-        let voters = servers.iter().filter(|server| server.voter);
-        voters.filter_map(RaftServer::socket).collect()
-    });
-    let node_ids = configuration.into_iter().flatten();
-    let node_ids = node_ids.map(|server| (server.node, server.id));
+    // Only an empty server without a leader needs the log's end, and names that are certain.
+    let log_end = match leader {
+        Some(_) => None,
+        None => server.log_end().await.ok().and_then(known_end),
+    };
+    let mut servers = server.raft_configuration().await.ok();
+    if let (None, Some(servers)) = (leader, &mut servers) {
+        name_by_catalog(&mut server, servers).await;
+    }
     Ok(Status::InCluster(View {
         leader,
         raft_peers,
-        voters,
-        node_ids: node_ids.collect(),
+        servers,
+        log_end,
     }))
+}
+
+/// Consul names a Raft peer by its address, which may be another server's by now. The catalog has
+/// the names by node ID.
+async fn name_by_catalog(connection: &mut Connection, servers: &mut [RaftServer]) {
+    let mut names = connection.server_names().await.unwrap_or_default();
+    for server in servers {
+        if let Some(name) = names.remove(&server.id) {
+            server.node = name;
+        }
+    }
 }
 
 /// Returns the status of a server that gave no answer. If Serf's port accepts connections and the
@@ -104,43 +163,54 @@ async fn without_answer(
     server: SocketAddr,
     serf_port: u16,
     error: &Error,
-) -> Status {
+) -> Answer {
     let serf = SocketAddr::new(server.ip(), serf_port);
     let stream = match tokio::join!(connect(server), connect(serf)) {
         (Ok(stream), _) => stream,
         (Err(_), Err(ErrorKind::ConnectionRefused)) => {
-            return Status::NotRunning("does not listen on Serf's port".to_owned());
+            return Status::NotRunning("does not listen on Serf's port".to_owned()).into();
         }
         (Err(_), Ok(_)) => {
-            return Status::NotRunning("is a Service without the server port".to_owned());
+            return Status::NotRunning("is a Service without the server port".to_owned()).into();
         }
-        (Err(_), _) => return Status::Unknown(format!("does not answer: {error}")),
+        (Err(_), _) => return Status::Unknown(format!("does not answer: {error}")).into(),
     };
-    match timeout(GREETED, greeting(stream)).await.as_deref() {
-        Ok(EMPTY_GREETING) => Status::Empty,
-        Ok(GREETING) => Status::NotRunning("is being prepared".to_owned()),
-        _ if config.lacks_agents_files() => Status::Unknown(format!(
+    let text = timeout(GREETED, greeting(stream)).await.ok();
+    if let Some(answer) = text.as_deref().and_then(read_greeting) {
+        return answer;
+    }
+    let why = match text.as_deref() {
+        _ if config.lacks_agents_files() => format!(
             "runs, but does not answer: {error}. If the servers use TLS, mount the agent's \
              configuration and certificates into convene's container too"
-        )),
+        ),
         // A service mesh's sidecar accepts connections even if no server is listening.
-        Ok("") => Status::Unknown(format!(
+        Some("") => format!(
             "accepts connections, but closes them at once: a service mesh intercepts them. \
              Exclude the ports {} and {serf_port} from the mesh. In Istio, use the annotations \
              traffic.sidecar.istio.io/excludeInboundPorts and excludeOutboundPorts",
             server.port(),
-        )),
-        _ => Status::Unknown(format!("runs, but does not answer: {error}")),
-    }
+        ),
+        _ => format!("runs, but does not answer: {error}"),
+    };
+    Status::Unknown(why).into()
+}
+
+/// Returns `None` if the text is no greeting of convene.
+fn read_greeting(text: &str) -> Option<Answer> {
+    let Some(rest) = text.strip_prefix(EMPTY_GREETING) else {
+        return (text == GREETING).then(|| Status::Starting.into());
+    };
+    Some(Answer {
+        status: Status::Empty,
+        node_name: rest.strip_suffix('\n').map(str::to_owned),
+    })
 }
 
 /// Reads what a server sends before it closes the connection.
 pub async fn greeting(stream: TcpStream) -> String {
     let mut text = Vec::new();
-    let _ = stream
-        .take(EMPTY_GREETING.len() as u64)
-        .read_to_end(&mut text)
-        .await;
+    let _ = stream.take(MAX_GREETING).read_to_end(&mut text).await;
     String::from_utf8_lossy(&text).into_owned()
 }
 
@@ -149,7 +219,7 @@ impl Status {
         match self {
             Self::InCluster(_) => "InCluster",
             Self::Uninitialized => "Uninitialized",
-            Self::Empty | Self::NotRunning(_) => "NotRunning",
+            Self::Empty | Self::Starting | Self::NotRunning(_) => "NotRunning",
             Self::Unknown(_) => "Unknown",
             Self::Foreign(_) => "Foreign",
         }
@@ -173,9 +243,33 @@ impl fmt::Display for Status {
             }
             Self::Uninitialized => f.write_str("runs, but was never part of a cluster"),
             Self::Empty => f.write_str("is being prepared, and has no data"),
+            Self::Starting => f.write_str("is being prepared"),
             Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
                 f.write_str(reason)
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_greeting_tells_whether_there_is_data_and_perhaps_a_name() {
+        let empty = |name| Some((Status::Empty, name));
+        for (text, expected) in [
+            ("convene prepares\n", Some((Status::Starting, None))),
+            ("convene prepares\nwithout data\n", empty(None)),
+            ("convene prepares\nwithout data\na-1\n", empty(Some("a-1"))),
+            // The rest of the name may be missing.
+            ("convene prepares\nwithout data\na-1", empty(None)),
+            ("convene prepares\nwithout", None),
+            ("", None),
+        ] {
+            let found = read_greeting(text).map(|answer| (answer.status, answer.node_name));
+            let expected = expected.map(|(status, name)| (status, name.map(str::to_owned)));
+            assert_eq!(found, expected, "{text:?}");
         }
     }
 }

@@ -16,17 +16,17 @@ use crate::server::cluster::record;
 use crate::server::context::Context;
 use crate::server::peers::service_by_api;
 use crate::server::ready::{joined, ready};
+use crate::server::rejoin::join_running_servers;
 use crate::server::run::restart::Restart;
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{START_NOW, State};
-use convene_consul::Access;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
 use search::Search;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 const UNREADY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(10);
 const REJOIN_AFTER: Duration = Duration::from_secs(5);
 /// How long to wait if convene could not record that the server is ready.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a server joins the leader again while the leader does not list it as a voter at its
+/// How often a server joins the others again while the leader does not list it as a voter at its
 /// address. Unless the old address has left, the other servers accept a new one only 30 s after
 /// the failure. Then a join tells them at once, while gossip can take another minute.
 const REINTRODUCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ struct Watch<'a> {
     search: Option<Search>,
     /// Whether it is recorded that the server is ready.
     is_confirmed: bool,
-    /// When the server last joined the leader again.
+    /// When the server last joined the others again.
     introduced: Instant,
     /// When the state of the cluster was last saved.
     saved: Instant,
@@ -216,7 +216,7 @@ impl<'a> Watch<'a> {
             }
             Readiness::Pending if self.introduced.elapsed() >= REINTRODUCE_INTERVAL => {
                 self.introduced = Instant::now();
-                join_leader(&self.context.config.access).await;
+                join_running_servers(self.context).await;
             }
             Readiness::Pending | Readiness::CatchingUp => {}
         }
@@ -279,15 +279,6 @@ async fn confirm(context: &Context, state: &State) -> Readiness {
         }
     }
     Readiness::Confirmed
-}
-
-/// Joins the leader, so that it learns this server's address.
-async fn join_leader(agent: &Access) {
-    if let Ok(Some(leader)) = agent.leader().await
-        && let Err(error) = agent.join(&leader.ip().to_string()).await
-    {
-        debug!(%leader, error = chain(&error), "could not join the leader again");
-    }
 }
 
 /// Whether to restart an agent that has run for the time `ran`. If the restarts of a client do not

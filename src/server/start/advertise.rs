@@ -161,7 +161,11 @@ pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     let Ok(listener) = TcpListener::bind((own, config.server_port)).await else {
         return pending().await;
     };
-    let text = if has_data { GREETING } else { EMPTY_GREETING };
+    let text = if has_data {
+        GREETING.to_owned()
+    } else {
+        format!("{EMPTY_GREETING}{}\n", config.node_name)
+    };
     loop {
         if let Ok((mut stream, _)) = listener.accept().await {
             let _ = stream.write_all(text.as_bytes()).await;

@@ -13,7 +13,7 @@
 //! | `OldData` | has data, but the cluster went on without it | wait for a leader, then join as an empty server |
 //! | `Data` | has any other data | start |
 //! | `Join` | is empty, and there is a cluster with a leader | wait until the cluster cannot ask for this server's old vote any more, then join |
-//! | `Vote` | is empty, there is no leader, only one server has data, and the data of all others is lost permanently | vote for that server |
+//! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can return | vote for them |
 //! | | is empty, and the marker says that there is a cluster | wait for data |
 //! | `Bootstrap` | is empty, and there is no cluster | wait for silent servers for a minute at most, then bootstrap |
 //!
@@ -25,30 +25,34 @@
 //! never shows that there is none.
 
 mod join;
+mod vote;
 
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::MarkerStatus;
-use crate::server::peers::{Discovery, Peer, Status, View};
+use crate::server::peers::{Discovery, Status};
 use crate::settings::Config;
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
 use crate::volume::{STATE, State};
-use convene_consul::quorum::bootstrap_expect;
+use convene_consul::quorum::{bootstrap_expect, is_majority};
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
-pub use join::servers_with_data;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
+pub use vote::servers_with_data;
 
-/// How long an empty server waits for servers that do not answer, unless the cluster marker says
-/// that a cluster exists.
+/// How long an empty server waits for servers that do not answer, if nothing shows that a cluster
+/// exists.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long servers outside of Kubernetes wait before they form a new cluster without the silent
 /// ones. In Kubernetes, network policies and DNS can delay a new Pod's first connections for
 /// longer.
 const SHORT_PATIENCE: Duration = Duration::from_secs(2);
+/// How long an empty server without a marker waits for Pods that do not listen yet. They start at
+/// about the same time after all servers have stopped.
+const START_SKEW: Duration = Duration::from_secs(15);
 
 /// How long a server with data waits for the cluster marker if another server sees a leader: then
 /// the marker may say that the data is old. The Kubernetes API can fail for that long while it
@@ -63,6 +67,8 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Facts<'a> {
     /// The cluster marker lists the server by this name.
     pub pod_name: &'a str,
+    /// Consul lists the server by this name.
+    pub node_name: &'a str,
     pub identity: Identity<'a>,
     pub own_addresses: BTreeSet<IpAddr>,
     pub expect: Expect,
@@ -236,7 +242,7 @@ fn by_rules(facts: &Facts<'_>) -> Decision {
                 marker_name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
             ),
         ),
-        (false, false) => bootstrap(facts),
+        (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
     }
 }
 
@@ -306,6 +312,13 @@ pub fn start_now(facts: &Facts<'_>, obstacle: &StartObstacle) -> Option<Start> {
     let start = Rule::StartNow.start();
     let is_safe = facts.damage.is_none() && !would_lead_second_cluster(facts, start);
     (may_start && is_safe).then_some(start)
+}
+
+/// Returns the node ID that an empty server takes over from its predecessor, if there is no marker
+/// to remember it. With this ID, the server has its predecessor's vote at once.
+pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {
+    let may_vote = matches!(start.rule, Rule::Vote | Rule::StartNow);
+    discovery.listed_id(node_name).filter(|_| may_vote).cloned()
 }
 
 /// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no
@@ -425,7 +438,7 @@ fn is_old(facts: &Facts<'_>) -> bool {
 /// `OldData`: join the cluster as an empty server. This needs a leader, since this volume's data
 /// could still be the only copy.
 fn with_old_data(facts: &Facts<'_>) -> Decision {
-    if let (None, Some(other)) = (leader(facts), facts.copy_beside) {
+    if let (None, Some(other)) = (facts.discovery.leader(), facts.copy_beside) {
         let this = facts.pod_name;
         return wait(
             Reason::VolumeOutdated,
@@ -438,7 +451,7 @@ fn with_old_data(facts: &Facts<'_>) -> Decision {
             ),
         );
     }
-    if leader(facts).is_none() {
+    if facts.discovery.leader().is_none() {
         return wait(
             Reason::VolumeOutdated,
             "waiting until the cluster has a leader. This volume's data is old: the cluster was \
@@ -480,12 +493,30 @@ fn with_data(facts: &Facts<'_>, sees_cluster: bool) -> Start {
     }
 }
 
-/// Returns a server that sees itself as the leader.
-fn leader<'a>(facts: &Facts<'a>) -> Option<(&'a Peer, &'a View, SocketAddr)> {
-    facts
-        .discovery
-        .in_cluster()
-        .find_map(|(peer, view)| Some((peer, view, view.leader.filter(|ip| peer.is_at(ip.ip()))?)))
+/// Without a marker, only a running agent shows that a cluster exists. If this server's agent
+/// started before the others, they could ask it for the vote of whoever had its address. So it
+/// gives them time to start.
+fn wait_for_starting_servers(facts: &Facts<'_>) -> Option<Decision> {
+    if *facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
+        return None;
+    }
+    let peers = &facts.discovery.peers;
+    let starting = peers.iter().find(|peer| peer.status == Status::Starting);
+    let empty = peers
+        .iter()
+        .filter(|peer| matches!(peer.status, Status::Empty | Status::Uninitialized));
+    let are_most_empty = is_majority(1 + empty.count(), facts.expect.servers()? as usize);
+    let problem = match starting {
+        Some(peer) if facts.waited < PATIENCE => format!("{} starts with data", peer.name),
+        _ if facts.waited < START_SKEW && !are_most_empty => {
+            "most servers have not answered yet".to_owned()
+        }
+        _ => return None,
+    };
+    Some(wait(
+        Reason::PeerUnknown,
+        format!("waiting to find out whether a cluster exists: {problem}"),
+    ))
 }
 
 /// `Bootstrap`: bootstraps a cluster, unless another server may be in one. `Data` uses this for

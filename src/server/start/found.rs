@@ -7,11 +7,13 @@ use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::{read_marker, read_volume};
 use crate::server::context::Context;
+use crate::server::gossip;
 use crate::server::peers::{Discovery, Peer, Status, discover_within, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::source::Source;
 use convene_report::Failure;
+use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -107,6 +109,9 @@ pub(super) async fn find_out(
             lost = find_other_losses(context, marker, &mut discovery).await;
         }
     }
+    if marker == MarkerStatus::Unused && !volume.has_data {
+        add_node_names(context, &mut discovery).await;
+    }
     volume.node_id = context.config.agent.node_id().or(volume.node_id);
     Found {
         own,
@@ -149,6 +154,32 @@ async fn find_servers(
         }
         sleep(ADDRESSES_INTERVAL).await;
     }
+}
+
+/// Asks the running agents for their names, if they have a cluster without a leader. A server that
+/// has moved is found among the voters only by its name.
+async fn add_node_names(context: &Context, discovery: &mut Discovery) {
+    if !discovery
+        .in_cluster()
+        .any(|(_, view)| view.leader.is_none())
+    {
+        return;
+    }
+    let running = discovery.peers.iter_mut().filter(|peer| peer.runs());
+    let asked = running.map(async |peer| peer.node_name = node_name(context, peer).await);
+    join_all(asked).await;
+}
+
+/// An agent lists itself among its members, and nobody else at its address for long.
+async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
+    let address = peer.gossip_address(context.config.serf_port)?;
+    let mut members = gossip::members(context, address).await?;
+    members.retain(|member| {
+        let at = member.address().filter(|at| at.port() == address.port());
+        member.is_present() && at.is_some_and(|at| peer.is_at(at.ip()))
+    });
+    let [member] = <[_; 1]>::try_from(members).ok()?;
+    Some(member.name)
 }
 
 /// Whether no other server runs yet, and the Kubernetes API lacks the address of one. Servers that
@@ -234,6 +265,7 @@ impl Found {
         let config = &context.config;
         Facts {
             pod_name: &config.pod_name,
+            node_name: &config.node_name,
             identity: config.identity(),
             own_addresses: self.own.clone(),
             expect: Expect::new(config, &self.discovery),

@@ -161,7 +161,7 @@ impl World {
             archive: start.archive,
             votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
             node_id: NodeId::Chosen {
-                listed: Some(new.clone()),
+                inherited: Some(new.clone()),
                 new,
             },
             cluster_id: self.new_name("cluster"),

@@ -5,16 +5,15 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, RngSeed};
 
-/// Returns what `exchange` makes of an agent's answer.
+/// Returns the member `name` among those that `exchange` finds in an agent's answer.
 fn answered(
     answer: impl AsyncRead + Unpin,
     encryption: &Encryption,
     name: &str,
 ) -> Result<Option<Member>, Error> {
     let stream = tokio::io::join(answer, tokio::io::sink());
-    exchange(stream, encryption, &[], name)
-        .now_or_never()
-        .unwrap()
+    let members = exchange(stream, encryption, &[]).now_or_never().unwrap()?;
+    Ok(members.into_iter().find(|member| member.name == name))
 }
 
 fn compress(message: &[u8]) -> Vec<u8> {

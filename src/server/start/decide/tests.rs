@@ -1,10 +1,14 @@
+mod without_marker;
+
 use super::*;
 use crate::server::cluster::marker::Marker;
-use crate::server::peers::Peer;
+use crate::server::peers::{Peer, View};
 use crate::settings::args::StartArgs;
 use crate::volume::Recovery;
+use convene_consul::RaftServer;
 use convene_consul::agent_command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use std::net::SocketAddr;
 
 const THIS: &str = "consul-server-2";
 
@@ -22,7 +26,20 @@ fn peer(number: u8, status: Status) -> Peer {
         addresses: BTreeSet::from([ip(number)]),
         service: Vec::new(),
         serf_port: None,
+        is_discovered: true,
+        node_name: None,
         status,
+    }
+}
+
+/// A voter whose name Consul does not know.
+fn nameless(number: u8) -> RaftServer {
+    RaftServer {
+        id: format!("id-{number}"),
+        node: "(unknown)".to_owned(),
+        address: format!("{}:8300", ip(number)),
+        leader: false,
+        voter: true,
     }
 }
 
@@ -33,9 +50,9 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
         number,
         Status::InCluster(View {
             leader: leader.map(address),
-            voters: Some(raft_peers.clone()),
+            servers: Some(listed.iter().map(|number| nameless(*number)).collect()),
             raft_peers,
-            ..View::default()
+            log_end: Some((1, 9)),
         }),
     )
 }
@@ -124,6 +141,7 @@ impl World {
         };
         function(&Facts {
             pod_name: THIS,
+            node_name: THIS,
             identity: Identity {
                 pod: Some(THIS),
                 namespace: self.namespace,
@@ -511,11 +529,10 @@ fn rule_5_an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
 #[test]
 fn rule_5_a_majority_of_the_voters_is_enough() {
     let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
-        let address = |number: &u8| SocketAddr::new(ip(*number), 8300);
         let mut peers = two_with(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
             if let Status::InCluster(view) = &mut peer.status {
-                view.voters = voters.map(|voters| voters.iter().map(address).collect());
+                view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
             }
         }
         World {
@@ -605,6 +622,7 @@ fn rule_8_a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     World::default().starts(Rule::Bootstrap, Some(3));
     World {
         marker: MarkerStatus::Unused,
+        peers: vec![peer(0, Status::Empty), gone(1)],
         ..World::default()
     }
     .starts(Rule::Bootstrap, Some(3));
@@ -646,43 +664,6 @@ fn rule_8_silent_servers_delay_a_new_cluster_only_for_a_while() {
     silent(None, 2, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
     // The Kubernetes API has not told the number of servers yet.
     silent(Some("default"), 3600, Expect::Unknown).waits(Reason::PeerUnknown);
-}
-
-#[test]
-fn rule_5_without_a_marker_no_wait_is_endless() {
-    for (marker, ends) in [(MarkerStatus::Unused, true), (marker(true), false)] {
-        let without_leader = |waited| World {
-            marker: marker.clone(),
-            peers: vec![in_cluster(0, None, &[0, 1, 2]), gone(1)],
-            waited,
-            ..World::default()
-        };
-        without_leader(59).waits(Reason::NoLeader);
-        if ends {
-            without_leader(60).starts(Rule::Join, None);
-        } else {
-            _ = without_leader(3600).waits(Reason::NoLeader);
-        }
-    }
-}
-
-#[test]
-fn rule_5_without_a_marker_nothing_is_waited_for_if_all_servers_with_data_are_there() {
-    let last = |status| World {
-        marker: MarkerStatus::Unused,
-        peers: vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)],
-        ..World::default()
-    };
-    last(Status::Empty).starts(Rule::Join, None);
-    last(Status::Uninitialized).starts(Rule::Join, None);
-    last(Status::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
-    // Two of three servers have data, so they elect a leader without this server.
-    last(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
-    World {
-        marker: marker(true),
-        ..last(Status::Empty)
-    }
-    .waits(Reason::NoLeader);
 }
 
 #[test]

@@ -1,0 +1,58 @@
+//! Reads and changes what other agents' gossip says about its members. This needs no token, only
+//! the agent's gossip key.
+
+use crate::server::context::Context;
+use convene_consul::gossip::{self, Encryption, Member};
+use k8s_openapi::ByteString;
+use serde_json::json;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// How long a connection may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long an agent may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The file in which Consul keeps the gossip keys.
+pub const KEYRING: &str = "serf/local.keyring";
+
+/// Returns the members that the agent at this gossip port lists. `None` if it does not tell.
+pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<Member>> {
+    exchange(agent, &encryption(context)?, &[]).await.ok()
+}
+
+/// Does what [`gossip::exchange`] does, with deadlines.
+pub async fn exchange(
+    agent: SocketAddr,
+    encryption: &Encryption,
+    news: &[Member],
+) -> Result<Vec<Member>, gossip::Error> {
+    let stream = connect(agent).await?;
+    timeout(ANSWER_TIMEOUT, gossip::exchange(stream, encryption, news))
+        .await
+        .map_err(io::Error::from)?
+}
+
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?
+}
+
+/// Returns how this server's agent encrypts its gossip. `None` if the keys cannot be read.
+pub fn encryption(context: &Context) -> Option<Encryption> {
+    let agent = &context.config.agent;
+    let keyring = match agent.boolean("disable_keyring_file") {
+        Some(true) => None,
+        _ => context.data.read(KEYRING).ok()?,
+    };
+    let keys: Vec<ByteString> = match keyring {
+        Some(keyring) => serde_json::from_str(&keyring).ok()?,
+        None => serde_json::from_value(json!(agent.text("encrypt").as_slice())).ok()?,
+    };
+    Some(Encryption {
+        keys: keys.into_iter().map(|key| key.0).collect(),
+        sends_plain: agent.boolean("encrypt_verify_outgoing") == Some(false),
+        accepts_plain: agent.boolean("encrypt_verify_incoming") == Some(false),
+    })
+}

@@ -1,0 +1,154 @@
+//! The rules for an empty server that has no cluster marker.
+
+use super::*;
+
+/// Another address of each server is this much higher.
+const MOVED: u8 = 100;
+
+fn beside(peers: Vec<Peer>) -> World {
+    World {
+        marker: MarkerStatus::Unused,
+        peers,
+        waited: 3600,
+        ..World::default()
+    }
+}
+
+fn with_view(mut peer: Peer, change: impl FnOnce(&mut View)) -> Peer {
+    if let Status::InCluster(view) = &mut peer.status {
+        change(view);
+    }
+    peer
+}
+
+/// A server that knows the names of its Raft peers.
+fn naming(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+    with_view(in_cluster(number, leader, listed), |view| {
+        for (server, number) in view.servers.iter_mut().flatten().zip(listed) {
+            server.node = format!("consul-server-{}", number % MOVED);
+        }
+    })
+}
+
+/// A server with ACLs, which shows only addresses.
+fn with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+    with_view(in_cluster(number, leader, listed), |view| {
+        view.servers = None;
+    })
+}
+
+/// An empty server that tells its name at this address.
+fn empty(number: u8, address: u8) -> Peer {
+    Peer {
+        node_name: Some(format!("consul-server-{number}")),
+        ..peer(address, Status::Empty)
+    }
+}
+
+#[test]
+fn time_never_grants_a_vote() {
+    for listed in [&[0, 1, 2], &[0, 1, 2 + MOVED]] {
+        beside(vec![naming(0, None, listed), gone(1)]).waits(Reason::NoLeader);
+        let led = [0, 1].map(|number| naming(number, Some(0), listed));
+        beside(led.to_vec()).waits(Reason::PredecessorListed);
+    }
+}
+
+#[test]
+fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
+    let keeping = |node_id| World {
+        node_id: Some(node_id),
+        ..beside(two_with(&[0, 1, 2 + MOVED]))
+    };
+    keeping("id-102").waits(Reason::PredecessorListed);
+    keeping("another").starts(Rule::Join, None);
+}
+
+#[test]
+fn with_acls_a_server_at_a_new_address_joins_beside_a_dead_peer() {
+    let led = |listed| [0, 1].map(|number| with_acls(number, Some(0), listed));
+    beside(led(&[0, 1, 2 + MOVED]).to_vec()).starts(Rule::Join, None);
+    beside(led(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
+}
+
+#[test]
+fn at_its_old_address_a_server_votes_if_all_servers_with_data_are_there() {
+    let last = |status| beside(vec![with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+    last(Status::Empty).starts(Rule::Vote, None);
+    last(Status::Uninitialized).starts(Rule::Vote, None);
+    last(Status::Starting).waits(Reason::NoLeader);
+    last(Status::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
+    // Two of three servers have data, so they elect a leader without this server.
+    last(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
+    World {
+        marker: marker(true),
+        ..last(Status::Empty)
+    }
+    .waits(Reason::NoLeader);
+}
+
+#[test]
+fn at_new_addresses_the_voters_are_found_by_their_names() {
+    let listed = [0, 1 + MOVED, 2 + MOVED];
+    let last = || naming(0, None, &listed);
+    beside(vec![last(), empty(1, 1)]).starts(Rule::Vote, None);
+    beside(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
+    // An earlier version of convene tells no name.
+    beside(vec![last(), peer(1, Status::Empty)]).waits(Reason::NoLeader);
+    // A new server has the address of a voter that is away.
+    beside(vec![last(), empty(3, 1 + MOVED)]).waits(Reason::NoLeader);
+}
+
+#[test]
+fn only_a_server_that_votes_inherits_a_node_id() {
+    let discovery = Discovery {
+        peers: vec![naming(0, None, &[0, 1, 2])],
+        ..Discovery::default()
+    };
+    for (rule, expected) in [(Rule::Vote, Some("id-2")), (Rule::Join, None)] {
+        let inherited = inherited_node_id(rule.start(), &discovery, THIS);
+        assert_eq!(inherited.as_deref(), expected);
+    }
+}
+
+#[test]
+fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
+    let listed = [0, 1, 2, 3, 4];
+    let second = |change: fn(&mut View)| {
+        beside(vec![
+            naming(0, None, &listed),
+            with_view(naming(1, None, &listed), change),
+            empty(3, 3),
+            empty(4, 4),
+        ])
+    };
+    second(|_| ()).starts(Rule::Vote, None);
+    second(|view| view.log_end = Some((1, 8))).waits(Reason::NoLeader);
+    second(|view| view.log_end = None).waits(Reason::NoLeader);
+}
+
+/// Server 1 is no voter any more, and its log is older.
+#[test]
+fn a_server_that_has_left_does_not_count_if_it_knows_that() {
+    let former = |listed| {
+        let former = with_view(naming(1, None, listed), |view| view.log_end = Some((1, 5)));
+        beside(vec![naming(0, None, &[0, 2]), former])
+    };
+    former(&[0, 2]).starts(Rule::Vote, None);
+    former(&[0, 1, 2]).waits(Reason::NoLeader);
+    // This server was the only voter.
+    beside(vec![naming(0, None, &[2]), naming(1, None, &[2])]).waits(Reason::NoLeader);
+}
+
+#[test]
+fn servers_that_start_at_the_same_time_can_show_their_cluster_first() {
+    let after = |waited, status| World {
+        waited,
+        ..beside(vec![peer(0, status), gone(1)])
+    };
+    for (status, limit) in [(gone(0).status, 15), (Status::Starting, 60)] {
+        after(limit - 1, status.clone()).waits(Reason::PeerUnknown);
+        after(limit, status).starts(Rule::Bootstrap, Some(3));
+    }
+    after(0, Status::Uninitialized).starts(Rule::Bootstrap, Some(3));
+}
