@@ -7,6 +7,7 @@
 pub use convene_consul::RaftPeer;
 use convene_consul::{Access, agent_command};
 use convene_report::{Failure, Reason};
+use nix::sys::statvfs::statvfs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -273,6 +274,16 @@ impl DataDir {
                 .map_err(self.error("read", file))
         };
         Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
+    }
+
+    /// How many bytes can still be written. `None` if the file system does not tell.
+    pub fn free_bytes(&self) -> Option<u64> {
+        let found = statvfs(&self.path)
+            .ok()
+            .filter(|found| found.blocks() > 0)?;
+        // The type of a count differs between systems.
+        #[allow(clippy::useless_conversion)]
+        Some(u64::from(found.blocks_available()) * found.fragment_size())
     }
 
     /// Moves all data into a directory below `convene/archive`, and returns the path of this

@@ -5,13 +5,16 @@ mod failover;
 pub mod probes;
 pub mod process;
 mod restart;
+mod stuck;
 mod watch;
 
 use crate::server::context::Context;
 use crate::server::start::prepare;
 use crate::server::start::progress::set_obstacle;
-use crate::server::stop::{KILL_AFTER, Trigger, shut_down};
+use crate::server::stop::{KILL_AFTER, Outcome, Trigger, shut_down};
+use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
+use convene_consul::Access;
 use convene_consul::agent_command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
@@ -23,19 +26,19 @@ use std::future::pending;
 use std::pin::{Pin, pin};
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 /// How long the steps of a shutdown may continue after the agent has exited, for example to release
 /// the restart lock of a server that was scaled down.
 const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client's agent runs at least before convene restarts it since it has lost the
-/// cluster. This time doubles with each such restart, so that restarts that do not help become
-/// rare.
+/// How long an agent runs at least before convene restarts it since it has lost the cluster. This
+/// time doubles with each such restart, so that restarts that do not help become rare.
 const MIN_RUN: Duration = Duration::from_secs(60);
 const MAX_MIN_RUN: Duration = Duration::from_secs(3600);
 /// How long a client that convene restarts may take to stop. It first leaves, which takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The agent's process, and the signals that convene receives while it runs.
 struct Supervisor<'a> {
@@ -85,14 +88,21 @@ pub async fn run(
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
-    let mut min_run = MIN_RUN;
+    // A server's first restart has no pause: all servers may be waiting for it.
+    let mut min_run = match context.config.role {
+        Role::Server => Duration::ZERO,
+        Role::Client => MIN_RUN,
+    };
     loop {
         match run_once(&mut signals, &context, command, args, min_run).await? {
             Next::Exit(code) => return Ok(code),
             Next::Restart(Restart::AddressChanged(_)) => {}
-            Next::Restart(Restart::NoLeader { .. } | Restart::GossipEnded) => {
-                min_run = (min_run * 2).min(MAX_MIN_RUN);
-            }
+            Next::Restart(
+                Restart::NoLeader { .. }
+                | Restart::GossipEnded
+                | Restart::Stuck { .. }
+                | Restart::VolumeHasSpace,
+            ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
             // convene exits, and the container restarts.
             Next::Restart(restart @ Restart::ExpectChanged { .. }) => {
                 return Err(Failure::new(restart.reason(), restart.to_string()));
@@ -118,9 +128,9 @@ async fn run_once(
         Ok(prepared) => prepared?,
         Err(code) => return Ok(Next::Exit(code)),
     };
-    let process = Process::start(&command.with_flag(&prepared.config_argument), true)?;
+    let words = command.with_flag(&prepared.config_argument);
     let mut agent = Supervisor {
-        process,
+        process: Process::start(&words, true)?,
         signals,
         must_exit: false,
     };
@@ -135,22 +145,31 @@ async fn run_once(
         End::Exited(code) => return Ok(Next::Exit(code)),
         End::Stopped(signal) => {
             agent
-                .shut_down(context, args, Trigger::Signal(signal))
-                .await;
+                .shut_down_for_good(context, args, signal, &words)
+                .await?;
             return Ok(Next::Exit(ExitCode::SUCCESS));
         }
     };
-    warn!(reason = %restart.reason(), "{restart}");
+    let message = restart.to_string();
+    match restart {
+        Restart::Stuck { .. } | Restart::VolumeHasSpace => {
+            context.events.warn(restart.reason(), &message).await;
+        }
+        _ => warn!(reason = %restart.reason(), "{message}"),
+    }
     match restart {
         Restart::AddressChanged(_) => {
+            let trigger = Trigger::AddressChanged;
             agent
-                .shut_down(context, args, Trigger::AddressChanged)
+                .shut_down(context, args, Instant::now(), trigger)
                 .await;
         }
         Restart::NoLeader { .. } | Restart::GossipEnded => {
             agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
         }
-        Restart::ExpectChanged { .. } => agent.stop(Signal::SIGTERM, KILL_AFTER).await,
+        Restart::ExpectChanged { .. } | Restart::Stuck { .. } | Restart::VolumeHasSpace => {
+            agent.stop_without_leave(context).await;
+        }
     }
     if agent.must_exit {
         return Ok(Next::Exit(ExitCode::SUCCESS));
@@ -162,7 +181,15 @@ async fn run_once(
 async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Restart {
     tokio::select! {
         restart = watch::watch(context, begun, min_run) => restart,
+        restart = stuck::until_stuck(context, begun + min_run) => restart,
         never = failover::mark_silent_servers(context) => match never {},
+    }
+}
+
+/// Waits until the API of an agent that was just started answers.
+async fn until_answering(agent: &Access) {
+    while agent.answers().await.is_err() {
+        sleep(START_POLL_INTERVAL).await;
     }
 }
 
@@ -202,16 +229,60 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Does the steps of a shutdown, and then stops the agent.
-    async fn shut_down(&mut self, context: &Context, args: &ShutdownArgs, trigger: Trigger) {
-        METRICS.enter("stopping");
-        let mut steps = pin!(shut_down(context, args, Instant::now(), trigger));
-        match self.finish(steps.as_mut()).await {
-            Ok(outcome) => self.stop(outcome.signal, outcome.kill_after).await,
-            Err(_exited) => {
-                let _ = timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await;
+    /// Shuts the agent down after a signal. If its leave breaks off, starts the command `words` again
+    /// to complete it: the other servers may have no quorum without this one.
+    async fn shut_down_for_good(
+        &mut self,
+        context: &Context,
+        args: &ShutdownArgs,
+        signal: Signal,
+        words: &[OsString],
+    ) -> Result<(), Failure> {
+        let (begun, trigger) = (Instant::now(), Trigger::Signal(signal));
+        while let Some(outcome) = self.shut_down(context, args, begun, trigger).await
+            && let Some(until) = outcome.complete_before
+            && Instant::now() < until
+            && !self.must_exit
+        {
+            warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
+            self.process = Process::start(words, true)?;
+            let answers = timeout_at(until, until_answering(&context.config.access));
+            if self.finish(pin!(answers)).await.is_err() {
+                break;
             }
         }
+        Ok(())
+    }
+
+    /// Does the steps of a shutdown that has `begun`, and then stops the agent. Returns `None` if
+    /// the agent has exited, and the steps did not end.
+    async fn shut_down(
+        &mut self,
+        context: &Context,
+        args: &ShutdownArgs,
+        begun: Instant,
+        trigger: Trigger,
+    ) -> Option<Outcome> {
+        METRICS.enter("stopping");
+        let mut steps = pin!(shut_down(context, args, begun, trigger));
+        match self.finish(steps.as_mut()).await {
+            Ok(outcome) => {
+                self.stop(outcome.signal, outcome.kill_after).await;
+                Some(outcome)
+            }
+            Err(_exited) => timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await.ok(),
+        }
+    }
+
+    /// Stops a server's agent, which keeps its vote. Outside of Kubernetes, the user's settings can
+    /// make it leave on SIGTERM.
+    async fn stop_without_leave(&mut self, context: &Context) {
+        let signal = if context.config.leaves_on(Signal::SIGTERM) {
+            Signal::SIGKILL
+        } else {
+            Signal::SIGTERM
+        };
+        self.stop(signal, KILL_AFTER).await;
     }
 
     /// Runs `work` while the agent is being stopped. Another request to stop then only means that

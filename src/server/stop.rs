@@ -5,7 +5,8 @@ mod by_itself;
 pub mod cause;
 mod leaderless;
 pub mod leadership;
-mod leave;
+#[doc(hidden)]
+pub mod leave;
 pub mod preconditions;
 mod restart;
 mod steps;
@@ -14,13 +15,12 @@ use crate::server::cluster::record::remember;
 use crate::server::cluster::remove::voters_elsewhere;
 use crate::server::context::Context;
 use crate::settings::Role;
-use crate::settings::args::ShutdownArgs;
+use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
 use cause::{Cause, Plan, how_to_leave, plan, why_stay};
 use convene_consul::{Access, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
-use leadership::Successor;
 use leave::Left;
 use nix::sys::signal::Signal;
 use preconditions::other_voters;
@@ -77,6 +77,8 @@ pub struct Outcome {
     pub kill_after: Duration,
     /// An error if the server had to leave the cluster, but could not.
     pub result: Result<(), Failure>,
+    /// Set if the leave broke off. A new agent can complete it, if that answers before this time.
+    pub complete_before: Option<Instant>,
 }
 
 struct Shutdown<'a> {
@@ -118,6 +120,7 @@ pub async fn shut_down(
             signal,
             kill_after: until.saturating_duration_since(Instant::now()),
             result: Ok(()),
+            complete_before: None,
         };
     }
     let mut stop = match trigger {
@@ -136,6 +139,13 @@ pub async fn shut_down(
     let leave = stop.leave_override.unwrap_or(args.leave);
     let plan = plan(stop.cause, leave, state.outlives_pod);
     info!(cause = ?stop.cause, ?plan, "shutting down: {}", stop.cause);
+    if trigger == Trigger::PreStop && stop.cause == Cause::NoAccess && leave == Leave::Auto {
+        info!(
+            reason = %Reason::KubernetesForbidden,
+            "convene may not read this Pod, so it cannot tell a command by hand from the preStop \
+             hook. It acts as if the Pod were being deleted"
+        );
+    }
     let mut shutdown = Shutdown {
         agent,
         own,
@@ -154,8 +164,7 @@ pub async fn shut_down(
         Plan::Stop => {
             // The container may restart because its node shuts down, and a person may stop one
             // server by deleting the StatefulSet first. So use a short time to transfer leadership.
-            let transfer = shutdown.transfer_leadership(Successor::Restarted);
-            let _ = timeout(QUICK_TIMEOUT, transfer).await;
+            shutdown.transfer_leadership_quickly().await;
             (Reason::Stopping, Ok(()))
         }
         Plan::Restart => {
@@ -170,21 +179,23 @@ pub async fn shut_down(
     if let Err(failure) = &result {
         shutdown.steps.push(failure.message.clone());
     }
-    shutdown.report(reason).await;
+    shutdown.report(trigger, reason).await;
     // A person who types `convene leave` expects a leave.
-    if trigger == Trigger::PreStop && plan != Plan::Leave {
+    if trigger == Trigger::PreStop && (plan != Plan::Leave || reason == Reason::Restarting) {
         let fix = how_to_leave(stop.leave_override);
         info!(
             fix,
             "this server stays in the cluster, since {}",
-            why_stay(stop.cause, leave)
+            why_stay(stop.cause, leave, plan)
         );
     }
+    let is_broken_off = shutdown.left == Left::BrokenOff;
     Outcome {
         // SIGINT could make the agent leave.
         signal: Signal::SIGTERM,
         kill_after: KILL_AFTER,
         result,
+        complete_before: is_broken_off.then(|| shutdown.last_moment(LEAVE_RESERVE)),
     }
 }
 
@@ -255,7 +266,13 @@ impl Shutdown<'_> {
     }
 
     /// Writes one Event and one log line about all steps.
-    async fn report(&self, reason: Reason) {
+    async fn report(&self, trigger: Trigger, reason: Reason) {
+        // The container may restart, but a person may just as well have typed `convene leave`.
+        let may_keep_running =
+            trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
+        if may_keep_running && self.steps.is_empty() {
+            return info!(%reason, "{}: there is nothing to do", self.cause);
+        }
         let steps = if self.steps.is_empty() {
             "the agent stops".to_owned()
         } else {

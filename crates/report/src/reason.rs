@@ -169,7 +169,7 @@ reasons! {
     // Reasons that `convene sync` reports about an application's Pod.
     /// An annotation of the Pod is wrong, or Consul's DNS cannot resolve the name of the service.
     /// To do: Correct the annotation as the message says: see
-    /// [annotations](../applications.md#annotations).
+    /// [annotations](../applications.md#annotations), or for a server [stop](../how-it-works.md#stop).
     AnnotationInvalid => Usage,
     /// The agent refuses to register the Pod's service, or to say whether Consul has it. To do: If
     /// Consul uses ACLs, give the token of `convene sync` its [policy](../how-it-works.md#tokens).
@@ -262,8 +262,9 @@ reasons! {
     /// The agent did not stop in time, so it was killed.
     /// To do: Nothing: Consul sometimes hangs when it stops. Killing the agent then loses no data.
     AgentKilled => TryAgain,
-    /// The client has lost the cluster, and needs a restart to find the cluster again.
-    /// To do: Nothing: convene restarts the agent.
+    /// Only a restart of the agent helps: it has lost the cluster, its volume was full, or its leave
+    /// broke off. To do: Nothing: convene restarts the agent. If that happens again and again, see
+    /// the agent's log.
     AgentRestarted => TryAgain,
     /// The server's own Service was created again, and has another address. So the agent restarts
     /// with the new address, as soon as the other servers have a majority without this server.
@@ -289,9 +290,9 @@ reasons! {
     /// and its data when the Pod stops. To do: If the other servers are ready, nothing: this server
     /// then joins as an empty one. Otherwise keep the volume with the command in the message.
     ClaimTerminating => NeedsPerson,
-    /// Only one server still has data: the PersistentVolumeClaims of all others were deleted. So the
-    /// empty servers vote for it, and the cluster continues without the writes that only the deleted
-    /// volumes had. To do: Check whether your applications miss a write.
+    /// Too few servers have data to elect a leader, and the data of the others is lost. So the empty
+    /// servers vote, and the cluster continues without the writes that only the lost volumes had. To
+    /// do: Check whether your applications miss a write.
     DataLost => NeedsPerson,
     /// The volume is full or read-only. To do: Free space, or give the agent's user the right to
     /// write there. A server with data starts anyway.

@@ -12,6 +12,10 @@ pub(super) enum Restart {
     NoLeader { waited_s: u64 },
     /// A client cannot join any more.
     GossipEnded,
+    /// A server cannot pass requests on to the leader that the others have.
+    Stuck { waited_s: u64 },
+    /// A server sees no leader, and its volume was full.
+    VolumeHasSpace,
     /// The StatefulSet was scaled before a cluster had formed.
     ExpectChanged { old: u32, new: u32 },
 }
@@ -20,7 +24,10 @@ impl Restart {
     pub(super) fn reason(self) -> Reason {
         match self {
             Self::AddressChanged(_) => Reason::AddressChanged,
-            Self::NoLeader { .. } | Self::GossipEnded => Reason::AgentRestarted,
+            Self::NoLeader { .. }
+            | Self::GossipEnded
+            | Self::Stuck { .. }
+            | Self::VolumeHasSpace => Reason::AgentRestarted,
             Self::ExpectChanged { .. } => Reason::ExpectChanged,
         }
     }
@@ -41,6 +48,14 @@ impl fmt::Display for Restart {
             ),
             Self::GossipEnded => f.write_str(
                 "restarting the agent: its gossip has ended, so it cannot join the servers again",
+            ),
+            Self::Stuck { waited_s } => write!(
+                f,
+                "restarting the agent: it has reached no leader for {waited_s} s, although the other \
+                 servers have a leader and a quorum"
+            ),
+            Self::VolumeHasSpace => f.write_str(
+                "restarting the agent: it sees no leader, and its volume was full and has space again",
             ),
             Self::ExpectChanged { old, new } => write!(
                 f,

@@ -2,8 +2,10 @@
 
 use crate::server::context::Context;
 use crate::settings::args::Leave;
+use clap::ValueEnum;
 use convene_kubernetes::stateful_set::ordinals;
 use convene_kubernetes::{self as kubernetes, Kube, pod};
+use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
@@ -24,7 +26,8 @@ pub enum Cause {
     /// The StatefulSet is torn down, but the cluster goes on with servers outside of it: the
     /// servers were moved.
     Replaced,
-    /// The Pod was not deleted: its container restarts, or its node shuts down.
+    /// The Pod was not deleted: its container restarts, its node shuts down, or a person has typed
+    /// `convene leave`.
     ContainerRestarted,
     /// The server's own Service has another address than the one that the server advertises.
     AddressChanged,
@@ -90,9 +93,10 @@ pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
     }
 }
 
-/// Says why [`plan`] is no leave, to a person who has typed `convene leave`.
-pub fn why_stay(cause: Cause, leave: Leave) -> &'static str {
+/// Says why a server does not leave, to a person who has typed `convene leave`.
+pub fn why_stay(cause: Cause, leave: Leave, plan: Plan) -> &'static str {
     match (leave, cause) {
+        _ if plan == Plan::Leave => "it has the lowest number, and is expected to return",
         (Leave::Never, _) => "--leave or the annotation convene.dev/leave says never",
         (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
         (_, Cause::TornDown) => "all servers stop, and keep their votes for their return",
@@ -133,11 +137,7 @@ async fn ask_for_cause(context: &Context) -> StopRequest {
         Err(error) if error.is_unauthorized() => return stop(Cause::TornDown),
         Err(_) => return stop(Cause::Unknown),
     };
-    let leave_override = match pod::annotation(&pod, pod::LEAVE) {
-        Some("always") => Some(Leave::Always),
-        Some("never") => Some(Leave::Never),
-        _ => None,
-    };
+    let leave_override = leave_override(context, &pod).await;
     let seconds = |seconds: i64| seconds.try_into().ok().map(Duration::from_secs);
     let grace_period = pod.metadata.deletion_grace_period_seconds.and_then(seconds);
     let cause = if pod::is_terminating(&pod) {
@@ -150,6 +150,23 @@ async fn ask_for_cause(context: &Context) -> StopRequest {
         leave_override,
         grace_period,
     }
+}
+
+/// Reads the Pod's annotation, in any letter case. `auto` leaves the decision to the flag.
+async fn leave_override(context: &Context, pod: &Pod) -> Option<Leave> {
+    let value = pod::annotation(pod, pod::LEAVE)?;
+    let Ok(leave) = Leave::from_str(value.trim(), true) else {
+        let message = format!(
+            "the annotation {} is ignored: it is {value:?}, but must be always, never or auto",
+            pod::LEAVE
+        );
+        context
+            .events
+            .warn(Reason::AnnotationInvalid, &message)
+            .await;
+        return None;
+    };
+    (leave != Leave::Auto).then_some(leave)
 }
 
 async fn of_deletion(context: &Context, kube: &Kube) -> Cause {
@@ -191,7 +208,7 @@ impl fmt::Display for Cause {
                 "the StatefulSet is being deleted or has no replicas, and the cluster goes on \
                  with other servers"
             }
-            Self::ContainerRestarted => "the container restarts",
+            Self::ContainerRestarted => "the Pod is not being deleted",
             Self::AddressChanged => "this server's Service has a new address",
             Self::Unknown => "the Kubernetes API does not answer",
             Self::NoAccess => "received a signal",

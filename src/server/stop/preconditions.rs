@@ -7,6 +7,7 @@ use convene_consul::rpc::Connection;
 use convene_consul::{Access, voters};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -73,6 +74,17 @@ impl OtherVoters {
     pub fn go_on(&self, voters: &BTreeSet<SocketAddr>) -> bool {
         let know_leader = self.know_leader.intersection(voters).count();
         voters.is_subset(&self.voters) && is_majority(know_leader, voters.len())
+    }
+}
+
+impl fmt::Display for OtherVoters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} other servers saw a leader, and the cluster has {} voters",
+            self.know_leader.len(),
+            self.voters.len()
+        )
     }
 }
 

@@ -4,15 +4,16 @@
 use super::leaderless::Leaderless;
 use super::leadership::{self, Successor};
 use super::preconditions::{OtherVoters, other_voters};
-use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, Shutdown};
+use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
 use crate::server::cluster::restart_lock;
 use convene_kubernetes as kubernetes;
 use convene_report::{Reason, chain};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 /// How the wait for the restart lock has ended.
-pub(super) enum Lock {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lock {
     Taken,
     /// The server goes on without the lock: the Kubernetes API refuses or fails, or there is no
     /// leader.
@@ -112,12 +113,7 @@ impl Shutdown<'_> {
             let is_enough = enough(&others);
             if is_enough || is_lost || Instant::now() >= until || self.is_uninstalled().await {
                 if !is_enough || begun.elapsed() >= POLL_INTERVAL * 2 {
-                    let text = format!(
-                        "{} other servers saw a leader, and the cluster has {} voters",
-                        others.know_leader.len(),
-                        others.voters.len()
-                    );
-                    self.step("voters", &text, begun);
+                    self.step("voters", &others.to_string(), begun);
                 }
                 return others;
             }
@@ -129,10 +125,16 @@ impl Shutdown<'_> {
         matches!(self.agent.leader().await, Ok(Some(_)))
     }
 
-    /// Transfers leadership if this server leads.
-    pub(super) async fn transfer_leadership(&mut self, successor: Successor) {
+    /// Transfers leadership if that is quick. The other servers may be stopping too.
+    pub(super) async fn transfer_leadership_quickly(&mut self) {
+        let transfer = self.transfer_leadership(Successor::Restarted);
+        let _ = timeout(QUICK_TIMEOUT, transfer).await;
+    }
+
+    /// Transfers leadership if this server leads. Returns whether another server has taken over.
+    pub(super) async fn transfer_leadership(&mut self, successor: Successor) -> bool {
         if self.is_transfer_denied {
-            return;
+            return false;
         }
         let begun = Instant::now();
         // Only a connection to a server's own Service can hang after its return.
@@ -141,18 +143,16 @@ impl Shutdown<'_> {
             .kube
             .as_ref()
             .filter(|_| self.state.outlives_pod);
-        match leadership::transfer(kube, &self.agent, &self.own, successor).await {
-            Ok(None) => {}
-            Ok(Some(name)) => self.step(
-                "leadership",
-                &format!("leadership transferred to {name}"),
-                begun,
-            ),
+        let transferred = leadership::transfer(kube, &self.agent, &self.own, successor).await;
+        let text = match &transferred {
+            Ok(None) => return false,
+            Ok(Some(name)) => format!("leadership transferred to {name}"),
             Err(error) => {
                 self.is_transfer_denied = error.is_denied();
-                let text = format!("leadership not transferred: {}", chain(&error));
-                self.step("leadership", &text, begun);
+                format!("leadership not transferred: {}", chain(error))
             }
-        }
+        };
+        self.step("leadership", &text, begun);
+        transferred.is_ok()
     }
 }

@@ -1,5 +1,7 @@
 //! Makes the agent leave, and waits until the cluster has removed this server.
 
+use super::rules::WhyStay;
+use crate::server::gossip;
 use crate::server::stop::leadership::{Successor, transfer};
 use crate::server::stop::preconditions::OtherVoters;
 use crate::server::stop::{POLL_INTERVAL, STOP_RESERVE, Shutdown};
@@ -28,6 +30,9 @@ pub(in crate::server::stop) enum Left {
     No,
     /// It has asked to leave, and nobody knows whether the others have removed it.
     Unknown,
+    /// Its agent has exited in the middle of the leave, and the others still list it. Consul does
+    /// that on any signal if a signal began the leave, also on SIGPIPE (hashicorp/consul#4708).
+    BrokenOff,
 }
 
 /// What the Raft configurations say about a server that has asked to leave.
@@ -39,18 +44,30 @@ enum Membership {
     Last,
     /// It is the last server, and the others have stopped.
     Alone,
-    /// Neither its own agent nor another server lists it.
+    /// Neither its own agent nor another server lists it, but gossip does not know that yet. If the
+    /// agent stopped now, the catalog would keep it as a failed node.
     Removed,
+    /// It is removed, and gossip knows that it has left.
+    Gone,
     /// Its agent has exited, perhaps before its own log said that it has left.
     AgentExited,
+    /// Its agent has exited, and the other servers still list it.
+    BrokenOff,
     /// Its agent has not answered this time.
     Unknown,
 }
 
+/// Whether convene itself has made the leader remove this server's Raft peer.
+enum ByForce {
+    /// Not yet. That needs the server's node ID.
+    Possible(Option<String>),
+    Done,
+}
+
 impl Shutdown<'_> {
-    /// Returns as soon as another server no longer lists this server, and this server's own log
-    /// says so too: then its data stays usable. The agent's own answer would take several seconds
-    /// longer.
+    /// Returns as soon as another server no longer lists this server, in Raft and in gossip, and this
+    /// server's own log says so too: then its data stays usable. The agent's own answer would take
+    /// several seconds longer.
     pub(super) async fn leave_now(&mut self, others: &OtherVoters) -> Result<Reason, Failure> {
         let begun = Instant::now();
         let until = self.last_moment(STOP_RESERVE).max(begun);
@@ -63,10 +80,14 @@ impl Shutdown<'_> {
                 self.step("leave", "left the cluster", begun);
                 Ok(Reason::Left)
             }
-            Left::No => Ok(self.stay_as_last()),
+            Left::No => Ok(self.stay(WhyStay::Last).await),
             Left::Unknown => Err(Failure::new(
                 Reason::NotLeft,
                 "this server did not leave the cluster in time: the other servers still list it",
+            )),
+            Left::BrokenOff => Err(Failure::new(
+                Reason::NotLeft,
+                "the leave broke off: the agent has exited, and the other servers still list it",
             )),
         }
     }
@@ -118,16 +139,18 @@ impl Shutdown<'_> {
         let Ok(described) = timeout_at(until, self.agent.describe()).await else {
             return Left::Unknown;
         };
-        let mut id = described.ok().map(|described| described.config.node_id);
+        let mut by_force = ByForce::Possible(described.ok().map(|agent| agent.config.node_id));
         let mut left = Left::Unknown;
         while Instant::now() < until {
-            match timeout_at(until, self.check_removal(others, begun, &mut id)).await {
-                Ok(Membership::Removed) => return Left::Yes,
+            match timeout_at(until, self.check_removal(others, begun, &mut by_force)).await {
+                Ok(Membership::Gone) => return Left::Yes,
                 Ok(Membership::Alone) => return Left::No,
+                Ok(Membership::BrokenOff) if left == Left::Unknown => return Left::BrokenOff,
+                Ok(Membership::Removed) => left = Left::Yes,
                 Ok(Membership::Listed) => left = Left::Unknown,
                 Ok(Membership::Last) => left = Left::No,
                 Ok(Membership::Unknown) => {}
-                Ok(Membership::AgentExited) | Err(_) => break,
+                Ok(Membership::AgentExited | Membership::BrokenOff) | Err(_) => break,
             }
             // A leader that began to stop later may have chosen this server. But a leader cannot
             // remove itself.
@@ -142,13 +165,12 @@ impl Shutdown<'_> {
     }
 
     /// Asks the other servers and then this server's agent whether they list this server. If the
-    /// others take too long, makes the leader remove the Raft peer `id`, and takes `id` so that
-    /// this happens once.
+    /// others take too long, makes the leader remove its Raft peer, once.
     async fn check_removal(
         &self,
         others: &OtherVoters,
         begun: Instant,
-        id: &mut Option<String>,
+        by_force: &mut ByForce,
     ) -> Membership {
         let answers = raft_peers_of(&self.agent, &others.know_leader).await;
         let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
@@ -157,12 +179,21 @@ impl Shutdown<'_> {
         if !is_removed
             && !answers.is_empty()
             && begun.elapsed() >= REMOVED_AFTER
-            && let Some(id) = id.take()
+            && let ByForce::Possible(Some(id)) = by_force
         {
-            remove_from(&self.agent, &others.know_leader, &id).await;
+            remove_from(&self.agent, &others.know_leader, id).await;
+            *by_force = ByForce::Done;
         }
         match self.agent.raft_peers().await {
-            Ok(peers) if is_removed && self.is_missing_in(&peers) => Membership::Removed,
+            Ok(peers) if is_removed && self.is_missing_in(&peers) => {
+                // If gossip does not tell: the leader removes by itself only a server that has left.
+                let knows = self.has_left_gossip(others).await;
+                if knows.unwrap_or(!matches!(by_force, ByForce::Done)) {
+                    Membership::Gone
+                } else {
+                    Membership::Removed
+                }
+            }
             Ok(peers) if self.is_last_in(&peers) => {
                 if answers.is_empty() {
                     Membership::Alone
@@ -171,9 +202,22 @@ impl Shutdown<'_> {
                 }
             }
             Ok(_) => Membership::Listed,
-            Err(error) if error.is_refused() => Membership::AgentExited,
-            Err(_) => Membership::Unknown,
+            Err(error) if !error.is_refused() => Membership::Unknown,
+            Err(_) if is_removed || answers.is_empty() => Membership::AgentExited,
+            Err(_) => Membership::BrokenOff,
         }
+    }
+
+    /// Whether another server's gossip knows that this server has left. `None` if none tells.
+    async fn has_left_gossip(&self, others: &OtherVoters) -> Option<bool> {
+        let config = &self.context.config;
+        let asked = others.know_leader.iter().map(async |other| {
+            let other = SocketAddr::new(other.ip(), config.serf_port);
+            let members = gossip::members(self.context, other).await?;
+            let mut own = members.iter().filter(|it| it.name == config.node_name);
+            Some(!own.any(|member| member.is_present()))
+        });
+        join_all(asked).await.into_iter().flatten().max()
     }
 
     /// Whether these are the Raft peers of a cluster without this server.
@@ -182,27 +226,16 @@ impl Shutdown<'_> {
     }
 
     /// Whether these are the Raft peers of a cluster without any other server.
-    fn is_last_in(&self, peers: &[SocketAddr]) -> bool {
+    pub(super) fn is_last_in(&self, peers: &[SocketAddr]) -> bool {
         matches!(peers, [peer] if self.own.contains(peer))
-    }
-
-    /// Whether this server's agent lists no other server.
-    pub(super) async fn is_last(&self) -> bool {
-        let peers = self.agent.raft_peers().await;
-        peers.is_ok_and(|peers| self.is_last_in(&peers))
-    }
-
-    /// Whether this server is the last one, and the others have stopped: see [`Membership::Last`].
-    pub(super) async fn is_alone(&self, others: &OtherVoters) -> bool {
-        self.is_last().await
-            && raft_peers_of(&self.agent, &others.know_leader)
-                .await
-                .is_empty()
     }
 }
 
 /// Returns the Raft peers of each of these servers that answers.
-async fn raft_peers_of(agent: &Access, servers: &BTreeSet<SocketAddr>) -> Vec<Vec<SocketAddr>> {
+pub(super) async fn raft_peers_of(
+    agent: &Access,
+    servers: &BTreeSet<SocketAddr>,
+) -> Vec<Vec<SocketAddr>> {
     let answers = servers.iter().map(async |address| {
         let mut server = Connection::connect(agent, *address).await?;
         server.raft_peers().await

@@ -1,0 +1,238 @@
+//! Looks at the cluster for the rules of a leave. Nothing here writes.
+
+use super::removal::raft_peers_of;
+use super::rules::{Company, Leader, Leaving, Seen, Setting, Siblings};
+use crate::server::context::Context;
+use crate::server::gossip;
+use crate::server::stop::Shutdown;
+use crate::server::stop::preconditions::other_voters;
+use convene_consul::rpc::{Connection, connect};
+use convene_consul::{Access, Error, Member};
+use convene_kubernetes::pod;
+use convene_kubernetes::stateful_set::{Ordinal, pod_names};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+pub(super) struct Observer {
+    /// The other Raft peers at the beginning.
+    others: BTreeSet<SocketAddr>,
+    sign: Sign,
+}
+
+/// What shows whether all servers stop.
+enum Sign {
+    /// Nothing does, or it does not matter.
+    None,
+    /// The Pods of the StatefulSet's other servers.
+    Pods(Vec<String>),
+    /// The Raft peer with the lowest number.
+    Lowest(SocketAddr),
+}
+
+impl Observer {
+    /// `peers` are this server's Raft peers.
+    pub(super) async fn new(stop: &Shutdown<'_>, setting: &Setting, peers: &[SocketAddr]) -> Self {
+        let others = peers.iter().filter(|peer| !stop.own.contains(peer));
+        Self {
+            others: others.copied().collect(),
+            sign: if setting.may_stay {
+                find_sign(stop, peers).await
+            } else {
+                Sign::None
+            },
+        }
+    }
+
+    pub(super) async fn look(&self, stop: &Shutdown<'_>) -> Seen {
+        let (others, leader, company, siblings, wan, is_uninstalled) = tokio::join!(
+            other_voters(&stop.agent, &stop.own),
+            stop.agent.leader(),
+            self.company(stop),
+            self.siblings(stop),
+            stop.agent.wan_members(),
+            stop.is_uninstalled(),
+        );
+        Seen {
+            leader: match leader {
+                Ok(Some(leader)) if stop.own.contains(&leader) => Leader::This,
+                Ok(Some(_)) => Leader::Another,
+                Ok(None) | Err(_) => Leader::None,
+            },
+            leaving: leaving(&others.know_leader, &wan.unwrap_or_default()),
+            others,
+            company,
+            siblings,
+            is_uninstalled,
+        }
+    }
+
+    async fn company(&self, stop: &Shutdown<'_>) -> Company {
+        let peers = stop.agent.raft_peers().await;
+        if !peers.is_ok_and(|peers| stop.is_last_in(&peers)) {
+            Company::Others
+        } else if raft_peers_of(&stop.agent, &self.others).await.is_empty() {
+            Company::Alone
+        } else {
+            Company::Last
+        }
+    }
+
+    async fn siblings(&self, stop: &Shutdown<'_>) -> Siblings {
+        match &self.sign {
+            Sign::Pods(names) if do_all_stop(stop.context, names).await => Siblings::AllStop,
+            Sign::Pods(_) | Sign::None => Siblings::MayRun,
+            Sign::Lowest(lowest) if stop.own.contains(lowest) => Siblings::LowestIsThis,
+            Sign::Lowest(lowest) if runs(&stop.agent, *lowest).await => Siblings::LowestAnswers,
+            Sign::Lowest(_) => Siblings::LowestIsSilent,
+        }
+    }
+}
+
+async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> Sign {
+    let Context { config, kube, .. } = stop.context;
+    let Some(ordinal) = &config.ordinal else {
+        return Sign::None;
+    };
+    if let Some(kube) = kube {
+        match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
+            Ok(Some(found)) => {
+                let mut names = pod_names(&ordinal.stateful_set, &found);
+                names.retain(|name| *name != config.pod_name);
+                return Sign::Pods(names);
+            }
+            Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
+            Ok(None) | Err(_) => return Sign::None,
+        }
+    }
+    lowest(&ordinal.stateful_set, peers, &names(stop).await).map_or(Sign::None, Sign::Lowest)
+}
+
+/// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
+/// servers at one address, the one that is alive counts.
+async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
+    let mut servers = stop.agent.servers().await.unwrap_or_default();
+    if !servers.is_empty() {
+        servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
+        return servers
+            .into_iter()
+            .filter_map(|server| Some((server.addr.parse().ok()?, server.name)))
+            .collect();
+    }
+    // Without a token, the API lists nobody.
+    let Some(ip) = stop.state.advertise else {
+        return BTreeMap::new();
+    };
+    let own = SocketAddr::new(ip, stop.context.config.serf_port);
+    let mut members = gossip::members(stop.context, own).await.unwrap_or_default();
+    members.sort_by_key(|member| member.is_present());
+    members
+        .into_iter()
+        .filter_map(|member| Some((member.address()?.ip(), member.name)))
+        .collect()
+}
+
+/// Returns the Raft peer with the lowest number. `None` if a peer may be outside of the StatefulSet.
+fn lowest(
+    stateful_set: &str,
+    peers: &[SocketAddr],
+    names: &BTreeMap<IpAddr, String>,
+) -> Option<SocketAddr> {
+    let numbered = peers.iter().map(|peer| {
+        let pod = Ordinal::of_pod(names.get(&peer.ip())?)?;
+        (pod.stateful_set == stateful_set).then_some((pod.number, *peer))
+    });
+    let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
+    numbered.into_iter().min().map(|(_, peer)| peer)
+}
+
+/// Whether an agent runs at this server port. One that is only slow still accepts connections.
+async fn runs(agent: &Access, server: SocketAddr) -> bool {
+    let answer = async { Connection::connect(agent, server).await?.leader().await };
+    connect(server).await.is_ok() && matches!(answer.await, Ok(_) | Err(Error::Timeout { .. }))
+}
+
+/// Whether all of these Pods are being deleted, or are gone.
+async fn do_all_stop(context: &Context, names: &[String]) -> bool {
+    let Some(kube) = &context.kube else {
+        return false;
+    };
+    for name in names {
+        let found = kube.get::<Pod>(name).await;
+        if !found.is_ok_and(|pod| pod.is_none_or(|pod| pod::is_terminating(&pod))) {
+            return false;
+        }
+    }
+    !names.is_empty()
+}
+
+/// Finds out from the members of the WAN whether one of these servers leaves.
+fn leaving(servers: &BTreeSet<SocketAddr>, members: &[Member]) -> Leaving {
+    let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
+        let mut members = members.iter();
+        members.any(|member| status(member) && member.addr.parse() == Ok(server.ip()))
+    };
+    let mut not_alive = servers
+        .iter()
+        .filter(|server| !has(server, Member::is_alive))
+        .peekable();
+    if not_alive.peek().is_none() {
+        Leaving::Nobody
+    } else if not_alive.any(|server| has(server, Member::has_left)) {
+        Leaving::Somebody
+    } else {
+        Leaving::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn at(host: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, host], 8300))
+    }
+
+    #[test]
+    fn a_server_stays_only_if_gossip_lists_it_as_alive() {
+        use Leaving::{Nobody, Somebody, Unknown};
+        const ALIVE: u8 = 1;
+        const LEAVING: u8 = 2;
+        const FAILED: u8 = 4;
+        let member = |(host, status): &(u8, u8)| {
+            let member = json!({"Name": "a", "Addr": format!("10.0.0.{host}"), "Status": status});
+            serde_json::from_value(member).unwrap()
+        };
+        for (members, expected) in [
+            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], Nobody),
+            (&[(1, ALIVE), (2, LEAVING)], Somebody),
+            // Another server had this address before.
+            (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Nobody),
+            (&[(1, ALIVE), (2, FAILED)], Unknown),
+            (&[(1, ALIVE)], Unknown),
+            // Without a WAN or a token, the list is empty.
+            (&[], Unknown),
+        ] {
+            let listed: Vec<Member> = members.iter().map(member).collect();
+            let found = leaving(&[at(1), at(2)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
+    fn there_is_a_lowest_number_only_if_all_peers_are_of_this_stateful_set() {
+        for (names, expected) in [
+            (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
+            (&["consul-1", "consul-2", "other-0"], None),
+            (&["consul-1", "consul-2", "machine"], None),
+            (&["consul-1", "consul-2"], None),
+        ] {
+            let named = (0..).map(at).zip(names);
+            let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
+            let found = lowest("consul", &[0, 1, 2].map(at), &named.collect());
+            assert_eq!(found, expected, "{names:?}");
+        }
+    }
+}

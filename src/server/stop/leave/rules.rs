@@ -1,0 +1,390 @@
+//! Decides what a server does next on its way out of the cluster. This code only computes: it reads
+//! and writes nothing. [`next_step`] tests these rules in this order:
+//!
+//! | situation | step |
+//! |---|---|
+//! | No other server is left. | Stay, until the others have stopped. |
+//! | The StatefulSet cannot be read, and this server has the lowest number. | Hand leadership over, and restart. |
+//! | The same, but another server has the lowest number, and was silent. | Stay. |
+//! | The same, but that server answers. | Offer it leadership, and watch it for some seconds. |
+//! | This server leads. | Offer leadership to a lower number. |
+//! | The Pods of all servers are being deleted. | Stay. |
+//! | Another server keeps the restart lock. | Restart. |
+//! | The voters elsewhere, for which this server leaves, stop too. | Stay. |
+//! | The others would have no quorum, or one of them votes soon. | Wait, and at last give up. |
+//! | This server still leads, and has no lock. | Let the others leave first. |
+//! | | Leave. |
+//!
+//! **When all servers stop at once, all keep their votes.** If they left, one disk would be the
+//! whole cluster. But without the right to read the StatefulSet, that stop looks like a scale-down,
+//! in which they must leave. The difference is the lowest number, which a scale-down never stops. So
+//! that server always keeps its vote, and its silence tells the others to keep theirs. They then
+//! stop at once: if they waited for its return, autopilot would remove it. Until they stop, they
+//! could acknowledge writes that the lowest number lacks. So it keeps leadership that they offer it.
+//!
+//! **Without the restart lock, servers can leave at the same time.** That is safe as long as the
+//! leader stays, since only the leader can remove a server. But a leader that leaves gives leadership
+//! to any server, also to one that is leaving. So the leader first offers leadership to a lower
+//! number, which a scale-down keeps. If that fails, it leaves last.
+
+use super::removal::REMOVED_AFTER;
+use crate::server::stop::leadership::Successor;
+use crate::server::stop::preconditions::OtherVoters;
+pub use crate::server::stop::steps::Lock;
+use crate::server::stop::{LEAVE_RESERVE, STOP_RESERVE, leaderless};
+use convene_consul::quorum::is_majority;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long kube-proxy may take until no Service sends requests to a Pod that was deleted.
+const SERVICE_DELAY: Duration = Duration::from_secs(2);
+/// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
+/// at once.
+const STOP_SKEW: Duration = Duration::from_secs(3);
+/// How long a server watches the voters elsewhere before it leaves for them.
+const WATCH_SUCCESSORS: Duration = Duration::from_secs(1);
+/// With fewer voters, a restart costs the quorum, so even the lowest number leaves.
+const VOTERS_FOR_RESTART: usize = 3;
+
+/// What is known of a leave from its beginning.
+#[derive(Debug, Clone, Default)]
+pub struct Setting {
+    pub grace_period: Duration,
+    pub is_in_pod: bool,
+    /// Whether the server may return, and nobody has ordered it to leave.
+    pub may_stay: bool,
+    /// The voters elsewhere for which this server leaves, since its whole StatefulSet stops.
+    pub successors: BTreeSet<SocketAddr>,
+}
+
+/// What one look at the cluster has shown.
+#[derive(Debug, Clone, Default)]
+pub struct Seen {
+    pub others: OtherVoters,
+    pub leader: Leader,
+    pub company: Company,
+    pub siblings: Siblings,
+    pub leaving: Leaving,
+    /// Whether the servers are being uninstalled, so that no wait for the others can succeed.
+    pub is_uninstalled: bool,
+}
+
+/// The leader that this server's agent names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Leader {
+    #[default]
+    None,
+    This,
+    Another,
+}
+
+/// Whether this server's agent still lists other Raft peers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Company {
+    #[default]
+    Others,
+    /// All others have left. Some still run, and must learn that from this server.
+    Last,
+    /// All others have left and stopped.
+    Alone,
+}
+
+/// Whether the other servers of this StatefulSet stop too.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Siblings {
+    /// Nothing shows that all of them stop.
+    #[default]
+    MayRun,
+    /// The Kubernetes API says that all their Pods are being deleted.
+    AllStop,
+    /// The StatefulSet cannot be read, and this server has the lowest number.
+    LowestIsThis,
+    /// The StatefulSet cannot be read, and the server with the lowest number answers.
+    LowestAnswers,
+    /// The StatefulSet cannot be read, and the server with the lowest number does not run.
+    LowestIsSilent,
+}
+
+/// Whether another voter has begun to leave. A server first leaves the WAN, so gossip shows that
+/// 5 s before its removal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Leaving {
+    #[default]
+    Unknown,
+    Nobody,
+    Somebody,
+}
+
+/// The situation of a server that is meant to leave. All times count from the beginning of its stop.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    pub setting: Setting,
+    pub seen: Seen,
+    now: Duration,
+    /// Whether the lowest number was silent at any look. It may have returned since.
+    lowest_was_silent: bool,
+    /// When this server last saw a leader, or else began to look.
+    last_leader: Duration,
+    /// When this server last saw a reason for which the lowest number would delay its restart.
+    last_unsettled: Option<Duration>,
+    /// Whether another server has led at any look.
+    has_followed: bool,
+    /// Whether this server has offered leadership since it became the leader.
+    has_offered: bool,
+    /// How and when the wait for the restart lock has ended.
+    lock: Option<(Lock, Duration)>,
+    /// Since when this server lets the others leave first.
+    others_first: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    Wait,
+    /// Transfer leadership to such a server, if there is one.
+    OfferLeadership(Successor),
+    TakeLock,
+    /// Wait as the leader, so that others can leave.
+    LetOthersLeave,
+    Leave,
+    /// Keep the vote, and stop when the others have a quorum without this server.
+    Restart(WhyRestart),
+    /// Keep the vote, and stop now.
+    Stay(WhyStay),
+    /// Stop without a leave, since the others would have no quorum.
+    GiveUp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhyRestart {
+    Lowest,
+    LockHeld,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhyStay {
+    Last,
+    /// This server has the lowest number, and the leader has passed leadership to it.
+    LeaderStops,
+    LowestStops,
+    AllStop,
+    SuccessorsStop,
+}
+
+impl Facts {
+    pub fn new(setting: Setting, now: Duration) -> Self {
+        Self {
+            setting,
+            now,
+            last_leader: now,
+            ..Self::default()
+        }
+    }
+
+    /// Takes the result of one look.
+    pub fn note(&mut self, seen: Seen, now: Duration) {
+        self.now = now;
+        self.lowest_was_silent |= seen.siblings == Siblings::LowestIsSilent;
+        self.has_followed |= seen.leader == Leader::Another;
+        self.has_offered &= seen.leader == Leader::This;
+        if seen.leader != Leader::None {
+            self.last_leader = now;
+        }
+        if seen.others.joining || !seen.others.allow_restart() {
+            self.last_unsettled = Some(now);
+        }
+        self.seen = seen;
+    }
+
+    /// [`Step::OfferLeadership`] was done. If another server has taken over, this one may lead again
+    /// before its next look.
+    pub fn note_offer(&mut self, is_accepted: bool) {
+        self.has_offered = true;
+        self.has_followed |= is_accepted;
+    }
+
+    /// [`Step::TakeLock`] was done.
+    pub fn note_lock(&mut self, lock: Lock, now: Duration) {
+        self.lock = Some((lock, now));
+    }
+
+    /// [`Step::LetOthersLeave`] was done.
+    pub fn note_others_first(&mut self) {
+        self.others_first.get_or_insert(self.now);
+    }
+
+    /// Since when this server lets the others leave first.
+    pub fn others_first(&self) -> Option<Duration> {
+        self.others_first
+    }
+
+    fn since(&self, time: Duration) -> Duration {
+        self.now.saturating_sub(time)
+    }
+
+    /// Whether no more than `reserve` is left of the grace period.
+    fn has_only(&self, reserve: Duration) -> bool {
+        self.now + reserve >= self.setting.grace_period
+    }
+
+    /// Whether the server must leave now, if it is to leave at all.
+    fn is_late(&self) -> bool {
+        self.has_only(LEAVE_RESERVE + STOP_RESERVE)
+    }
+
+    /// Whether there is still time and hope for a wait for the other servers.
+    fn may_wait(&self) -> bool {
+        !self.is_late()
+            && !self.seen.is_uninstalled
+            && self.since(self.last_leader) < leaderless::TIMEOUT
+    }
+
+    fn must_offer(&self) -> bool {
+        self.seen.leader == Leader::This && !self.has_offered
+    }
+
+    /// Applications use a Service, which still sends them to this Pod for a moment.
+    fn still_serves(&self) -> bool {
+        self.setting.is_in_pod && self.now < SERVICE_DELAY && !self.is_late()
+    }
+}
+
+/// Returns what a server that is meant to leave does next.
+pub fn next_step(facts: &Facts) -> Step {
+    let Facts { setting, seen, .. } = facts;
+    match seen.company {
+        Company::Last if may_let_others_leave(facts) => return Step::LetOthersLeave,
+        Company::Last | Company::Alone => return Step::Stay(WhyStay::Last),
+        Company::Others => {}
+    }
+    if let Some(step) = by_lowest_number(facts) {
+        return step;
+    }
+    if facts.must_offer() {
+        return Step::OfferLeadership(Successor::Lower);
+    }
+    if facts.still_serves() {
+        return Step::Wait;
+    }
+    let Some((lock, locked_at)) = facts.lock else {
+        if setting.may_stay && seen.siblings == Siblings::AllStop {
+            return Step::Stay(WhyStay::AllStop);
+        }
+        return Step::TakeLock;
+    };
+    if setting.may_stay && lock == Lock::HeldByAnother {
+        return Step::Restart(WhyRestart::LockHeld);
+    }
+    if let Some(step) = by_successors(facts, locked_at) {
+        return step;
+    }
+    let leaves_last = seen.leader == Leader::This
+        && lock != Lock::Taken
+        && may_let_others_leave(facts)
+        && !do_all_stay(facts);
+    match by_quorum(facts) {
+        // Servers that leave are out of reach for a moment before they are removed.
+        _ if leaves_last && facts.others_first.is_some() => Step::LetOthersLeave,
+        Some(step) => step,
+        None if leaves_last => Step::LetOthersLeave,
+        None => Step::Leave,
+    }
+}
+
+/// Tells a stop of all servers from a scale-down, without the StatefulSet.
+fn by_lowest_number(facts: &Facts) -> Option<Step> {
+    let seen = &facts.seen;
+    if !facts.setting.may_stay || seen.others.voters.len() < VOTERS_FOR_RESTART {
+        return None;
+    }
+    match seen.siblings {
+        Siblings::LowestIsThis => Some(as_lowest_number(facts)),
+        _ if facts.lowest_was_silent && facts.still_serves() => Some(Step::Wait),
+        _ if facts.lowest_was_silent => Some(Step::Stay(WhyStay::LowestStops)),
+        Siblings::LowestAnswers if may_lowest_still_stop(facts) && !facts.must_offer() => {
+            Some(Step::Wait)
+        }
+        _ => None,
+    }
+}
+
+/// Whether the lowest number may still run although it stops together with this server.
+fn may_lowest_still_stop(facts: &Facts) -> bool {
+    let may_serve =
+        facts.now < SERVICE_DELAY + STOP_SKEW && !facts.has_only(REMOVED_AFTER + STOP_RESERVE);
+    let may_have_waited = facts
+        .last_unsettled
+        .is_some_and(|time| facts.since(time) < STOP_SKEW);
+    may_serve || may_have_waited && facts.may_wait()
+}
+
+fn as_lowest_number(facts: &Facts) -> Step {
+    let seen = &facts.seen;
+    // Servers that have begun to leave need this one's vote for that.
+    if seen.leaving == Leaving::Somebody && !facts.is_late() {
+        return Step::Wait;
+    }
+    // Only a server that stops gives leadership away. Without two servers, the quorum may be gone.
+    let voters = seen.others.voters.len();
+    let keeps_leadership =
+        seen.leader == Leader::This && facts.has_followed && !is_majority(voters - 2, voters);
+    if facts.must_offer() && !facts.has_followed {
+        Step::OfferLeadership(Successor::Restarted)
+    } else if facts.still_serves() {
+        Step::Wait
+    } else if keeps_leadership {
+        Step::Stay(WhyStay::LeaderStops)
+    } else {
+        Step::Restart(WhyRestart::Lowest)
+    }
+}
+
+/// If all StatefulSets of the cluster stop at the same time, all servers must keep their votes for
+/// their return. So this server watches the voters elsewhere for a moment. If two StatefulSets
+/// watch each other, the one with the lowest address decides first, and the others stay when they
+/// see that a server has left.
+fn by_successors(facts: &Facts, begun: Duration) -> Option<Step> {
+    let (others, successors) = (&facts.seen.others, &facts.setting.successors);
+    if successors.is_empty() {
+        return None;
+    }
+    let is_first = others.voters.first() < successors.first();
+    let watch = WATCH_SUCCESSORS * if is_first { 1 } else { 2 };
+    let go_on = others.go_on(successors);
+    if go_on && facts.since(begun) >= watch {
+        return None;
+    }
+    let have_left = !successors.is_subset(&others.voters);
+    if have_left || facts.is_late() || facts.since(begun) >= leaderless::TIMEOUT {
+        return Some(Step::Stay(WhyStay::SuccessorsStop));
+    }
+    Some(Step::Wait)
+}
+
+/// Waits until the other voters keep a quorum after this server has left, and until servers that
+/// have just joined vote too.
+fn by_quorum(facts: &Facts) -> Option<Step> {
+    let others = &facts.seen.others;
+    let keeps_quorum = others.keep_quorum_after_leave();
+    if facts.may_wait() && (!keeps_quorum || others.joining) {
+        return Some(Step::Wait);
+    }
+    (!keeps_quorum).then_some(Step::GiveUp)
+}
+
+/// Whether a server that stops at the same time may still need this one to remove it.
+fn may_let_others_leave(facts: &Facts) -> bool {
+    let waited = facts.since(facts.others_first.unwrap_or(facts.now));
+    waited < STOP_SKEW + REMOVED_AFTER && !facts.has_only(REMOVED_AFTER + STOP_RESERVE)
+}
+
+/// Whether each server that stops at the same time would have begun to leave by now, and none has.
+fn do_all_stay(facts: &Facts) -> bool {
+    let has_waited = facts
+        .others_first
+        .is_some_and(|begun| facts.since(begun) >= STOP_SKEW);
+    has_waited && facts.seen.leaving == Leaving::Nobody
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,240 @@
+use super::Siblings::{AllStop, LowestAnswers, LowestIsSilent, LowestIsThis};
+use super::Step::{GiveUp, Leave, LetOthersLeave, OfferLeadership, Restart, Stay, TakeLock, Wait};
+use super::*;
+
+/// Changes what a server sees.
+type Change = fn(&mut Seen);
+
+fn at(hosts: &[u8]) -> BTreeSet<SocketAddr> {
+    let address = |host: &u8| SocketAddr::from(([10, 0, 0, *host], 8300));
+    hosts.iter().map(address).collect()
+}
+
+/// What server 2 sees in a healthy cluster of three.
+fn healthy() -> Seen {
+    Seen {
+        others: OtherVoters {
+            voters: at(&[0, 1, 2]),
+            includes_this: true,
+            know_leader: at(&[0, 1]),
+            joining: false,
+        },
+        leader: Leader::Another,
+        ..Seen::default()
+    }
+}
+
+fn in_pod() -> Setting {
+    Setting {
+        grace_period: Duration::from_secs(30),
+        is_in_pod: true,
+        may_stay: true,
+        successors: BTreeSet::new(),
+    }
+}
+
+/// Looks once a second, and does the steps. Each change counts from its second on. Returns the last
+/// step and its second.
+fn end(setting: Setting, lock: Lock, changes: &[(u64, Change)]) -> (Step, u64) {
+    let (mut facts, mut seen) = (Facts::new(setting, Duration::ZERO), healthy());
+    for second in 0..60 {
+        let now = Duration::from_secs(second);
+        for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
+            change(&mut seen);
+        }
+        facts.note(seen.clone(), now);
+        loop {
+            match next_step(&facts) {
+                Wait => break,
+                LetOthersLeave => break facts.note_others_first(),
+                OfferLeadership(_) => facts.note_offer(false),
+                TakeLock => facts.note_lock(lock, now),
+                last => return (last, second),
+            }
+        }
+    }
+    panic!("the stop never ends");
+}
+
+#[track_caller]
+fn assert_ends(setting: &Setting, lock: Lock, cases: &[(&str, &[(u64, Change)], Step, u64)]) {
+    for (case, changes, step, second) in cases {
+        let found = end(setting.clone(), lock, changes);
+        assert_eq!(found, (*step, *second), "{case}");
+    }
+}
+
+const LEADS: Change = |seen| seen.leader = Leader::This;
+const ONE_IS_DOWN: Change = |seen| seen.others.know_leader = at(&[0]);
+const JOINS: Change = |seen| seen.others.joining = true;
+const VOTES: Change = |seen| seen.others.joining = false;
+const IS_LOWEST: Change = |seen| seen.siblings = LowestIsThis;
+const LOWEST_ANSWERS: Change = |seen| seen.siblings = LowestAnswers;
+const LOWEST_IS_SILENT: Change = |seen| seen.siblings = LowestIsSilent;
+const ONE_LEAVES: Change = |seen| seen.leaving = Leaving::Somebody;
+const NOBODY_LEAVES: Change = |seen| seen.leaving = Leaving::Nobody;
+const FIVE_VOTE: Change = |seen| seen.others.voters = at(&[0, 1, 2, 3, 4]);
+const TWO_VOTE: Change = |seen| seen.others.voters = at(&[0, 2]);
+
+#[test]
+fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
+    let no_leader: Change = |seen| (seen.leader, seen.others.know_leader) = (Leader::None, at(&[]));
+    let uninstalled: Change = |seen| seen.is_uninstalled = true;
+    let returns: Change = |seen| *seen = healthy();
+    let all_stop: Change = |seen| seen.siblings = AllStop;
+    let cases: &[(_, &[_], _, _)] = &[
+        ("healthy", &[], Leave, 2),
+        ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
+        ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
+        ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("no leader", &[(0, no_leader)], GiveUp, 10),
+        (
+            "uninstall",
+            &[(0, ONE_IS_DOWN), (4, uninstalled)],
+            GiveUp,
+            4,
+        ),
+        ("one votes soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
+        ("one never votes", &[(0, JOINS)], Leave, 15),
+        ("all stop", &[(1, all_stop)], Stay(WhyStay::AllStop), 2),
+    ];
+    assert_ends(&in_pod(), Lock::Taken, cases);
+    let held = end(in_pod(), Lock::HeldByAnother, &[]);
+    assert_eq!(held, (Restart(WhyRestart::LockHeld), 2));
+}
+
+#[test]
+fn without_the_stateful_set_the_lowest_number_shows_whether_all_stop() {
+    let (restarts, stays) = (Restart(WhyRestart::Lowest), Stay(WhyStay::LowestStops));
+    let (lowest, answers) = ((0, IS_LOWEST), (0, LOWEST_ANSWERS));
+    let cases: &[(_, &[_], _, _)] = &[
+        ("the lowest", &[lowest], restarts, 2),
+        ("the lowest leads", &[lowest, (0, LEADS)], restarts, 2),
+        (
+            "leadership comes to the lowest",
+            &[lowest, (1, LEADS)],
+            Stay(WhyStay::LeaderStops),
+            2,
+        ),
+        (
+            "the same, but three of five go on",
+            &[lowest, (0, FIVE_VOTE), (1, LEADS)],
+            restarts,
+            2,
+        ),
+        ("the lowest of two", &[lowest, (0, TWO_VOTE)], Leave, 2),
+        (
+            "the lowest, while another leaves",
+            &[lowest, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
+            restarts,
+            6,
+        ),
+        ("a scale-down", &[answers], Leave, 5),
+        ("one never votes", &[answers, (0, JOINS)], Leave, 15),
+        ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
+        ("all stop", &[answers, (4, LOWEST_IS_SILENT)], stays, 4),
+        (
+            "the lowest has returned",
+            &[(0, LOWEST_IS_SILENT), (1, LOWEST_ANSWERS)],
+            stays,
+            2,
+        ),
+        (
+            "all stop, when the third one votes",
+            &[answers, (0, JOINS), (8, VOTES), (9, LOWEST_IS_SILENT)],
+            stays,
+            9,
+        ),
+    ];
+    assert_ends(&in_pod(), Lock::Skipped, cases);
+}
+
+#[test]
+fn a_short_grace_period_leaves_time_for_the_leave() {
+    let short = Setting {
+        grace_period: Duration::from_secs(15),
+        ..in_pod()
+    };
+    assert_eq!(
+        end(short, Lock::Skipped, &[(0, LOWEST_ANSWERS)]),
+        (Leave, 4)
+    );
+}
+
+#[test]
+fn a_server_that_must_leave_ignores_who_else_stops() {
+    let must_leave = Setting {
+        may_stay: false,
+        ..in_pod()
+    };
+    let all_stop: Change = |seen| seen.siblings = AllStop;
+    for change in [IS_LOWEST, LOWEST_IS_SILENT, all_stop] {
+        let found = end(must_leave.clone(), Lock::HeldByAnother, &[(0, change)]);
+        assert_eq!(found, (Leave, 2));
+    }
+}
+
+#[test]
+fn a_leader_without_the_lock_leaves_last() {
+    let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
+    let last: Change = |seen| seen.company = Company::Last;
+    let alone: Change = |seen| seen.company = Company::Alone;
+    let follows: Change = |seen| seen.leader = Leader::Another;
+    let cases: &[(_, &[_], _, _)] = &[
+        (
+            "a lower number takes over",
+            &[leads, (1, follows)],
+            Leave,
+            2,
+        ),
+        ("nobody leaves", &[leads, (0, NOBODY_LEAVES)], Leave, 5),
+        ("gossip does not tell", &[leads], Leave, 11),
+        (
+            "all others leave",
+            &[leads, (8, last), (9, alone)],
+            stays,
+            9,
+        ),
+        ("they keep running", &[leads, (8, last)], stays, 11),
+    ];
+    assert_ends(&in_pod(), Lock::Skipped, cases);
+}
+
+#[test]
+fn leadership_is_offered_once_each_time_that_it_comes() {
+    let mut facts = Facts::new(in_pod(), Duration::ZERO);
+    for (leader, expected) in [
+        (Leader::This, OfferLeadership(Successor::Lower)),
+        (Leader::This, Wait),
+        (Leader::Another, Wait),
+        (Leader::This, OfferLeadership(Successor::Lower)),
+    ] {
+        facts.note(
+            Seen {
+                leader,
+                ..healthy()
+            },
+            Duration::ZERO,
+        );
+        assert_eq!(next_step(&facts), expected);
+        if expected != Wait {
+            facts.note_offer(false);
+        }
+    }
+}
+
+#[test]
+fn a_server_leaves_for_voters_elsewhere_only_if_they_go_on() {
+    let replaced = Setting {
+        may_stay: false,
+        successors: at(&[0, 1]),
+        ..in_pod()
+    };
+    let stays = Stay(WhyStay::SuccessorsStop);
+    let cases: &[(_, &[_], _, _)] = &[
+        ("they go on", &[], Leave, 4),
+        ("one has left", &[(3, TWO_VOTE)], stays, 3),
+        ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
+    ];
+    assert_ends(&replaced, Lock::Taken, cases);
+}
