@@ -21,7 +21,8 @@
 //! notices that. Second, if the Kubernetes API fails, it answers again before a server with data
 //! stops waiting for the API.
 //!
-//! [`rescue`] has a model of its own, with Pods, claims and time.
+//! [`pods`] has a model of servers without rights, whose addresses change. [`rescue`] has one with
+//! Pods, claims and time.
 //!
 //! Each search uses the same random numbers in every run. If a search finds a failure, it prints
 //! the shortest schedule that causes the failure. `CONVENE_SCHEDULES=200000` sets the number of
@@ -39,6 +40,7 @@
 
 mod copies;
 mod plain;
+mod pods;
 mod raft;
 mod rescue;
 mod rules;

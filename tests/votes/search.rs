@@ -89,24 +89,49 @@ pub fn all_return(world: &mut World) -> Result<(), String> {
     ))
 }
 
-/// Runs this number of random schedules. Returns the first failure, with the shortest schedule that
-/// causes it.
+/// The limits of random schedules.
+#[derive(Clone, Copy)]
+pub struct Draws {
+    /// One above the highest kind of event.
+    pub kinds: u8,
+    /// The highest number of draws in a schedule.
+    pub length: usize,
+    /// The number of servers.
+    pub size: usize,
+}
+
+/// Does [`search_with`] for the events of [`crate::schedule`].
 pub fn search(
     cases: u32,
     size: usize,
+    fails: impl Fn(&[Draw]) -> Option<String>,
+) -> Option<(String, Vec<Draw>)> {
+    let draws = Draws {
+        kinds: KINDS,
+        length: LENGTH,
+        size,
+    };
+    search_with(cases, draws, fails)
+}
+
+/// Runs this number of random schedules. Returns the first failure, with the shortest schedule that
+/// causes it.
+pub fn search_with(
+    cases: u32,
+    limits: Draws,
     fails: impl Fn(&[Draw]) -> Option<String>,
 ) -> Option<(String, Vec<Draw>)> {
     let mut random = Rng::with_seed(SEED);
     for _ in 0..schedules(cases) {
         let mut draw = || {
             (
-                random.u8(..KINDS),
-                random.usize(..2 * size),
-                random.usize(..size),
+                random.u8(..limits.kinds),
+                random.usize(..2 * limits.size),
+                random.usize(..limits.size),
                 random.u8(..),
             )
         };
-        let length = 1 + draw().3 as usize * LENGTH / 256;
+        let length = 1 + draw().3 as usize * limits.length / 256;
         let draws: Vec<Draw> = (0..length).map(|_| draw()).collect();
         if let Some(failure) = fails(&draws) {
             return Some(shortest(failure, draws, fails));

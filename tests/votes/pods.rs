@@ -1,0 +1,320 @@
+//! Servers as in `deploy/examples`: at their Pods' addresses, and without rights in Kubernetes. Each
+//! schedule runs twice, with convene and with plain Consul, and two properties must hold:
+//!
+//! 1. convene loses no write that plain Consul keeps, unless it says `DataLost`.
+//! 2. convene has a leader whenever plain Consul has one without a loss, if only a minority is lost
+//!    or away. A server counts as lost from the loss of its disk or of its vote, until it votes again.
+//!
+//! convene's own code decides when a server starts, which node ID it takes, and how it stops
+//! ([`decisions`]). [`consul`] has Raft and autopilot. Servers return at a new address, at their own
+//! one, or at that of another server, and time passes in seconds.
+//!
+//! The model leaves out what Consul does alike on both sides. Gossip knows each agent that runs. A
+//! server that has another one's address is asked in its place, but counts only once. And an empty
+//! server that finds no cluster starts as plain Consul does, so property 1 ends if Raft lists its
+//! address: `docs/how-it-works.md` names this limit.
+
+mod consul;
+mod decisions;
+mod world;
+
+use crate::schedule::Draw;
+use crate::search::{Draws, search_with};
+use world::{Event, Rules, World};
+
+/// One above the highest kind of event in a [`Draw`].
+const KINDS: u8 = 40;
+
+/// Both sides of one schedule.
+#[derive(Clone)]
+struct Sides {
+    convene: World,
+    plain: World,
+    schedule: Vec<Event>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Setup {
+    size: usize,
+    rules: Rules,
+    /// With ACLs and no token, convene reads neither votes nor node IDs.
+    has_acls: bool,
+}
+
+impl Setup {
+    fn of(size: usize, rules: Rules) -> Self {
+        Self {
+            size,
+            rules,
+            has_acls: false,
+        }
+    }
+
+    /// Three and five servers, with and without ACLs.
+    fn all(rules: Rules) -> [Self; 4] {
+        [(3, false), (3, true), (5, false), (5, true)].map(|(size, has_acls)| Self {
+            size,
+            rules,
+            has_acls,
+        })
+    }
+
+    fn formed(self) -> Sides {
+        Sides {
+            convene: World::formed(self.size, self.rules, self.has_acls),
+            plain: World::formed(self.size, Rules::Plain, self.has_acls),
+            schedule: Vec::new(),
+        }
+    }
+
+    fn run(self, events: &[Event]) -> Sides {
+        let mut sides = self.formed();
+        events.iter().for_each(|event| sides.apply(event));
+        sides
+    }
+
+    fn run_draws(self, draws: &[Draw]) -> Sides {
+        let mut sides = self.formed();
+        for draw in draws {
+            for event in events(&sides.convene, *draw) {
+                sides.apply(&event);
+            }
+        }
+        sides
+    }
+
+    /// Returns the shortest random schedule that breaks a property.
+    fn search(self, cases: u32, fails: fn(&Sides) -> Option<String>) -> Option<String> {
+        let draws = Draws {
+            kinds: KINDS,
+            length: 30,
+            size: self.size,
+        };
+        let (text, draws) = search_with(cases, draws, |draws| fails(&self.run_draws(draws)))?;
+        let schedule = self.run_draws(&draws).schedule;
+        Some(format!("{self:?}: {text} after {schedule:?}"))
+    }
+}
+
+impl Sides {
+    fn apply(&mut self, event: &Event) {
+        // A Pod that stops slowly still has its address and its disk.
+        if self.convene.allows(event) {
+            self.convene.apply(event);
+            self.plain.apply(event);
+            self.schedule.push(event.clone());
+        }
+    }
+}
+
+/// Turns random numbers into events.
+fn events(world: &World, (kind, a, b, some): Draw) -> Vec<Event> {
+    let size = world.pods.len();
+    let a = a % size;
+    let all: Vec<usize> = (0..size).collect();
+    let some: Vec<usize> = (0..size).filter(|at| some & (1 << at) != 0).collect();
+    let at_new_address = Event::Return(a, world.new_address());
+    match kind {
+        0..5 => vec![Event::Elect(a, some)],
+        5..7 => vec![Event::Elect(a, all)],
+        7..13 => vec![Event::Write(some)],
+        13..15 => vec![Event::Autopilot(some)],
+        15..17 => vec![Event::Pass(1 + b as u64)],
+        17..19 => vec![Event::Pass(70)],
+        19..21 => vec![Event::Kill(a)],
+        21 => vec![Event::Wipe(a)],
+        22..25 => vec![Event::Wipe(a), at_new_address],
+        25..27 => vec![Event::Pause(a)],
+        27 => vec![Event::Resume(a)],
+        28 => vec![Event::Delete(some)],
+        29 => vec![Event::Delete(all), Event::Pass(b as u64)],
+        30..32 => vec![Event::Delete(vec![a]), Event::Pass(12)],
+        32..35 => vec![at_new_address],
+        35..37 => vec![Event::Return(a, world.pods[a].address)],
+        _ => vec![Event::Return(a, world.pods[b].address)],
+    }
+}
+
+/// Property 1.
+fn loses_what_plain_consul_keeps(sides: &Sides) -> Option<String> {
+    let convene = sides.convene.settled(None);
+    if convene.lost.is_empty() || convene.has_said_data_lost || convene.has_started_blindly {
+        return None;
+    }
+    let plain = sides.plain.settled(None);
+    let lost: Vec<_> = convene.lost.iter().filter(|it| plain.keeps(**it)).collect();
+    (!lost.is_empty()).then(|| format!("only convene loses the writes {lost:?}"))
+}
+
+/// Property 2.
+fn lacks_the_leader_of_plain_consul(sides: &Sides) -> Option<String> {
+    let mut sides = sides.clone();
+    sides.convene.end_stops();
+    let size = sides.convene.pods.len();
+    (0..size).map(Some).chain([None]).find_map(|absent| {
+        let is_minority_gone = |later: &World| {
+            let is_lost = |at: usize| sides.convene.pods[at].is_lost || later.pods[at].is_lost;
+            2 * (0..size)
+                .filter(|at| Some(*at) == absent || is_lost(*at))
+                .count()
+                < size
+        };
+        if !is_minority_gone(&sides.convene) {
+            return None;
+        }
+        let convene = sides.convene.settled(absent);
+        // Consul itself can remove a server while they return, if another one has its address.
+        if convene.leader().is_some() || !is_minority_gone(&convene) {
+            return None;
+        }
+        let plain = sides.plain.settled(absent);
+        (plain.leader().is_some() && plain.lost.is_empty())
+            .then(|| format!("only plain Consul has a leader, without {absent:?}"))
+    })
+}
+
+#[test]
+fn convene_loses_no_write_that_plain_consul_keeps() {
+    for setup in Setup::all(Rules::Convene) {
+        assert_eq!(setup.search(600, loses_what_plain_consul_keeps), None);
+    }
+}
+
+#[test]
+fn convene_has_a_leader_whenever_plain_consul_has_one() {
+    for setup in Setup::all(Rules::Convene) {
+        assert_eq!(setup.search(300, lacks_the_leader_of_plain_consul), None);
+    }
+}
+
+#[test]
+fn the_search_finds_that_a_timeout_or_a_new_address_grants_no_vote() {
+    for rules in [Rules::VotesAfterAMinute, Rules::InheritsBesideALeader] {
+        let found = Setup::of(3, rules).search(3000, loses_what_plain_consul_keeps);
+        assert!(found.is_some(), "{rules:?}");
+    }
+}
+
+#[test]
+fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
+    let found = Setup::of(3, Rules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
+    assert!(found.is_some());
+}
+
+/// A follower lags, the leader loses its disk, and the third server is away for 100 s.
+#[test]
+fn a_server_without_its_disk_does_not_elect_one_that_lags() {
+    let schedule = [
+        Event::Write(vec![1]),
+        Event::Pause(1),
+        Event::Wipe(0),
+        Event::Return(0, 3),
+        Event::Pass(100),
+        Event::Elect(2, vec![0]),
+    ];
+    let loses = |rules| loses_what_plain_consul_keeps(&Setup::of(3, rules).run(&schedule));
+    assert!(loses(Rules::VotesAfterAMinute).is_some());
+    assert_eq!(loses(Rules::Convene), None);
+    let sides = Setup::of(3, Rules::Convene).run(&schedule);
+    assert!(sides.convene.settled(None).is_whole());
+}
+
+/// Returns the events by which a server leads, and all servers have a write.
+fn led_by(leader: usize, size: usize) -> Vec<Event> {
+    let all = || (0..size).collect();
+    vec![Event::Elect(leader, all()), Event::Write(all())]
+}
+
+/// `kubectl delete -f`, one claim is deleted, and `kubectl apply -f`. The Pods begin to stop up to
+/// 2 s apart.
+#[test]
+fn if_all_servers_stop_any_one_disk_may_be_lost() {
+    for (setup, weaker) in Setup::all(Rules::Convene)
+        .into_iter()
+        .zip(Setup::all(Rules::AlwaysLeaves))
+    {
+        let (size, mut weaker_fails) = (setup.size, false);
+        let servers = || 0..size;
+        for (leader, late) in servers().flat_map(|a| servers().map(move |b| (a, b))) {
+            for (lost, skew) in servers().flat_map(|lost| [(lost, 0), (lost, 2)]) {
+                let stop = vec![
+                    Event::Delete(servers().filter(|at| *at != late).collect()),
+                    Event::Pass(skew),
+                    Event::Delete(vec![late]),
+                    Event::Pass(30),
+                    Event::Wipe(lost),
+                ];
+                let schedule = [led_by(leader, size), stop].concat();
+                let heals = |setup: Setup| setup.run(&schedule).convene.settled(None).is_whole();
+                assert!(heals(setup), "{setup:?} {schedule:?}");
+                weaker_fails = weaker_fails || !heals(weaker);
+            }
+        }
+        assert!(weaker_fails, "{weaker:?}");
+    }
+}
+
+/// Server 0 stops first. If it lagged, Consul could elect it at the address of a lost server, where it
+/// gets that server's vote from itself.
+#[test]
+fn if_all_of_three_servers_stop_each_has_all_writes() {
+    for leader in 0..3 {
+        let mut sides = Setup::of(3, Rules::Convene).run(&led_by(leader, 3));
+        sides.apply(&Event::Delete(vec![0, 1, 2]));
+        for _ in 0..10 {
+            sides.apply(&Event::Pass(1));
+            sides.apply(&Event::Write(vec![0, 1, 2]));
+        }
+        let World {
+            pods, acknowledged, ..
+        } = sides.convene;
+        assert!(acknowledged.len() > 1);
+        for pod in pods {
+            assert_eq!((pod.exists(), &pod.disk.writes()), (false, &acknowledged));
+        }
+    }
+}
+
+/// The new leader first removes server 2, whose address it has. Then it needs the empty server.
+#[test]
+fn servers_that_swap_their_addresses_beside_an_empty_one_lead_again() {
+    for setup in &Setup::all(Rules::Convene)[..2] {
+        let schedule = [
+            Event::Write(vec![1, 2]),
+            Event::Wipe(0),
+            Event::Kill(1),
+            Event::Kill(2),
+            Event::Return(1, 2),
+            Event::Return(2, 1),
+            Event::Return(0, 0),
+        ];
+        let Sides { convene, plain, .. } = setup.run(&schedule);
+        let [convene, plain] = [convene, plain].map(|side| side.settled(None));
+        assert!(plain.is_whole() && convene.is_whole(), "{setup:?}");
+    }
+}
+
+#[test]
+fn a_scale_down_leaves_a_leader_also_to_one_server() {
+    for setup in Setup::all(Rules::Convene) {
+        let size = setup.size;
+        for (leader, replicas) in (0..size).flat_map(|a| (1..size).map(move |b| (a, b))) {
+            let stop = vec![Event::Delete((replicas..size).collect()), Event::Pass(30)];
+            let world = setup.run(&[led_by(leader, size), stop].concat()).convene;
+            let voters = world.leader().map(|leader| world.voters(leader));
+            assert_eq!(voters, Some(replicas), "{setup:?}, leader {leader}");
+        }
+    }
+}
+
+/// Plain Consul would not heal, since nobody lists the new addresses.
+#[test]
+fn a_lost_majority_votes_for_the_rest_and_says_so() {
+    for (size, kept) in [(3, 1), (5, 2), (5, 1)] {
+        let lost = (kept..size).map(Event::Wipe).collect();
+        let sides = Setup::of(size, Rules::Convene).run(&[led_by(size - 1, size), lost].concat());
+        let [convene, plain] = [sides.convene, sides.plain].map(|side| side.settled(None));
+        assert!(convene.is_whole() && convene.has_said_data_lost, "{size}");
+        assert_eq!(plain.leader(), None);
+    }
+}
