@@ -9,7 +9,7 @@ fn ids(voters: Vec<Voter>) -> Vec<String> {
 }
 
 /// Asserts that the servers form a cluster without findings of `convene doctor`, find each other
-/// again when all have new addresses, and keep a leader when two of them leave at once.
+/// again when all have new addresses, also without the first disk, and keep a leader when two of them leave at once.
 fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     let servers = Servers::new(&[]);
     let mut manifest = manifest.to_owned();
@@ -34,6 +34,17 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     assert_eq!(ids(servers.formed(3)), before);
     let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
     assert_eq!(kept[0]["Key"], "kept");
+
+    // All servers keep their votes when they stop, so any one disk may be lost.
+    servers.kubectl(&format!(
+        "delete -f {} --cascade=foreground",
+        file.display()
+    ));
+    servers.kubectl("delete persistentvolumeclaim data-consul-0");
+    servers.kubectl(&format!("apply -f {}", file.display()));
+    let after = ids(servers.formed(3));
+    assert_eq!(after[1..], before[1..]);
+    let before = after;
 
     // The highest number leads, as it often does after a rollout.
     let transfer = format!("/v1/operator/raft/transfer-leader?id={}", before[2]);

@@ -181,10 +181,50 @@ fn a_person_learns_how_to_make_a_server_leave() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut server = Server::new("consul-server-0");
     kubernetes.stateful_set("consul-server", &[server.ip]);
-    server.in_kubernetes(&kubernetes);
+    let address = SocketAddr::new(server.ip, 8500);
+    let leader = json!(format!("{}:8300", new_ip()));
+    serve(address, move |_| Some((200, leader.clone())));
+    server
+        .in_kubernetes(&kubernetes)
+        .set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave"]));
     assert_eq!(server.end(), 0, "{}", server.output());
     let log = server.log();
     let fix = log.iter().find_map(|line| line["fix"].as_str());
     assert_eq!(fix, Some("convene leave --leave=always"));
+    // Nothing has happened.
+    assert!(kubernetes.events().is_empty());
+}
+
+#[test]
+fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
+    for (value, plan, warnings) in [
+        ("Never", "Restart", 0),
+        (" never\n", "Restart", 0),
+        ("auto", "Leave", 0),
+        ("no", "Leave", 1),
+    ] {
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        let mut server = Server::new("consul-server-0");
+        kubernetes.stateful_set("consul-server", &[server.ip]);
+        let annotations = json!({"metadata": {"annotations": {"convene.dev/leave": value}}});
+        kubernetes.apply("pods/consul-server-0", annotations);
+        kubernetes.terminate(&server.name);
+        server.in_kubernetes(&kubernetes);
+        server.spawn(server.convene(["leave"]));
+        server.end();
+        let log = server.log();
+        let found = log.iter().find_map(|line| line["plan"].as_str());
+        assert_eq!(found, Some(plan), "{value:?}");
+        assert_eq!(server.count("AnnotationInvalid"), warnings, "{value:?}");
+    }
+}
+
+#[test]
+fn without_rights_a_person_learns_why_a_server_leaves() {
+    let mut server = Server::new("consul-server-0");
+    server.in_namespace("demo");
+    server.spawn(server.convene(["leave"]));
+    server.end();
+    assert_eq!(server.count("KubernetesForbidden"), 1);
 }

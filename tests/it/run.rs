@@ -10,7 +10,9 @@ mod lost_write;
 mod manifests;
 mod moved;
 mod old_data;
+pub mod pods;
 mod stateful_sets;
+mod stuck;
 mod unchanged;
 mod unknown;
 

@@ -2,44 +2,17 @@
 
 use crate::init::{init, start_agent};
 use crate::run::cluster::{start, three, until_ready, until_voters};
-use crate::support::http::request;
-use crate::support::server::Server;
+use crate::run::pods::{Pods, TOKEN, make_leader, status};
+use crate::support::server::{Server, descendants};
 use crate::support::skip::needs_consul;
-use nix::sys::signal::Signal;
-use serde_json::Value;
-use std::net::SocketAddr;
+use nix::sys::signal::{Signal, kill};
+use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
-
-/// Forms a cluster of three servers that have no rights in Kubernetes.
-fn three_in_pods(consul: &Path) -> ([Server; 3], [String; 2]) {
-    let (mut servers, options) = three();
-    for server in &mut servers {
-        // On a busy machine, a leave can take longer than the default allows.
-        server
-            .in_namespace("demo")
-            .set("CONVENE_GRACE_PERIOD", "120s");
-        start(server, consul, &options);
-    }
-    for server in &servers {
-        server.until_logged("Ready");
-    }
-    (servers, options)
-}
-
-fn make_leader(server: &Server) {
-    let id = std::fs::read_to_string(server.data.join("node-id")).unwrap();
-    let path = format!("/v1/operator/raft/transfer-leader?id={id}");
-    server.until("its leadership", || {
-        if server.leader()? == server.ip {
-            return Some(());
-        }
-        request(SocketAddr::new(server.ip, 8500), "POST", &path, "");
-        None
-    });
-}
+/// As by default, the agent first leaves the WAN, which takes 5 s.
+const WAN: &str = "-hcl=ports { serf_wan = 8302 }";
 
 /// Stops servers as one deletion of their Pods does.
 fn stop_all(servers: &mut [Server]) {
@@ -60,28 +33,44 @@ fn a_scale_down_after_a_rollout_leaves_a_leader() {
     let Some(consul) = needs_consul("a_scale_down_after_a_rollout_leaves_a_leader") else {
         return;
     };
-    let (mut servers, options) = three_in_pods(&consul);
-    let [first, others @ ..] = &mut servers;
-    // After a rollout, the first server is the last Raft peer, so Consul chooses another one.
-    assert_eq!(first.stop(), 0);
-    start(first, &consul, &options);
-    until_voters(&others[0], 3);
-    until_ready(first);
+    let mut pods = Pods::formed(consul, 3, &[]);
+    // After a rollout, the first server can be the last Raft peer, so Consul chooses another one.
+    let hook = pods.servers[0]
+        .convene(["leave", "--leave=always"])
+        .status();
+    assert!(hook.unwrap().success());
+    pods.servers[0].end();
+    pods.start(0);
+    pods.until_whole(&[]);
+    let [first, others @ ..] = &mut pods.servers[..] else {
+        unreachable!()
+    };
     make_leader(&others[1]);
     stop_all(others);
-    assert_eq!(others.each_ref().map(|server| server.count("Left")), [1, 1]);
+    assert!(others.iter().all(|server| server.count("Left") == 1));
     assert_eq!(raft_peers(first)[0], format!("{}:8300", first.ip));
     until_voters(first, 1);
     first.put("key", "value");
 }
 
-/// One `kubectl apply` can both lower the replicas to one and replace the first Pod.
+/// With `--leave=always`, the lowest number is nothing special.
 #[test]
-fn if_all_servers_stop_the_first_one_keeps_the_cluster() {
-    let Some(consul) = needs_consul("if_all_servers_stop_the_first_one_keeps_the_cluster") else {
+fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
+    let Some(consul) = needs_consul("if_all_servers_must_leave_the_first_one_keeps_the_cluster")
+    else {
         return;
     };
-    let (mut servers, options) = three_in_pods(&consul);
+    let (mut servers, options) = three();
+    for server in &mut servers {
+        server
+            .in_namespace("demo")
+            .set("CONVENE_GRACE_PERIOD", "120s")
+            .set("CONVENE_LEAVE", "always");
+        start(server, &consul, &options);
+    }
+    for server in &servers {
+        server.until_logged("Ready");
+    }
     servers[0].put("key", "value");
     make_leader(&servers[2]);
     stop_all(&mut servers);
@@ -95,21 +84,71 @@ fn if_all_servers_stop_the_first_one_keeps_the_cluster() {
     first.until_key("key");
 }
 
+/// With two servers, the agent needs longer for the WAN than convene waits for its removal.
+#[test]
+fn a_leave_ends_only_when_gossip_knows_it() {
+    let Some(consul) = needs_consul("a_leave_ends_only_when_gossip_knows_it") else {
+        return;
+    };
+    const LEFT: u8 = 3;
+    let slow_wan = r#"-hcl=gossip_wan { gossip_interval = "2s" }"#;
+    let mut pods = Pods::formed(consul, 2, &[WAN, slow_wan]);
+    let [first, second] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    assert_eq!((second.stop(), second.count("Left")), (0, 1));
+    assert_eq!(status(first, &second.name), LEFT);
+}
+
+/// Consul gets SIGPIPE when a client gives up a request.
+#[test]
+fn run_completes_a_leave_that_breaks_off() {
+    let Some(consul) = needs_consul("run_completes_a_leave_that_breaks_off") else {
+        return;
+    };
+    let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
+    let mut pods = Pods::formed(consul, 3, &[ACLS, &token, WAN]);
+    let [stays, others @ ..] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    let key = format!("kept?token={TOKEN}");
+    stays.put(&key, "value");
+    make_leader(stays);
+    for server in others.iter() {
+        server.signal(Signal::SIGTERM);
+    }
+    let broken = &others[1];
+    broken.until("its leave", || {
+        broken.output().contains("starting leave").then_some(())
+    });
+    kill(descendants(broken.pid())[1], Signal::SIGPIPE).unwrap();
+    for server in others.iter_mut() {
+        assert_eq!((server.end(), server.count("Left")), (0, 1));
+    }
+    assert!(others[1].count("AgentRestarted") > 0);
+    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
+    assert_eq!(stays.get(&format!("/v1/kv/{key}"))[0]["Key"], "kept");
+    stays.put(&key, "another");
+}
+
 /// Starts three agents with ACLs after `convene init`, which has no token.
 fn three_without_token(consul: &Path, more: &[&str]) -> [Server; 3] {
     let (mut servers, options) = three();
-    for server in &mut servers {
+    let options = options.each_ref().map(String::as_str);
+    let prepare = |server: &mut Server| {
         server
             .in_namespace("demo")
             .set("CONVENE_GRACE_PERIOD", "120s");
         let command = server.consul(consul, &[&["-server", ACLS], more].concat());
-        assert_eq!(
-            init(server, &options.each_ref().map(String::as_str), &command),
-            0
-        );
-        server.until_logged("TokenMissing");
+        assert_eq!(init(server, &options, &command), 0);
+        assert_eq!(server.count_naming("TokenMissing", "minReadySeconds"), 1);
         start_agent(server, &command);
-    }
+    };
+    std::thread::scope(|scope| {
+        for server in &mut servers {
+            scope.spawn(|| prepare(server));
+        }
+    });
     servers.iter().for_each(until_ready);
     servers
 }
@@ -139,18 +178,13 @@ fn without_a_token_the_hooks_leave_by_a_signal_and_the_leader_last() {
     else {
         return;
     };
-    let mut servers = three_without_token(&consul, &[]);
-    let leader = servers[0].until("a leader", || servers[0].leader());
-    servers.sort_by_key(|server| server.ip == leader);
+    let servers = three_without_token(&consul, &[]);
     let [stays, others @ ..] = &servers;
     for hook in hooks(others) {
         assert_eq!(hook.status.code(), Some(0), "{hook:?}");
     }
     // kubelet would end the agents now.
-    assert_eq!(
-        raft_peers(stays),
-        serde_json::json!([format!("{}:8300", stays.ip)])
-    );
+    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
     stays.until("its leadership", || {
         stays.leader().filter(|leader| *leader == stays.ip)
     });
@@ -163,10 +197,11 @@ fn an_agent_that_would_not_leave_gets_no_signal() {
     };
     let mut servers = three_without_token(&consul, &["-hcl=skip_leave_on_interrupt = true"]);
     let leader = servers[0].until("a leader", || servers[0].leader());
-    servers.sort_by_key(|server| server.ip == leader);
-    let follower = &servers[0];
+    // The lowest number would not leave anyway.
+    servers[1..].sort_by_key(|server| server.ip == leader);
+    let follower = &servers[1];
     let warning = follower.logged("SettingOverridden").unwrap();
     assert_eq!(warning["setting"], "skip_leave_on_interrupt");
-    assert_eq!(hooks(&servers[..1])[0].status.code(), Some(75));
+    assert_eq!(hooks(&servers[1..2])[0].status.code(), Some(75));
     until_ready(follower);
 }

@@ -2,6 +2,7 @@
 //! address.
 
 use super::cluster::three;
+use super::pods::{KEEPS_VOTERS, status};
 use crate::init::init;
 use crate::support::http::request;
 use crate::support::server::{Server, new_ip};
@@ -18,12 +19,11 @@ const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 const KEYRING: &str = "serf/local.keyring";
 /// A silent member is soon suspect, and stays so.
-const STAYS_SUSPECT: &str = r#"-hcl=gossip_lan {
+pub const STAYS_SUSPECT: &str = r#"-hcl=gossip_lan {
     probe_interval = "300ms", probe_timeout = "150ms", suspicion_mult = 1000
 }"#;
 /// No member is suspect only because this machine is busy.
-const STAYS_ALIVE: &str = r#"-hcl=gossip_lan { probe_interval = "4s", probe_timeout = "3s" }"#;
-const KEEPS_VOTERS: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
+pub const STAYS_ALIVE: &str = r#"-hcl=gossip_lan { probe_interval = "4s", probe_timeout = "3s" }"#;
 /// The statuses of a member in Consul's API. A suspect member counts as alive.
 const ALIVE: u8 = 1;
 const FAILED: u8 = 4;
@@ -111,14 +111,6 @@ fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
         let (status, answer) = request(api, method, path, &body.to_string())?;
         (status == 200).then_some(answer)
     })
-}
-
-fn status(peer: &Server, name: &str) -> Value {
-    let members = peer.until("its members", || {
-        peer.get("/v1/agent/members").as_array().cloned()
-    });
-    let member = members.iter().find(|member| member["Name"] == name);
-    member.unwrap()["Status"].clone()
 }
 
 /// Silences a server by `silence`, and waits until a peer suspects it. Only Consul's log tells that.
