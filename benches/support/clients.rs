@@ -101,8 +101,12 @@ impl<'a> Clients<'a> {
         Ok((result, noticed))
     }
 
+    fn next_key(&self) -> String {
+        self.tried.replace(self.tried.get() + 1).to_string()
+    }
+
     async fn write(&self, server: usize) {
-        let key = self.tried.replace(self.tried.get() + 1).to_string();
+        let key = self.next_key();
         if self
             .servers
             .ask(server, Method::PUT, &format!("/v1/kv/{key}"))
@@ -132,6 +136,23 @@ impl<'a> Clients<'a> {
     /// How many writes were acknowledged.
     pub fn acknowledged(&self) -> usize {
         self.acknowledged.borrow().len()
+    }
+
+    /// Returns the acknowledged writes that one server's own data lacks. Fails unless that server
+    /// accepts a write, and applies it: then it has applied all earlier ones too.
+    pub async fn missing_on(&self, server: usize) -> Result<Vec<String>> {
+        let (servers, key) = (self.servers, self.next_key());
+        let path = format!("/v1/kv/{key}");
+        servers.repeat(server, Method::PUT, &path).await?;
+        servers.wait_for(server, &format!("{path}?stale")).await?;
+        let kept = servers.wait_for(server, "/v1/kv/?keys&stale").await?;
+        let kept: BTreeSet<String> = serde_json::from_value(kept)?;
+        Ok(self
+            .acknowledged
+            .borrow()
+            .difference(&kept)
+            .cloned()
+            .collect())
     }
 
     /// Returns the acknowledged writes that the cluster does not have any more. Each is returned

@@ -252,21 +252,38 @@ impl Servers {
 
     /// Deletes a Pod and its volume.
     pub async fn wipe(&self, ordinal: usize) -> Result<()> {
-        let claim = format!("data-{}-{ordinal}", self.name);
+        self.delete_claim(ordinal, "--wait=false").await?;
+        self.delete(&[ordinal], false).await
+    }
+
+    /// Deletes a server's volume. `wait` is that flag of `kubectl`.
+    pub async fn delete_claim(&self, ordinal: usize, wait: &str) -> Result<()> {
+        let claim = format!("persistentvolumeclaim/data-{}-{ordinal}", self.name);
         run(
             "kubectl",
-            &[
-                "-n",
-                &self.namespace,
-                "delete",
-                "persistentvolumeclaim",
-                &claim,
-                "--wait=false",
-            ],
+            &["-n", &self.namespace, "delete", &claim, wait],
             "",
         )
         .await?;
-        self.delete(&[ordinal], false).await
+        // Ignore an error: the command can fail if another program runs it at the same moment.
+        let _ = cluster(&["volumes"]).await;
+        Ok(())
+    }
+
+    /// Stops a server's agent for some time. That needs `shareProcessNamespace`, since the first
+    /// process of a container ignores the signal.
+    pub async fn pause(&self, ordinal: usize, time: Duration) -> Result<()> {
+        let pod = format!("{}-{ordinal}", self.name);
+        let send = async |signal: &str| {
+            let exec = ["-n", &self.namespace, "exec", &pod, "-c", "consul", "--"];
+            let kill = ["killall", signal, "consul"];
+            run("kubectl", &[&exec[..], &kill].concat(), "").await
+        };
+        send("-STOP").await?;
+        sleep(time).await;
+        // Ignore an error: a liveness probe may be restarting the container.
+        let _ = send("-CONT").await;
+        Ok(())
     }
 
     fn api<K>(&self) -> Api<K>
@@ -383,11 +400,21 @@ impl Servers {
         )
     }
 
-    /// Repeats a request to one server until it answers with success.
+    /// Repeats a GET request to one server until it answers with success.
     pub async fn wait_for(&self, ordinal: usize, path: &str) -> Result<Value> {
+        self.repeat(ordinal, reqwest::Method::GET, path).await
+    }
+
+    /// Repeats a request to one server until it answers with success.
+    pub async fn repeat(
+        &self,
+        ordinal: usize,
+        method: reqwest::Method,
+        path: &str,
+    ) -> Result<Value> {
         let begun = Instant::now();
         while begun.elapsed() < ANSWER_WITHIN {
-            if let Some(answer) = self.get(ordinal, path).await {
+            if let Some(answer) = self.ask(ordinal, method.clone(), path).await {
                 return Ok(answer);
             }
             sleep(POLL).await;

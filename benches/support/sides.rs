@@ -6,6 +6,8 @@ use serde_json::json;
 
 pub struct Side {
     pub name: &'static str,
+    /// Whether convene runs, and may read the StatefulSet.
+    pub reads_stateful_set: bool,
     manifest: Manifest,
     stateful_set: &'static str,
 }
@@ -55,6 +57,7 @@ impl Side {
         };
         Self {
             name,
+            reads_stateful_set: false,
             manifest,
             stateful_set,
         }
@@ -63,23 +66,34 @@ impl Side {
     const fn of_deploy(name: &'static str, components: &'static [&'static str]) -> Self {
         let mut side = Self::of(name, "deploy/server", "consul-server");
         side.manifest.components = components;
+        side.reads_stateful_set = true;
         side
     }
 
-    /// Creates an empty namespace for this setup, whose servers may be more than the nodes.
-    pub async fn servers_sharing_nodes(&self, namespace: &str) -> Result<Servers> {
+    /// Creates an empty namespace for this setup, whose servers may be more than the nodes, and can
+    /// be paused. With `node`, all run there, even if it is cordoned.
+    pub async fn servers_for_chaos(&self, namespace: &str, node: Option<usize>) -> Result<Servers> {
         let term = json!({
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": {"app.kubernetes.io/component": "server"}},
         });
-        let change = json!([{
-            "op": "replace",
-            "path": "/spec/template/spec/affinity/podAntiAffinity",
-            "value": {"preferredDuringSchedulingIgnoredDuringExecution": [
-                {"weight": 100, "podAffinityTerm": term},
-            ]},
-        }]);
-        let patch = json!({"target": {"kind": "StatefulSet"}, "patch": change.to_string()});
+        let set = |field: &str, value| json!({"op": "add", "path": format!("/spec/template/spec/{field}"), "value": value});
+        let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [
+            {"weight": 100, "podAffinityTerm": term},
+        ]});
+        let mut changes = vec![
+            set("affinity/podAntiAffinity", preferred),
+            set("shareProcessNamespace", json!(true)),
+        ];
+        if let Some(node) = node {
+            let selector = json!({"kubernetes.io/hostname": format!("node{node}")});
+            let cordon = json!({"key": "node.kubernetes.io/unschedulable", "operator": "Exists"});
+            changes.extend([
+                set("nodeSelector", selector),
+                set("tolerations", json!([cordon])),
+            ]);
+        }
+        let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let manifest = self.manifest.render_with(namespace, &[patch]).await?;
         Servers::of(namespace, self.stateful_set, SELECTOR, manifest).await
     }

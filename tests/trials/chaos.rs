@@ -1,15 +1,18 @@
 //! `make chaos SECONDS=600 SETUP=fast-failover`: disturbs servers on Kubernetes at random, while
 //! clients write. `SETUP` can also be an example: `entrypoint-dns` or `init-container-selector`.
 //!
-//! After each disturbance, all servers must be Ready and vote again within a time limit. The
-//! cluster must be the same as before, with every acknowledged write. A planned step, such as a
-//! rollout or a scale-down, must hardly pause the writes. Otherwise this program saves the servers'
-//! logs, keeps the namespace, and ends with exit code 1.
+//! After each disturbance, all servers must be Ready and vote again within a time limit. Each one
+//! must be in the same cluster as before, accept a write, and have every acknowledged write in its
+//! own data. A planned step, such as a rollout or a scale-down, must hardly pause the writes.
+//! Otherwise this program saves the servers' logs, keeps the namespace, and ends with exit code 1.
 //!
 //! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
 //! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
 //! such as `restart,scale-1`. With different values of `CONVENE_CHAOS_NUMBER`, several runs can
 //! share a cluster, if they break no node.
+//!
+//! With `CONVENE_CHAOS_NODE=2`, all servers run on that node, and get each other's addresses. The
+//! node takes no other Pods meanwhile, and no step breaks a node or the API server.
 
 #![allow(clippy::indexing_slicing, reason = "as in tests")]
 
@@ -24,7 +27,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use support::clients::{Clients, Load};
 use support::servers::Servers;
-use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, setting, sides};
+use support::sides::Side;
+use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, run, setting, sides};
 use tokio::time::sleep;
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
@@ -33,6 +37,9 @@ use tokio::time::sleep;
 const LIMIT: Duration = Duration::from_secs(400);
 /// How long a node, a connection or the API server stays away.
 const AWAY: Duration = Duration::from_secs(15);
+/// How long a server can be paused: for an election, until autopilot removes it, and for longer than
+/// any wait of convene.
+const PAUSES: [u64; 3] = [5, 25, 70];
 /// How long a drained node takes no Pods.
 const DRAINED: Duration = Duration::from_secs(3);
 /// The longest pause of writes that a planned step may cause.
@@ -48,23 +55,24 @@ const LOAD: Load = Load {
     ask_every: Duration::from_secs(3),
 };
 
-const KINDS: [&str; 15] = [
+/// The kinds of disturbances that concern only the servers.
+const OF_SERVERS: [&str; 13] = [
     "delete",
     "kill",
+    "kill-two",
+    "pause",
     "restart",
     "wipe",
+    "stop-all-lose-disk",
     "scale",
     "scale-1",
     "scale-3",
     "scale-5",
     "apply",
     "lead-last",
-    "drain",
-    "cut",
-    "kill-node",
-    "dead-node",
-    "stop-api",
 ];
+/// The kinds that break a part of the Kubernetes cluster.
+const OF_KUBERNETES: [&str; 5] = ["drain", "cut", "kill-node", "dead-node", "stop-api"];
 
 /// What happens to the servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +85,10 @@ enum Disturbance {
     Restart,
     /// A Pod is deleted with its volume.
     Wipe(usize),
+    /// A server's agent does nothing for this many seconds.
+    Pause(usize, u64),
+    /// All servers stop, and return without the volume of one.
+    StopAllLoseDisk(usize),
     /// Scales to five servers, and back as soon as they vote.
     UpAndDown,
     /// Scales to this number of servers.
@@ -106,16 +118,21 @@ async fn chaos() -> Result<()> {
     let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..))?;
     println!("CONVENE_CHAOS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
-    let kinds = kinds(random.fork())?;
-    let setup = setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned())?;
+    let node = Some(setting("CONVENE_CHAOS_NODE", 0)?).filter(|node| *node > 0);
+    let all = match node {
+        Some(_) => OF_SERVERS.to_vec(),
+        None => [&OF_SERVERS[..], &OF_KUBERNETES].concat(),
+    };
+    let kinds = kinds(&all, random.fork())?;
+    let side = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned())?)?;
     let number = setting("CONVENE_CHAOS_NUMBER", 1)?;
-    let namespace = format!("chaos-{setup}-{number}");
-    let mut servers = sides::named(&setup)?
-        .servers_sharing_nodes(&namespace)
-        .await?;
+    let namespace = format!("chaos-{}-{number}", side.name);
+    let mut servers = side.servers_for_chaos(&namespace, node).await?;
     // Only pauses are measured here, and each list costs CPU time.
     servers.list_every = Duration::from_secs(1);
-    let result = disturb(&servers, kinds, random).await;
+    reserve(node, "cordon", "on").await?;
+    let result = disturb(&servers, side, kinds, random).await;
+    reserve(node, "uncordon", "off").await?;
     if result.is_err() {
         let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{namespace}.log"));
         servers.save_logs(&file).await?;
@@ -128,19 +145,30 @@ async fn chaos() -> Result<()> {
     servers.remove().await
 }
 
+/// Keeps other Pods off a node and lets it reuse addresses, or ends that.
+async fn reserve(node: Option<usize>, cordon: &str, reuse: &str) -> Result<()> {
+    let Some(node) = node else { return Ok(()) };
+    run("kubectl", &[cordon, &format!("node{node}")], "").await?;
+    cluster(&["reuse", &node.to_string(), reuse]).await
+}
+
 /// Returns the kinds of the disturbances: the given steps, or random ones until the time is up.
-fn kinds(mut random: fastrand::Rng) -> Result<Box<dyn Iterator<Item = &'static str>>> {
+fn kinds(
+    all: &[&'static str],
+    mut random: fastrand::Rng,
+) -> Result<Box<dyn Iterator<Item = &'static str>>> {
     if !setting("CONVENE_CHAOS_STEPS", String::new())?.is_empty() {
-        return Ok(Box::new(choose("CONVENE_CHAOS_STEPS", &KINDS)?.into_iter()));
+        return Ok(Box::new(choose("CONVENE_CHAOS_STEPS", all)?.into_iter()));
     }
     let end = Instant::now() + Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600)?);
-    let kinds = choose("CONVENE_CHAOS_ONLY", &KINDS)?;
+    let kinds = choose("CONVENE_CHAOS_ONLY", all)?;
     let chosen = std::iter::from_fn(move || random.choice(&kinds).copied());
     Ok(Box::new(chosen.take_while(move |_| Instant::now() < end)))
 }
 
 async fn disturb(
     servers: &Servers,
+    side: &Side,
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) -> Result<()> {
@@ -153,7 +181,8 @@ async fn disturb(
     let begun = Instant::now();
     let (mut replicas, mut count) = (SERVERS, 0);
     for kind in kinds {
-        let Some(disturbance) = Disturbance::new(kind, replicas, &mut random) else {
+        let disturbance = Disturbance::new(kind, replicas, &mut random);
+        let Some(disturbance) = disturbance.filter(|it| !it.is_beyond(side, replicas)) else {
             continue;
         };
         println!(
@@ -167,7 +196,7 @@ async fn disturb(
             "        well after {:.1} s, {noticed}",
             noticed.end.as_secs_f32()
         );
-        if disturbance.is_planned(replicas) && noticed.pause() > MAX_PAUSE {
+        if disturbance.is_planned(side, replicas) && noticed.pause() > MAX_PAUSE {
             return Err(format!("a planned step paused writes for more than {MAX_PAUSE:?}").into());
         }
         replicas = disturbance.replicas_after(replicas);
@@ -179,10 +208,10 @@ async fn disturb(
                 )
                 .into());
             }
-        }
-        let lost = clients.lost().await?;
-        if !lost.is_empty() {
-            return Err(format!("acknowledged writes are lost: {lost:?}").into());
+            let lacks = clients.missing_on(server).await?;
+            if !lacks.is_empty() {
+                return Err(format!("server {server} lacks acknowledged writes: {lacks:?}").into());
+            }
         }
         count += 1;
     }
@@ -204,6 +233,7 @@ impl Disturbance {
     fn new(kind: &str, replicas: usize, random: &mut fastrand::Rng) -> Option<Self> {
         let mut some: Vec<usize> = (0..replicas).collect();
         random.shuffle(&mut some);
+        let two = some.iter().copied().take(2).collect();
         some.truncate(random.usize(1..=replicas));
         let server = some[0];
         let mut nodes = NODES;
@@ -211,7 +241,10 @@ impl Disturbance {
         let disturbance = match kind {
             "delete" => Self::Delete(some),
             "kill" => Self::Kill(some),
+            "kill-two" => Self::Kill(two),
+            "pause" => Self::Pause(server, random.choice(PAUSES)?),
             "restart" => Self::Restart,
+            "stop-all-lose-disk" => Self::StopAllLoseDisk(server),
             "wipe" => Self::Wipe(server),
             "scale" => Self::UpAndDown,
             "scale-1" => Self::Scale(1),
@@ -227,7 +260,7 @@ impl Disturbance {
         };
         let makes_sense = match disturbance {
             // The only server has the only copy of the data.
-            Self::Wipe(_) => replicas > 1,
+            Self::Wipe(_) | Self::StopAllLoseDisk(_) => replicas > 1,
             Self::UpAndDown => replicas < MORE_SERVERS,
             Self::Scale(count) => count != replicas,
             _ => true,
@@ -242,10 +275,20 @@ impl Disturbance {
         }
     }
 
-    /// Whether each server that stops has its grace period, and another one keeps running.
-    fn is_planned(&self, replicas: usize) -> bool {
+    /// Whether the manual names this as a limit of the setup. Without rights, a scale-down to one
+    /// that also replaces server 0 looks like a stop of all servers.
+    fn is_beyond(&self, side: &Side, replicas: usize) -> bool {
+        !side.reads_stateful_set && *self == Self::Apply(1) && replicas > 1
+    }
+
+    /// Whether each server that stops has its grace period, and the others keep a leader.
+    fn is_planned(&self, side: &Side, replicas: usize) -> bool {
         match self {
             Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
+            // Without rights, servers that stop together with server 0 keep their votes.
+            Self::Delete(some) if !side.reads_stateful_set && some.contains(&0) => {
+                2 * some.len() < replicas
+            }
             Self::Delete(some) => some.len() < replicas,
             Self::Restart | Self::Drain(_) => replicas > 1,
             Self::Apply(count) => replicas > 1 && *count > 1,
@@ -269,6 +312,14 @@ impl Disturbance {
             Self::Wipe(one) => {
                 gone = servers.uids(&[*one]);
                 servers.wipe(*one).await?;
+            }
+            Self::Pause(one, seconds) => servers.pause(*one, Duration::from_secs(*seconds)).await?,
+            Self::StopAllLoseDisk(one) => {
+                gone = servers.uids(&all);
+                servers.scale(0).await?;
+                servers.wait_until_well(0, &gone, LIMIT).await?;
+                servers.delete_claim(*one, "--wait=true").await?;
+                servers.scale(replicas).await?;
             }
             Self::UpAndDown => {
                 servers.scale(MORE_SERVERS).await?;
