@@ -46,7 +46,7 @@ spec:
           image: hashicorp/consul:1.22.6
           command:
             - /convene/convene
-            - run # Starts the agent, and makes it leave the cluster when the Pod stops.
+            - run # Starts the agent, and stops it without costing the cluster its quorum.
             - --discover=dns:consul # The Service above.
             - --expect=3 # A new cluster needs this many servers. DNS does not say how many there are.
             - --probe-port=8510

@@ -72,7 +72,7 @@ spec:
           command: [consul, agent, -server, -data-dir=/consul/data, -client=0.0.0.0, -config-file=/consul/data/convene/agent.json]
           # Ready means that the server votes, so a rollout waits for that. Without a leader, the probe also joins the others again.
           readinessProbe: {exec: {command: [/convene/convene, check, ready]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
-          # The next Pod has another address. So the server leaves the cluster, if the others keep their quorum.
+          # The next Pod has another address. So each server but the first leaves the cluster, unless all stop.
           lifecycle: {preStop: {exec: {command: [/convene/convene, leave]}}}
           resources: {requests: {cpu: 100m, memory: 256Mi}}
           securityContext: *restricted
