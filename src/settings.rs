@@ -10,7 +10,7 @@ mod pod;
 
 use crate::volume::{SavedDiscovery, State};
 use access::{access, http_addr, is_on_this_host, with_variables};
-use address::{address, host_ips, pod_ips, route_ip};
+use address::{address, host_ips, pod_ips, route_ips};
 use args::{AdoptVolume, DiscoveryArgs, StartArgs};
 use convene_consul::access::{Access, Tls};
 use convene_consul::agent_command::AgentCommand;
@@ -74,7 +74,10 @@ pub struct Config {
     /// The Pod's namespace; `None` outside of Kubernetes.
     pub namespace: Option<String>,
     pub ordinal: Option<Ordinal>,
+    /// The addresses that the agent may use: see [`Config::uses_ipv6`].
     pub pod_ips: Vec<IpAddr>,
+    /// The IPv6 address of a Pod that has both families. DNS may lead others there.
+    pub second_ip: Option<IpAddr>,
     pub advertise: Advertise,
     /// What the user configured, as far as convene knows it: see `has_unread_files`.
     pub agent: AgentConfig,
@@ -253,13 +256,14 @@ impl Config {
         let given_ips = pod_ips(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
         let chooses = given_ips.is_none() && namespace.is_none();
-        let pod_ips = given_ips.unwrap_or_else(|| {
-            if chooses {
-                bound_ips(&agent)
-            } else {
-                route_ip().into_iter().collect()
+        let (pod_ips, second_ip) = match given_ips {
+            Some(given) => (given, None),
+            None if chooses => (bound_ips(&agent), None),
+            None => {
+                let mut routed = route_ips().into_iter();
+                (routed.next().into_iter().collect(), routed.next())
             }
-        });
+        };
         warnings.extend(
             http_addr()
                 .err()
@@ -290,6 +294,7 @@ impl Config {
             expect: expect(&agent),
             access: access(&agent),
             pod_ips,
+            second_ip,
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
             serf_port: agent.port("ports.serf_lan").unwrap_or(SERF_PORT),
             nameservers: args.nameserver.clone(),
@@ -404,6 +409,12 @@ impl Config {
         }
     }
 
+    /// The one rule for the IP family of an agent and of its Service: IPv4, unless the Pod has only
+    /// IPv6. So a cluster keeps its family when Kubernetes gets a second one.
+    pub fn uses_ipv6(&self) -> bool {
+        !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
+    }
+
     /// This server's own addresses: those of its Pod, and the address that the user set. If only
     /// Consul can tell the agent's address, it is known once the agent runs.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
@@ -415,6 +426,7 @@ impl Config {
             .filter(|ip| !ip.is_unspecified())
             .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
             .into_iter()
+            .chain(self.second_ip)
             .chain(self.advertise.given())
             .collect()
     }

@@ -1,5 +1,5 @@
-# Checks that can fail without a change of this repository: known vulnerabilities, and new versions of Consul. No pull request waits for
-# them.
+# Checks that can fail without a change of this repository: known vulnerabilities, and new versions of Consul. IPv6 and dual stack
+# run here too, since they take as long as all other checks. No pull request waits for them.
 name: weekly
 on:
   push:
@@ -19,20 +19,23 @@ jobs:
       - run: cargo install --locked cargo-deny@0.20.2
       - run: cargo deny check advisories
 
-  consul:
+  e2e:
     strategy:
       fail-fast: false
       matrix:
         # Consul 1.22 can be upgraded to 2.0, and 2.0 to 2.1.
         include:
-          - {version: "2.0", upgrades: hashicorp/consul:1.22.6 hashicorp/consul:2.0}
-          - {version: "2.1", upgrades: hashicorp/consul:1.22.6 hashicorp/consul:2.0 hashicorp/consul:2.1}
-    name: e2e with Consul ${{ matrix.version }}
+          - {version: "2.0", families: ipv4, upgrades: hashicorp/consul:1.22.6 hashicorp/consul:2.0}
+          - {version: "2.1", families: ipv4, upgrades: hashicorp/consul:1.22.6 hashicorp/consul:2.0 hashicorp/consul:2.1}
+          - {version: "1.22.6", families: ipv6}
+          - {version: "1.22.6", families: "ipv4,ipv6"}
+    name: e2e with Consul ${{ matrix.version }} and ${{ matrix.families }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     env:
       CONSUL_IMAGE: hashicorp/consul:${{ matrix.version }}
       CONSUL_UPGRADES: ${{ matrix.upgrades }}
+      CLUSTER_FAMILIES: ${{ matrix.families }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: .github/rust

@@ -1,5 +1,5 @@
 # Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced.
+# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
 apiVersion: v1
 kind: List
 items:
@@ -7,6 +7,7 @@ items:
     kind: Service
     metadata: {name: consul-server-0}
     spec:
+      ipFamilyPolicy: PreferDualStack
       publishNotReadyAddresses: true
       selector: {statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
       ports: &ports
@@ -22,6 +23,7 @@ items:
     kind: Service
     metadata: {name: consul-server-1}
     spec:
+      ipFamilyPolicy: PreferDualStack
       publishNotReadyAddresses: true
       selector: {statefulset.kubernetes.io/pod-name: consul-server-1, convene.dev/reachable: "true"}
       ports: *ports
@@ -29,6 +31,7 @@ items:
     kind: Service
     metadata: {name: consul-server-2}
     spec:
+      ipFamilyPolicy: PreferDualStack
       publishNotReadyAddresses: true
       selector: {statefulset.kubernetes.io/pod-name: consul-server-2, convene.dev/reachable: "true"}
       ports: *ports
@@ -36,6 +39,7 @@ items:
     kind: Service
     metadata: {name: consul-server-3}
     spec:
+      ipFamilyPolicy: PreferDualStack
       publishNotReadyAddresses: true
       selector: {statefulset.kubernetes.io/pod-name: consul-server-3, convene.dev/reachable: "true"}
       ports: *ports
@@ -43,6 +47,7 @@ items:
     kind: Service
     metadata: {name: consul-server-4}
     spec:
+      ipFamilyPolicy: PreferDualStack
       publishNotReadyAddresses: true
       selector: {statefulset.kubernetes.io/pod-name: consul-server-4, convene.dev/reachable: "true"}
       ports: *ports

@@ -27,13 +27,14 @@ spec:
     - {name: dns-udp, port: 8600, protocol: UDP}
 ---
 # Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced.
+# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
 apiVersion: v1
 kind: Service
 metadata:
   name: consul-server-0
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-0, convene.dev/reachable: "true"}
   ports:
@@ -53,6 +54,7 @@ metadata:
   name: consul-server-1
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-1, convene.dev/reachable: "true"}
   ports:
@@ -72,6 +74,7 @@ metadata:
   name: consul-server-2
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-2, convene.dev/reachable: "true"}
   ports:
@@ -91,6 +94,7 @@ metadata:
   name: consul-server-3
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-3, convene.dev/reachable: "true"}
   ports:
@@ -110,6 +114,7 @@ metadata:
   name: consul-server-4
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-4, convene.dev/reachable: "true"}
   ports:

@@ -27,6 +27,7 @@ spec:
           args: [sync]
           env:
             - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            # convene accepts an IPv6 address here without brackets, as Consul's own command does.
             - {name: CONSUL_HTTP_ADDR, value: "$(HOST_IP):8500"}
             # With hostNetwork, `sync` cannot find out the name of its Pod.
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

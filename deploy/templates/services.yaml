@@ -88,6 +88,9 @@ spec:
   {{- end }}
   {{- else if $on.external }}
   type: ClusterIP
+  {{- else }}
+  {{- /* A server uses IPv4 if its Pod has it, also if IPv6 is the first family of the cluster. */}}
+  ipFamilyPolicy: PreferDualStack
   {{- end }}
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-{{ $number }}, convene.dev/reachable: "true"}

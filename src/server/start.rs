@@ -456,7 +456,7 @@ fn settings(context: &Context, address: &Address, bootstrap_expect: Option<u32>)
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, context.kube.as_ref()).await;
-    let address = Address::default();
+    let address = advertise::of_client(&context.config);
     let remembered = remember(context, |volume| {
         // Without an ID, Consul chooses a random one.
         let old = volume.node_id.take();

@@ -93,16 +93,24 @@ pub(super) fn host_ips() -> Vec<IpAddr> {
         .collect()
 }
 
-/// The address from which this host connects to others.
-pub(super) fn route_ip() -> Option<IpAddr> {
+/// The addresses from which this host connects to others, IPv4 first. A link-local one does not
+/// count: on Amazon's EKS with IPv6, a Pod has one only to reach the Internet.
+pub(super) fn route_ips() -> Vec<IpAddr> {
     // Connecting a UDP socket sends nothing. The targets are reserved for documentation (RFC 5737,
     // RFC 3849).
-    let route = |from: &str, to: &str| {
+    let route = |(from, to): (&str, &str)| {
         let socket = UdpSocket::bind(from).ok()?;
         socket.connect(to).ok()?;
         socket.local_addr().ok().map(|address| address.ip())
     };
-    route("0.0.0.0:0", "192.0.2.1:9").or_else(|| route("[::]:0", "[2001:db8::1]:9"))
+    [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
+        .into_iter()
+        .filter_map(route)
+        .filter(|ip| match ip {
+            IpAddr::V4(ip) => !ip.is_link_local(),
+            IpAddr::V6(ip) => !ip.is_unicast_link_local(),
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Tests convene in the servers of HashiCorp's Helm chart. First, only the servers' image changes.
 //! Then `deploy/hashicorp-chart` is added. At the end, both changes are undone.
 
-use crate::support::{SERVERS, Servers, TOKEN, Voter, is_ready, run};
+use crate::support::{SERVERS, Servers, TOKEN, Voter, addresses, is_ready, run};
 use reqwest::Method;
 use serde_json::json;
 use std::net::TcpStream;
@@ -83,15 +83,10 @@ fn update_steadily(servers: &Servers) {
         "label services consul-server-0 consul-server-1 consul-server-2 {SERVERS}"
     ));
     let before = servers.all_vote(3);
-    let service_of = |voter: &Voter| {
-        servers.get(&format!("service {}", voter.name))[0]["spec"]["clusterIP"].clone()
-    };
-    assert!(
-        before
-            .iter()
-            .all(|voter| service_of(voter) == json!(voter.ip)),
-        "{before:?}"
-    );
+    for voter in &before {
+        let service = &servers.get(&format!("service {}", voter.name))[0];
+        assert!(addresses(service).contains(&voter.ip), "{before:?}");
+    }
     let mut after = Vec::new();
     let writes = servers.under_writes(|| {
         release(servers, "CONSUL_CONVENE_IMAGE", "later", 0);

@@ -1,9 +1,9 @@
 //! Tests that clients join the servers, and find the servers again at new addresses.
 
-use crate::support::{Servers, is_ready};
+use crate::support::{Servers, address, is_ready};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 const CLIENTS: &str = "app.kubernetes.io/component=client";
 
@@ -20,9 +20,9 @@ fn apply_clients(servers: &Servers) {
 
 /// Returns the address of the leader that a client knows.
 fn leader(servers: &Servers, client: &Value) -> Option<IpAddr> {
-    let ip = client["status"]["podIP"].as_str()?.parse().ok()?;
+    let ip = address(client)?;
     let leader = servers.ask(Method::GET, ip, "/v1/status/leader", "")?;
-    leader.as_str()?.rsplit_once(':')?.0.parse().ok()
+    Some(leader.as_str()?.parse::<SocketAddr>().ok()?.ip())
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
         let is_alive = |client: &Value| {
             members.as_array().into_iter().flatten().any(|member| {
                 member["Name"] == client["spec"]["nodeName"]
-                    && member["Addr"] == client["status"]["podIP"]
+                    && member["Addr"] == json!(address(client))
                     && member["Status"] == 1
             })
         };

@@ -3,6 +3,7 @@
 use crate::support::{Servers, Voter};
 use reqwest::Method;
 use serde_json::json;
+use std::net::SocketAddr;
 
 fn ids(voters: Vec<Voter>) -> Vec<String> {
     voters.into_iter().map(|voter| voter.id).collect()
@@ -51,7 +52,7 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     let last = servers.addresses()[2];
     servers.wait_for("the last server's leadership", || {
         let leader = servers.ask_any(Method::GET, "/v1/status/leader", "");
-        if leader == format!("{last}:8300") {
+        if leader == json!(SocketAddr::new(last, 8300)) {
             return true;
         }
         servers.ask(Method::POST, last, &transfer, "");

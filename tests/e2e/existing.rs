@@ -1,8 +1,7 @@
 //! Tests the steps of `docs/install.md`, which put convene into servers that already run.
 //! This test takes longest, so its module has a name that lets it start first.
 
-use crate::support::Servers;
-use serde_json::json;
+use crate::support::{Servers, address};
 use std::path::Path;
 
 /// Three servers as people write them. The tests find them by the label `component`.
@@ -69,8 +68,8 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     for (old, new) in before.iter().zip(&after) {
         let service = &servers.get(&format!("service {}", new.name))[0];
         assert_eq!(
-            (&old.name, &old.id, &json!(new.ip)),
-            (&new.name, &new.id, &service["spec"]["clusterIP"])
+            (&old.name, &old.id, Some(new.ip)),
+            (&new.name, &new.id, address(service))
         );
     }
     let writes = servers.under_writes(|| {

@@ -5,18 +5,22 @@ use crate::support::{Servers, Voter, Writes};
 use serde_json::json;
 use std::net::IpAddr;
 
-/// Returns an address that no machine has, from a range for documentation (RFC 5737). On each node,
-/// kube-proxy forwards the address to the server.
-fn external(network: &str, number: usize) -> IpAddr {
-    format!("{network}.{}", 10 + number).parse().unwrap()
+/// Returns an address that no machine has, in the family of `inside`, from a range for documentation
+/// (RFC 5737, RFC 3849). On each node, kube-proxy forwards the address to the server.
+fn external(inside: IpAddr, number: usize) -> IpAddr {
+    let network = match inside {
+        IpAddr::V4(_) => "198.51.100.",
+        IpAddr::V6(_) => "2001:db8:100::",
+    };
+    format!("{network}{}", 10 + number).parse().unwrap()
 }
 
 /// Writes the load balancers' addresses into the servers' Services, as a cloud provider's
 /// controller does.
-fn report_addresses(servers: &Servers, network: &str) {
+fn report_addresses(servers: &Servers, inside: IpAddr) {
     for number in 0..3 {
         let status =
-            json!({"status": {"loadBalancer": {"ingress": [{"ip": external(network, number)}]}}})
+            json!({"status": {"loadBalancer": {"ingress": [{"ip": external(inside, number)}]}}})
                 .to_string();
         let service = format!("consul-server-{number}");
         let patch = [
@@ -57,13 +61,13 @@ fn servers_move_to_outside_addresses() {
     servers.apply("server", json!([{"target": services, "patch": http}]));
     // The load balancers have no addresses yet, so the servers keep their old addresses.
     assert_eq!(servers.formed(3), inside);
-    report_addresses(&servers, "198.51.100");
+    report_addresses(&servers, inside[0].ip);
     let (writes, outside) = restart(&servers);
     writes.assert_steady();
     assert_eq!(
         ips(&outside),
         (0..3)
-            .map(|number| external("198.51.100", number))
+            .map(|number| external(inside[0].ip, number))
             .collect::<Vec<_>>()
     );
 }

@@ -1,7 +1,7 @@
 //! Tests that servers form a cluster with each component of `deploy/components`, and keep the
 //! cluster during a rollout.
 
-use crate::support::{SERVERS, Servers, Voter, Writes};
+use crate::support::{SERVERS, Servers, Voter, Writes, address};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
     let (servers, before) = Servers::formed_with(&[]);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
-        assert_eq!(service["spec"]["clusterIP"], json!(voter.ip));
+        assert_eq!(address(service), Some(voter.ip));
     }
     servers.wait_for("a marker that goes with the last volume", || {
         let marker = &servers.get("configmap consul-server-cluster")[0];
@@ -102,7 +102,7 @@ fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
     assert_eq!(ids(&after), ids(&before));
     let pods = servers.pods(SERVERS);
     for (voter, pod) in after.iter().zip(pods) {
-        assert_eq!(pod["status"]["podIP"], json!(voter.ip));
+        assert_eq!(address(&pod), Some(voter.ip));
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::support::{SERVERS, Servers, Voter};
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 
 /// Applies `deploy/recover` for one server. Returns the exit code, and the preconditions that do
 /// not hold.
@@ -144,7 +145,7 @@ fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     );
     assert_eq!(keys(&servers), json!(["after", "before"]));
 
-    let alone = json!([{"id": after[2].id, "address": format!("{}:8300", after[2].ip)}]);
+    let alone = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);
     let write = format!("echo '{alone}' >/consul/data/raft/peers.json");
     servers
         .try_kubectl(&[

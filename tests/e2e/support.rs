@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
@@ -348,28 +348,20 @@ impl Servers {
     /// Returns the addresses of the servers' own Services. If there are no such Services, returns
     /// the addresses of the Pods.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let address =
-            |object: &Value, field: &str, key: &str| object[field][key].as_str()?.parse().ok();
         let services = self.list::<Service>(SERVERS);
-        let services: Vec<IpAddr> = services
-            .iter()
-            .filter_map(|one| address(one, "spec", "clusterIP"))
-            .collect();
+        let services: Vec<IpAddr> = services.iter().filter_map(address).collect();
         if !services.is_empty() {
             return services;
         }
-        self.pods(SERVERS)
-            .iter()
-            .filter_map(|pod| address(pod, "status", "podIP"))
-            .collect()
+        self.pods(SERVERS).iter().filter_map(address).collect()
     }
 
     /// Sends a request to an agent. Returns `None` if the agent does not answer with success.
     pub fn ask(&self, method: Method, ip: IpAddr, path: &str, body: &str) -> Option<Value> {
         let base = if self.components.contains(&"secure") || self.components.contains(&"tls") {
-            format!("https://{ip}:8501")
+            format!("https://{}", SocketAddr::new(ip, 8501))
         } else {
-            format!("http://{ip}:8500")
+            format!("http://{}", SocketAddr::new(ip, 8500))
         };
         let request = self
             .client
@@ -400,7 +392,11 @@ impl Servers {
     /// Returns the status code of a GET request, or `None` if there is no answer. `IP` in the URL
     /// stands for the address.
     pub fn status(&self, ip: IpAddr, url: &str, token: Option<&str>) -> Option<u16> {
-        let mut request = self.client.get(url.replace("IP", &ip.to_string()));
+        let host = match ip {
+            IpAddr::V4(ip) => ip.to_string(),
+            IpAddr::V6(ip) => format!("[{ip}]"),
+        };
+        let mut request = self.client.get(url.replace("IP", &host));
         if let Some(token) = token {
             request = request.header("X-Consul-Token", token);
         }
@@ -431,12 +427,12 @@ impl Servers {
         let configuration =
             self.ask(Method::GET, ip, "/v1/operator/raft/configuration?stale", "")?;
         let voter = |server: &Value| {
-            let (ip, _) = server["Address"].as_str()?.rsplit_once(':')?;
+            let address: SocketAddr = server["Address"].as_str()?.parse().ok()?;
             let text = |key: &str| server[key].as_str().map(str::to_owned);
             Some(Voter {
                 name: text("Node")?,
                 id: text("ID")?,
-                ip: ip.parse().ok()?,
+                ip: address.ip(),
             })
         };
         let servers = configuration["Servers"]
@@ -538,18 +534,22 @@ impl Servers {
         self.until(what, || step().map_err(|error| eprintln!("{error}")).ok())
     }
 
-    /// Waits until `convene doctor` ends with 0. It also names what lasts only for a moment, such as
-    /// an election.
+    /// Waits until `convene doctor` has no finding. It also names what lasts only for a moment, such
+    /// as an election. `WritesFail` does not count: it is a fault of some versions of Consul.
     #[track_caller]
     pub fn assert_no_findings(&self, token: &str) {
         self.until("an examination without findings", || {
             let output = Command::new(env!("CARGO_BIN_EXE_convene"))
-                .args(["doctor", "--namespace", &self.namespace])
+                .args(["doctor", "--output=json", "--namespace", &self.namespace])
                 .env("CONSUL_HTTP_TOKEN", token)
                 .output()
                 .unwrap();
-            eprintln!("{}", String::from_utf8_lossy(&output.stdout));
-            output.status.success().then_some(())
+            let report: Value = serde_json::from_slice(&output.stdout).ok()?;
+            eprintln!("{:#}", report["findings"]);
+            let findings = report["findings"].as_array()?;
+            assert_eq!(output.status.success(), findings.is_empty());
+            let mut reasons = findings.iter().map(|finding| &finding["reason"]);
+            reasons.all(|reason| reason == "WritesFail").then_some(())
         });
     }
 
@@ -608,6 +608,21 @@ impl Writes {
         // tenth of this time.
         assert!(self.pause < Duration::from_secs(3));
     }
+}
+
+/// Returns the address of a Pod or a Service in the family that convene uses: IPv4, if there is one.
+pub fn address(object: &Value) -> Option<IpAddr> {
+    addresses(object).into_iter().min()
+}
+
+/// Returns the addresses of a Pod or a Service, one for each IP family.
+pub fn addresses(object: &Value) -> Vec<IpAddr> {
+    let all = |list: &Value| list.as_array().cloned().unwrap_or_default().into_iter();
+    let of_pod = all(&object["status"]["podIPs"]).map(|mut entry| entry["ip"].take());
+    of_pod
+        .chain(all(&object["spec"]["clusterIPs"]))
+        .filter_map(|ip| ip.as_str()?.parse().ok())
+        .collect()
 }
 
 /// Returns whether a Pod is Ready and is not being deleted.

@@ -20,6 +20,7 @@ mod discover;
 mod doctor;
 mod documentation;
 mod entrypoint;
+mod families;
 mod init;
 mod inject;
 mod install;

@@ -250,7 +250,7 @@ reasons! {
     /// To do: Repair the Kubernetes API or DNS. Until then, the server keeps its last address.
     ServiceUnknown => Unavailable,
     /// The server cannot be reached through its own Service. To do: Compare the Service with
-    /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`.
+    /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`, `ipFamilyPolicy`.
     ServiceUnreachable => Unavailable,
     /// Nothing has answered at a server's address for three seconds. So the leader marked the server
     /// as not ready: see [a node dies](../how-it-works.md#a-node-dies). To do: Repair the server's

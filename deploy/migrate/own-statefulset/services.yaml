@@ -8,12 +8,13 @@ spec:
   ports: [{name: http, port: 8500}]
 ---
 # Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced.
+# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
 apiVersion: v1
 kind: Service
 metadata:
   name: consul-0
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-0, convene.dev/reachable: "true"}
   ports:
@@ -27,6 +28,7 @@ kind: Service
 metadata:
   name: consul-1
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-1, convene.dev/reachable: "true"}
   ports:
@@ -40,6 +42,7 @@ kind: Service
 metadata:
   name: consul-2
 spec:
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-2, convene.dev/reachable: "true"}
   ports:

@@ -217,7 +217,7 @@ pub async fn service_addresses(
             config,
             found
                 .into_iter()
-                .filter(|ip| !config.pod_ips.contains(ip))
+                .filter(|ip| !config.pod_ips.contains(ip) && config.second_ip != Some(*ip))
                 .collect(),
         ),
         problem: None,
@@ -237,10 +237,9 @@ pub async fn service_by_api(
     Ok(service)
 }
 
-/// Sorts addresses, so that those of the Pod's own IP family come first.
+/// Sorts addresses, so that those of the agent's IP family come first.
 fn by_family(config: &Config, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-    let v4 = config.pod_ips.iter().any(IpAddr::is_ipv4);
-    addresses.sort_by_key(|ip| ip.is_ipv4() != v4);
+    addresses.sort_by_key(|ip| ip.is_ipv6() != config.uses_ipv6());
     addresses
 }
 

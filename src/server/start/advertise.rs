@@ -6,6 +6,7 @@ use crate::settings::{Advertise, Config};
 use crate::volume::State;
 use convene_kubernetes::Kube;
 use convene_report::{Failure, Reason};
+use futures_util::future::join_all;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
@@ -78,6 +79,15 @@ pub async fn find(
     let Some(ip) = service.first().copied() else {
         return Ok(of_pod(config, service));
     };
+    if ip.is_ipv6() != config.uses_ipv6() && before != Some(ip) {
+        warn!(
+            reason = %Reason::ServiceUnreachable, %ip,
+            "the Service {0} has no address of the IP family that this server uses: advertising the \
+             Pod's address instead. Set ipFamilyPolicy: PreferDualStack in that Service",
+            config.pod_name
+        );
+        return Ok(of_pod(config, service));
+    }
     if config.overrides.get("advertise_addr").is_some() {
         warn!(
             reason = %Reason::SettingOverridden, setting = "advertise_addr",
@@ -126,6 +136,16 @@ pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Address {
     }
 }
 
+/// Chooses the address of a client. Consul finds an IPv4 address itself, but of IPv6 only a public
+/// one.
+pub fn of_client(config: &Config) -> Address {
+    let must_tell = config.uses_ipv6() && config.advertise == Advertise::Auto;
+    Address {
+        ip: config.pod_ips.first().copied().filter(|_| must_tell),
+        ..Address::default()
+    }
+}
+
 /// Connects to the server port at `ip` once, and returns whether convene's greeting comes back.
 async fn is_greeted_at(config: &Config, ip: IpAddr) -> bool {
     match TcpStream::connect((ip, config.server_port)).await {
@@ -148,27 +168,32 @@ async fn reaches_itself(config: &Config, ip: IpAddr, limit: Duration) -> bool {
 }
 
 /// Tells other servers that this one is being prepared, and whether it has data. Listens only at
-/// one address, since other processes may use the same port at this host's other addresses.
+/// its own addresses, since other processes may use the same port at this host's other ones.
 pub async fn greet(config: &Config, has_data: bool) -> Infallible {
-    let Some(own) = config.advertise.given().or(config
-        .pod_ips
-        .iter()
-        .min_by_key(|ip| ip.is_ipv6())
-        .copied())
-    else {
-        return pending().await;
-    };
-    let Ok(listener) = TcpListener::bind((own, config.server_port)).await else {
-        return pending().await;
-    };
     let text = if has_data {
         GREETING.to_owned()
     } else {
         format!("{EMPTY_GREETING}{}\n", config.node_name)
     };
-    loop {
-        if let Ok((mut stream, _)) = listener.accept().await {
-            let _ = stream.write_all(text.as_bytes()).await;
+    let addresses = match config.advertise.given() {
+        Some(given) => vec![given],
+        None => config
+            .pod_ips
+            .iter()
+            .copied()
+            .chain(config.second_ip)
+            .collect(),
+    };
+    let greetings = addresses.into_iter().map(async |ip| {
+        let Ok(listener) = TcpListener::bind((ip, config.server_port)).await else {
+            return;
+        };
+        loop {
+            if let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.write_all(text.as_bytes()).await;
+            }
         }
-    }
+    });
+    join_all(greetings).await;
+    pending().await
 }

@@ -9,7 +9,6 @@ use crate::settings::{Config, Role};
 use convene_network::dns::Host;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// How often the agent tries to join a cluster. With Consul's default of 30 s, new clusters form
 /// slowly.
@@ -67,8 +66,8 @@ pub fn render(
     if config.role == Role::Server && !config.left_to_consul && !is_set("retry_max") {
         set_default("retry_interval", json!(RETRY_INTERVAL));
     }
-    // Consul's default, 0.0.0.0, listens on IPv4 only.
-    if !config.pod_ips.is_empty() && config.pod_ips.iter().all(IpAddr::is_ipv6) {
+    // With Consul's default, 0.0.0.0, it looks for an IPv4 address.
+    if config.uses_ipv6() {
         set_default("bind_addr", json!("::"));
     }
     if config.role == Role::Client && config.namespace.is_some() {

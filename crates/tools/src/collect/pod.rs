@@ -4,9 +4,11 @@ use crate::cluster::{PodState, Server};
 use crate::zones::ZONE;
 use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet};
 use convene_report::Reason;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// How long a new Pod may wait for a node, for example while its volume is created.
 const SCHEDULING: SignedDuration = SignedDuration::from_secs(15);
@@ -54,15 +56,18 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
     server.revision = revision(pod).map(str::to_owned);
     server.addresses = addresses(pod);
     let service = server.service.get().and_then(Option::as_ref);
-    server.addresses.extend(service.and_then(|service| {
-        service
-            .spec
-            .as_ref()?
-            .cluster_ip
-            .as_ref()?
-            .parse::<std::net::IpAddr>()
-            .ok()
-    }));
+    server
+        .addresses
+        .extend(service.into_iter().flat_map(cluster_ips));
+}
+
+/// Returns a Service's addresses, one for each of its IP families.
+fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
+    let ips = service.spec.iter().flat_map(|spec| {
+        let all = spec.cluster_ips.iter().flatten();
+        all.chain(&spec.cluster_ip)
+    });
+    ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
 /// Notes that a container only waits for the kubelet, if a rescue has ended its agent. `noted` is

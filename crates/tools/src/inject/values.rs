@@ -63,7 +63,12 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
         remove(object, "rules");
     }
     if wanted["kind"] == "Service" {
-        for field in ["publishNotReadyAddresses", "selector", "ports"] {
+        for field in [
+            "ipFamilyPolicy",
+            "publishNotReadyAddresses",
+            "selector",
+            "ports",
+        ] {
             set(within(object, &["spec"]), field, &wanted["spec"][field]);
         }
     }

@@ -1,0 +1,57 @@
+//! Tests which IP family an agent uses.
+
+use crate::init::init;
+use crate::run::{agent, fake};
+use crate::support::kubernetes::Kubernetes;
+use crate::support::server::new_ip;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+
+#[test]
+fn a_client_advertises_its_pod_if_that_has_only_ipv6() {
+    for (pod_ips, flag, advertise, bind) in [
+        ("fd00::5", None, json!("fd00::5"), json!("::")),
+        ("fd00::5", Some("-bind=[::]"), json!("fd00::5"), Value::Null),
+        // The user's address stays in force.
+        (
+            "fd00::5",
+            Some("-advertise=fd00::9"),
+            Value::Null,
+            json!("::"),
+        ),
+        // Consul finds an IPv4 address itself.
+        ("fd00::5,10.0.0.5", None, Value::Null, Value::Null),
+        ("10.0.0.5", None, Value::Null, Value::Null),
+    ] {
+        let mut client = fake("");
+        client.in_namespace("demo").set("POD_IPS", pod_ips);
+        let mut command = agent(&client);
+        command.retain(|word| word != "-server");
+        command.extend(flag.map(str::to_owned));
+        assert_eq!(init(&mut client, &[], &command), 0);
+        let rendered = client.rendered();
+        let found = (&rendered["advertise_addr"], &rendered["bind_addr"]);
+        assert_eq!(found, (&advertise, &bind), "{pod_ips} {flag:?}");
+    }
+}
+
+#[test]
+fn a_server_advertises_its_service_only_in_the_family_of_its_pod() {
+    for has_ipv4 in [true, false] {
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        let mut server = fake("");
+        kubernetes.stateful_set("consul-server", &[server.ip]);
+        // In these tests, a Service has the address of its Pod.
+        let mut ips = vec!["fd00:96::7".to_owned()];
+        ips.extend(has_ipv4.then(|| server.ip.to_string()));
+        let service = json!({"spec": {"clusterIPs": ips}});
+        kubernetes.apply("services/consul-server-0", service);
+        server.in_kubernetes(&kubernetes);
+        let command = agent(&server);
+        assert_eq!(init(&mut server, &[], &command), 0);
+        assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+        assert_eq!(server.json("convene/state.json")["outlives_pod"], has_ipv4);
+        let warnings = server.count_naming("ServiceUnreachable", "ipFamilyPolicy");
+        assert_eq!(warnings, usize::from(!has_ipv4));
+    }
+}
