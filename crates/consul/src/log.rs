@@ -19,6 +19,8 @@ pub enum Logged {
     CertificateRejected,
     /// A candidate could not connect to another server.
     VoteNotDelivered,
+    /// A server cannot pass a request on, since its table of servers lacks the leader.
+    LeaderNotTracked,
     NoSpace,
     /// The agent may not open a file.
     FileForbidden,
@@ -56,6 +58,7 @@ impl Logged {
             ],
             // A kernel accepts connections under any load, so only a failed dial says something.
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
+            Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
             // Go writes the errors of the system in this way. A refusal by ACLs continues with a
             // colon and the token, and has no path.

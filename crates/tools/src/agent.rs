@@ -5,6 +5,7 @@ pub mod settings;
 pub mod stored;
 
 use crate::agent::remote::Remote;
+use convene_consul::log::Logged;
 use convene_consul::rpc::{Connection, LogEnd, known_end};
 use convene_consul::{AgentSelf, CaRoots, Error, Member, RaftConfiguration, RaftServer};
 use reqwest::Method;
@@ -31,6 +32,8 @@ pub struct Agent {
     pub commits: Option<bool>,
     /// Whether ACLs refuse a write.
     pub is_denied: bool,
+    /// Whether a write fails since the server's table of servers lacks the leader.
+    pub is_leader_untracked: bool,
     pub log_end: Option<LogEnd>,
     pub cluster_id: Option<String>,
     pub raft: Option<Vec<RaftServer>>,
@@ -148,6 +151,7 @@ impl Agent {
             leader,
             peers,
             commits,
+            is_leader_untracked: is_leader_untracked(&written),
             is_denied: written.is_err_and(|error| error.is_denied()),
             log_end: described.as_ref().and_then(|agent| {
                 known_end((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
@@ -252,6 +256,10 @@ fn commits(written: &Result<bool, Error>) -> Option<bool> {
     }
 }
 
+fn is_leader_untracked(written: &Result<bool, Error>) -> bool {
+    matches!(written, Err(Error::Status { message, .. }) if Logged::LeaderNotTracked.is_in(message))
+}
+
 async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
     if !has_data {
         return None;
@@ -307,12 +315,15 @@ fn why_withheld(error: &Error, has_leader: bool) -> String {
 mod tests {
     use super::*;
 
+    const UNTRACKED: &str = "Raft leader not found in server lookup mapping";
+
     #[test]
     fn only_an_answer_of_the_leader_says_that_writes_are_committed() {
         for (status, message, expected) in [
             (403, "Permission denied", Some(true)),
             (500, "No cluster leader", Some(false)),
             (500, "timed out enqueuing operation", None),
+            (500, UNTRACKED, None),
             (429, "", None),
         ] {
             let error = Error::Status {
@@ -320,7 +331,9 @@ mod tests {
                 status,
                 message: message.to_owned(),
             };
-            assert_eq!(commits(&Err(error)), expected, "{status} {message}");
+            let written = Err(error);
+            assert_eq!(commits(&written), expected, "{status} {message}");
+            assert_eq!(is_leader_untracked(&written), message == UNTRACKED);
         }
     }
 

@@ -11,6 +11,7 @@ mod crashes;
 mod diagnosis;
 mod exposure;
 mod fixes;
+mod foreign;
 mod logged;
 mod logs;
 mod manifests;

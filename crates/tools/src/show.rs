@@ -67,7 +67,11 @@ fn headline(view: &ClusterView) -> (Style, String) {
                 None => "unknown how many may fail".to_owned(),
             };
             let (leader, all) = (leader(view), view.servers.len());
-            let text = format!("{leader} leads   {voting} of {all} vote   {spare}");
+            let votes = match view.raft_peers() {
+                Some(peers) if peers > all => format!("{voting} of {peers} Raft peers vote here"),
+                _ => format!("{voting} of {all} vote"),
+            };
+            let text = format!("{leader} leads   {votes}   {spare}");
             (GREEN, format!("Consul accepts writes   {text}"))
         }
         Writes::Refused => {
@@ -234,6 +238,7 @@ pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
         "accepts_writes": (view.writes() != Writes::Unknown).then(|| view.accepts_writes()),
         "leader": view.leader().map(|leader| &leader.name),
         "may_fail": view.may_fail(),
+        "raft_peers": view.raft_peers(),
         "servers": servers.collect::<Vec<_>>(),
         "warnings": warnings.collect::<Vec<_>>(),
     })

@@ -3,7 +3,7 @@
 
 use super::known::Known;
 use crate::agent::settings::data_dir_of_hcl;
-use convene_consul::agent_config::DEFAULT_DATA_DIR;
+use convene_consul::agent_config::{DEFAULT_DATA_DIR, SERVER_PORT};
 use convene_kubernetes::pod::TEMPORARY_VOLUMES;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -17,6 +17,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use serde_json::json;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -59,9 +60,9 @@ impl Objects {
         let mut stateful_set = object.spec.unwrap_or_default();
         stateful_set.service_name.take_if(|name| name.is_empty());
         let pod_spec = stateful_set.template.spec.clone().unwrap_or_default();
-        let containers = &pod_spec.containers;
-        let consul = containers.iter().find(|one| runs_consul(one));
-        let mut container = consul.or(containers.first()).cloned().unwrap_or_default();
+        let templates = stateful_set.volume_claim_templates.iter().flatten();
+        let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
+        let mut container = consul_container(&pod_spec, &claims);
         if words(&container).is_empty() && has_consuls_image(&container) {
             container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
         }
@@ -218,6 +219,31 @@ pub fn own_claim(volume: &Volume, server: &str) -> Option<String> {
 pub fn words(container: &Container) -> String {
     let words = container.command.iter().chain(&container.args).flatten();
     words.map(String::as_str).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the container of the agent. A sidecar can have Consul's image too, for example to save
+/// snapshots. `claims` are the names of the StatefulSet's claim templates.
+pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
+    let best = (pod.containers.iter())
+        .filter(|container| runs_consul(container))
+        .min_by_key(|container| Reverse(signs_of_agent(container, claims)));
+    best.or(pod.containers.first()).cloned().unwrap_or_default()
+}
+
+fn signs_of_agent(container: &Container, claims: &[String]) -> usize {
+    let words = words(container);
+    let starts_agent =
+        words.split_whitespace().any(|word| word == "agent") && !words.contains("snapshot agent");
+    let mut mounts = container.volume_mounts.iter().flatten();
+    let mut ports = container.ports.iter().flatten();
+    let signs = [
+        // Without a command, the image starts an agent.
+        starts_agent || words.is_empty(),
+        mounts.any(|mount| claims.contains(&mount.name) || mount.mount_path == DEFAULT_DATA_DIR),
+        ports.any(|port| port.container_port == i32::from(SERVER_PORT)),
+        container.name == "consul",
+    ];
+    signs.into_iter().filter(|sign| *sign).count()
 }
 
 pub fn runs_consul(container: &Container) -> bool {

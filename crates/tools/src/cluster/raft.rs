@@ -134,6 +134,27 @@ impl ClusterView {
             .collect()
     }
 
+    /// Returns the addresses of the Raft peers that are not servers of this StatefulSet. Names do
+    /// not count, since the servers of two clusters often have the same ones.
+    pub fn peers_elsewhere(&self) -> BTreeSet<IpAddr> {
+        let Some((_, agent)) = self.best() else {
+            return BTreeSet::new();
+        };
+        let mut addresses: BTreeSet<_> = agent.peers.iter().map(SocketAddr::ip).collect();
+        for server in self.all() {
+            let mut raft = agent.raft.iter().flatten();
+            let listed = raft.find(|peer| Some(&peer.id) == server.node_id.as_ref());
+            let listed = listed.and_then(|peer| peer.ip());
+            addresses.retain(|ip| !server.addresses.contains(ip) && Some(*ip) != listed);
+        }
+        addresses
+    }
+
+    /// Returns how many Raft peers the cluster has, wherever they run.
+    pub fn raft_peers(&self) -> Option<usize> {
+        Some(self.best()?.1.peers.len())
+    }
+
     /// Returns the voters that a server lists. If ACLs hide who votes, these are all its Raft
     /// peers.
     pub fn voters_of(&self, server: &Server) -> Vec<Voter> {
@@ -230,6 +251,9 @@ impl ClusterView {
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Leader => "leads",
+            RaftRole::Voter if server.is_leader_untracked() => {
+                "votes, but answers requests with the status 500"
+            }
             RaftRole::Voter => "votes",
             RaftRole::NonVoter => "does not vote",
             RaftRole::NoLeader => "sees no leader",

@@ -184,6 +184,10 @@ impl Server {
         self.agent.get().is_some_and(|agent| agent.leader.is_some())
     }
 
+    pub fn is_leader_untracked(&self) -> bool {
+        (self.agent.get()).is_some_and(|agent| agent.is_leader_untracked)
+    }
+
     pub fn log_end(&self) -> Option<LogEnd> {
         self.agent.get()?.log_end
     }
@@ -215,6 +219,13 @@ impl Server {
 
     pub fn has_logged(&self, kind: Logged) -> bool {
         self.unsolved().iter().any(|line| kind.is_in(&line.text))
+    }
+
+    /// Whether this server sees another one alive in gossip, at its present address.
+    pub fn knows(&self, other: &Self) -> Option<bool> {
+        let address = other.agent.get().and(other.addresses.first())?.to_string();
+        let mut members = self.agent.get()?.members.as_ref()?.iter();
+        Some(members.any(|member| member.is_alive() && member.addr == address))
     }
 
     /// Returns a tag that the server has in gossip.

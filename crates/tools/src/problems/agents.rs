@@ -67,6 +67,36 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details.join("\n"), fix))
 }
 
+pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
+    let leader = view.leader()?;
+    // After its start, a server can hear from the leader before gossip has introduced them.
+    let servers: Vec<_> = (view.servers.iter())
+        .filter(|server| server.is_leader_untracked())
+        .filter(|server| server.started.is_none_or(|time| !view.is_recent(time)))
+        .collect();
+    servers.first()?;
+    let objects: Vec<_> = (servers.iter())
+        .map(|server| format!("pod/{}", server.name))
+        .collect();
+    let is_apart = |server: &&Server| server.knows(leader) == Some(false);
+    let (details, fix) = if servers.iter().any(is_apart) {
+        (
+            format!("gossip does not have {} at its address", leader.name),
+            view.rescue_command(),
+        )
+    } else {
+        (
+            format!(
+                "Consul before 2.0.1 forgets a server that has got the address of a failed one, \
+                 here {}. Only a restart helps",
+                leader.name
+            ),
+            view.delete_pods_of(&servers),
+        )
+    };
+    Some(Finding::new(objects.join(" "), details, fix))
+}
+
 pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     // A new cluster needs some time until all servers run and have found each other.

@@ -2,7 +2,8 @@
 
 use super::check::Finding;
 use super::fixes::{IN_MANIFEST, commented_out};
-use super::setup::Setup;
+use super::services::keep_addresses;
+use super::setup::{Setup, lacks_token};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{is_temporary, words};
 use crate::kubectl::quoted;
@@ -108,16 +109,24 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
         .min_ready_seconds
         .unwrap_or_default()
         >= VOTES_AFTER_S;
+    // A server with its own Service keeps its vote when it restarts.
+    let is_blind = lacks_token(view) && !keep_addresses(view);
     // With convene, an early restart is no risk: the next server waits until the previous one votes
     // again, whatever the probe says.
-    if tells_vote || waits || view.has_marker != Some(false) || !has_quorum(view) {
+    let is_guarded = tells_vote || view.has_marker != Some(false);
+    if waits || is_guarded && !is_blind || !has_quorum(view) {
         return None;
     }
     let fix = view.patch(
         &view.object(),
         &json!({"spec": {"minReadySeconds": VOTES_AFTER_S}}),
     );
-    Some(view.finding("", fix))
+    let details = if is_blind {
+        "with ACLs and without a token for convene, a server is ready before it votes"
+    } else {
+        ""
+    };
+    Some(view.finding(details, fix))
 }
 
 pub fn probe_port(view: &ClusterView) -> Option<Finding> {

@@ -1,15 +1,19 @@
 //! How a StatefulSet uses convene, and checks of that.
 
 use super::check::Finding;
+use super::fixes::commented_out;
 use crate::cluster::objects::{Objects, image, words};
 use crate::cluster::{ClusterView, Settings};
 use convene_consul::agent_config::parse_bool;
 use convene_consul::entrypoint::ignored_in;
 use k8s_openapi::api::core::v1::Container;
+use serde_json::{Map, json};
 use std::path::Path;
 
 /// The variables from which convene takes its token.
 const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
+/// The name that a fix gives to the Secret with that token, and to its volume.
+const TOKEN_SECRET: &str = "convene-token";
 
 /// How convene starts the servers, as far as the manifest shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,20 +195,23 @@ pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
     is_set.then(|| view.finding("", fix))
 }
 
-pub fn token_missing(view: &ClusterView) -> Option<Finding> {
+/// Whether Consul has ACLs, and convene is known to have no token.
+pub fn lacks_token(view: &ClusterView) -> bool {
     let (objects, container) = (&view.objects, &view.objects.container);
     // In HashiCorp's chart, convene reads the chart's own token.
-    if Setup::of(objects) == Setup::Plain || view.is_hashicorps_chart() || view.servers.len() < 2 {
-        return None;
+    if Setup::of(objects) == Setup::Plain || view.is_hashicorps_chart() {
+        return false;
     }
-    view.agents().find(|(server, agent)| {
+    let needs_token = view.agents().any(|(server, agent)| {
         let denies = agent
             .tuning
             .as_ref()
             .map_or(agent.is_denied, |tuning| !tuning.is_open);
         denies && !server.settings.has_default_token
-    })?;
-    let inherited = inherited(view)?;
+    });
+    let Some(inherited) = inherited(view) else {
+        return false;
+    };
     let scripts = format!(
         "{} {}",
         words(container),
@@ -215,18 +222,54 @@ pub fn token_missing(view: &ClusterView) -> Option<Finding> {
             || inherited.iter().any(|other| other == name)
             || scripts.contains(name)
     });
-    let details = "without operator:write, a leader cannot transfer its leadership and so leaves \
-                   last, and convene cannot remove the Raft peer of a lost server\n\
-                   without operator:read, convene cannot see whether a server votes\n\
-                   without agent:write, convene cannot make a server join the others again";
-    let containers = match init_container(objects) {
-        Some(init) => format!("the containers {} and {}", container.name, init.name),
-        None => format!("the container {}", container.name),
+    needs_token && !has_token
+}
+
+pub fn token_missing(view: &ClusterView) -> Option<Finding> {
+    if !lacks_token(view) || view.servers.len() < 2 {
+        return None;
+    }
+    let mut details = "without operator:write, a leader cannot transfer its leadership and so \
+                       leaves last, and convene cannot remove the Raft peer of a lost server\n\
+                       without operator:read, convene cannot see whether a server votes\n\
+                       without agent:write, convene cannot make a server join the others again"
+        .to_owned();
+    let mut fix = give_token(view);
+    if Setup::of(&view.objects).ends_early() {
+        details += "\nwithout agent:write, a server leaves by SIGINT. That leave can break off, and \
+                    after init or run --exec, no convene runs that completes it. A scale-down can \
+                    then end without a leader";
+        fix += "\n# without a token, convene run completes a leave: start the agent as in \
+                deploy/examples/entrypoint-dns.yaml";
+    }
+    Some(view.finding(details, fix))
+}
+
+/// Returns the commands after which each container with convene reads a token from a Secret.
+fn give_token(view: &ClusterView) -> String {
+    let with_token = |container: &Container| {
+        json!([{
+            "name": container.name,
+            "env": [{"name": "CONSUL_HTTP_TOKEN_FILE", "value": format!("/{TOKEN_SECRET}/token")}],
+            "volumeMounts": [
+                {"name": TOKEN_SECRET, "mountPath": format!("/{TOKEN_SECRET}"), "readOnly": true},
+            ],
+        }])
     };
-    let fix = format!(
-        "create a token with the rules of deploy/policies/server.hcl, for the names of your \
-         servers. Keep it in a Secret, and set CONSUL_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN in \
-         {containers}: docs/how-it-works.md#tokens"
-    );
-    (!has_token).then(|| view.finding(details, fix))
+    let mut spec = Map::new();
+    spec.insert("containers".into(), with_token(&view.objects.container));
+    if let Some(init) = init_container(&view.objects) {
+        spec.insert("initContainers".into(), with_token(init));
+    }
+    let volume = json!({"name": TOKEN_SECRET, "secret": {"secretName": TOKEN_SECRET}});
+    spec.insert("volumes".into(), json!([volume]));
+    let patch = view.patch_pods(&json!({ "spec": spec }));
+    format!(
+        "# first create a token with the rules of deploy/policies/server.hcl, for the names of your \
+         servers, and write it into the file token: docs/how-it-works.md#tokens\n{}\n{}",
+        view.kubectl(&format!(
+            "create secret generic {TOKEN_SECRET} --from-file=token"
+        )),
+        commented_out(&format!("# only when this Secret exists\n{patch}"))
+    )
 }

@@ -2,8 +2,8 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    Problem, agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods,
-    services, setup, zones,
+    Problem, agents, applications, backups, crashes, diagnosis, exposure, foreign, logs, manifests,
+    pods, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -25,6 +25,9 @@ macro_rules! checks {
 checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
+    ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
+        "Servers of another cluster are Raft peers of this one, so one cluster can overwrite the \
+         data of the other.";
     DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
         "A server's disk is full, so it can neither vote nor save a write.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
@@ -41,6 +44,9 @@ checks! {
         "The volumes of several servers belong to one node, but the servers may not share a node.";
     DataDiverged Error Cause [Agents] diagnosis::data_diverged,
         "A server has data that the leader lacks. This happens if old disks return after a recovery.";
+    LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
+        "A server follows the leader, but answers requests with the status 500: \"Raft leader not \
+         found in server lookup mapping\".";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "So few voters answer that they cannot elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,

@@ -341,6 +341,20 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| agent(view, 2).cluster_id = None,
     ),
     (
+        "ForeignServers",
+        |view| by_hand::merge_with(view, "statefulset", "-retry-join=consul"),
+        // The other servers are meant to join these.
+        |view| by_hand::merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
+    ),
+    (
+        "LeaderNotTracked",
+        |view| agent(view, 2).is_leader_untracked = true,
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            view.servers[2].started = JUST_NOW.parse().ok();
+        },
+    ),
+    (
         "QuorumLost",
         |view| {
             lose_leader(view);
@@ -1209,6 +1223,17 @@ const FIXES: &[(Change, &str)] = &[
     (|view| log(view, &refused("10.244.0.2")), RESCUE),
     (lose_leader, RESCUE),
     (
+        |view| agent(view, 2).is_leader_untracked = true,
+        "delete pod consul-server-2",
+    ),
+    (
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            agent(view, 2).members.as_mut().unwrap().remove(0);
+        },
+        RESCUE,
+    ),
+    (
         |view| {
             lose_leader(view);
             down(view, 1);
@@ -2048,5 +2073,29 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
         );
         let fix = findings(&view).remove(0).1.fix;
         assert_eq!(fix.contains("--replicas=2"), reduces, "{fix}");
+    }
+}
+
+#[test]
+fn a_sidecar_with_consuls_image_is_not_taken_for_the_agent() {
+    let image = "hashicorp/consul:1.22.6";
+    let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+    for sidecar in ["consul snapshot save backup", "consul snapshot agent"] {
+        for mut main in [
+            json!({"args": ["agent", "-server"]}),
+            json!({"command": ["/scripts/start.sh"], "volumeMounts": mounts}),
+            json!({}),
+        ] {
+            merge(&mut main, &json!({"name": "main", "image": image}));
+            let sidecar = json!({"name": "backup", "image": image, "args": ["sh", "-c", sidecar]});
+            for containers in [[&sidecar, &main], [&main, &sidecar]] {
+                let spec = json!({
+                    "selector": {}, "template": {"spec": {"containers": containers}},
+                    "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+                });
+                let view = view_of(typed(json!({ "spec": spec })));
+                assert_eq!(view.objects.container.name, "main", "{containers:?}");
+            }
+        }
     }
 }

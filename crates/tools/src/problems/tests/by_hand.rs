@@ -1,7 +1,11 @@
 //! Tries the checks on the manifests of `deploy/examples`, and on what people change in them.
 
-use super::{acls, agents, disk, findings, manifests, reasons, running, set_variable, typed};
+use super::{
+    acls, address, agents, disk, findings, known, manifests, reasons, running, set_variable, typed,
+};
 use crate::cluster::ClusterView;
+use crate::problems::examine;
+use crate::show;
 use serde_json::{Value, json};
 
 const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
@@ -147,7 +151,7 @@ fn a_service_for_applications_gives_plain_consul_no_address() {
     for server in &mut view.servers {
         let selector = json!({"statefulset.kubernetes.io/pod-name": server.name});
         let service = typed(json!({"spec": {"selector": selector}}));
-        *super::known(&mut server.service) = Some(service);
+        *known(&mut server.service) = Some(service);
     }
     assert_eq!(reasons(&view), ["ServerAddress"]);
 }
@@ -237,4 +241,79 @@ fn a_missing_token_is_found_with_and_without_the_persons_token() {
             assert_eq!(found, is_found, "case {number}");
         }
     }
+}
+
+#[test]
+fn without_a_token_a_rollout_needs_min_ready_seconds() {
+    for manifest in [RUN, INIT] {
+        let mut view = example(manifest, &[]);
+        acls(&mut view);
+        assert_eq!(reasons(&view), ["TokenMissing", "ReadinessProbe"]);
+        assert!(findings(&view)[1].1.fix.contains(r#""minReadySeconds":30"#));
+        view.objects.stateful_set.min_ready_seconds = Some(30);
+        assert_eq!(reasons(&view), ["TokenMissing"]);
+    }
+}
+
+#[test]
+fn the_fix_for_a_token_patches_each_container_and_offers_run_where_convene_ends_early() {
+    let exec = [EXEC, BY_COMMAND, HOOK];
+    for (manifest, changes, containers, offers_run) in [
+        (RUN, &[][..], 1, false),
+        (RUN, &exec, 1, true),
+        (INIT, &[], 2, true),
+    ] {
+        let mut view = example(manifest, changes);
+        acls(&mut view);
+        let fix = findings(&view).remove(0).1.fix;
+        let patch = fix.split('\'').nth(1).unwrap();
+        assert_eq!(patch.matches("CONSUL_HTTP_TOKEN_FILE").count(), containers);
+        assert_eq!(fix.contains("entrypoint-dns.yaml"), offers_run, "{fix}");
+    }
+}
+
+/// Three Pods of the namespace `other` become Raft peers. These servers have `--discover=own`, and
+/// the other ones have `flag`.
+pub(super) fn merge_with(view: &mut ClusterView, own: &str, flag: &str) {
+    set_variable(view, "CONVENE_DISCOVER", own);
+    for number in 10..13 {
+        agents(view).for_each(|agent| agent.peers.push(address(number)));
+        let container = json!({"name": "consul", "args": ["consul", "agent", flag]});
+        known(&mut view.objects.all_pods).push(typed(json!({
+            "metadata": {"name": format!("consul-{number}"), "namespace": "other"},
+            "spec": {"containers": [container], "subdomain": "consul"},
+            "status": {"podIPs": [{"ip": address(number).ip()}]},
+        })));
+    }
+}
+
+#[test]
+fn raft_peers_are_foreign_only_if_no_manifest_looks_for_them() {
+    for (own, flag, is_foreign) in [
+        ("dns:consul", "--discover=dns:consul", true),
+        ("k8s:app=consul", "-retry-join=consul-0.consul", true),
+        ("statefulset", "-retry-join=consul.other.svc:8301", true),
+        ("dns:consul.other", "-retry-join=consul", false),
+        ("dns:consul", "-retry-join=consul-0.consul.default", false),
+        ("dns:consul", "-retry-join=10.0.0.1", false),
+        ("dns:consul", "-retry-join=consul.example.org", false),
+        ("dns:consul", "-retry-join=$JOIN", false),
+        ("dns:consul", "-retry-join=provider=k8s", false),
+        ("dns:consul", "-config-dir=/config", false),
+    ] {
+        let mut view = super::deploy_server(3);
+        merge_with(&mut view, own, flag);
+        let found = reasons(&view).contains(&"ForeignServers");
+        assert_eq!(found, is_foreign, "{own} {flag}");
+        assert_eq!(show::picture_json(&view, &examine(&view))["raft_peers"], 6);
+        assert!(show::picture(&view).contains("3 of 6"));
+    }
+    let mut view = super::deploy_server(3);
+    merge_with(&mut view, "statefulset", "-retry-join=consul");
+    for pod in known(&mut view.objects.all_pods) {
+        pod.metadata.namespace = Some("default".to_owned());
+    }
+    assert_eq!(reasons(&view), [""; 0], "a second StatefulSet");
+    known(&mut view.objects.all_pods).clear();
+    assert_eq!(reasons(&view), [""; 0], "machines");
 }

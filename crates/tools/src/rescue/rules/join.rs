@@ -16,7 +16,7 @@ pub fn join(situation: &Situation) -> Advice {
         .servers
         .iter()
         .filter(|server| server.name != hub.name && may_join(situation, server))
-        .filter(|server| knows(server, hub) == Some(false) || knows(hub, server) == Some(false))
+        .filter(|server| server.knows(hub) == Some(false) || hub.knows(server) == Some(false))
         .collect();
     let Some(&to) = hub.addresses.first().filter(|_| !alone.is_empty()) else {
         return Ok(Vec::new());
@@ -84,7 +84,7 @@ fn met<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a S
     view.all()
         .filter(|other| {
             let mut members = joined.iter().chain([&hub]);
-            members.any(|one| one.name == other.name || knows(one, other) == Some(true))
+            members.any(|one| one.name == other.name || one.knows(other) == Some(true))
         })
         .collect()
 }
@@ -179,15 +179,4 @@ pub fn is_all_lost(situation: &Situation) -> bool {
             .view
             .all()
             .all(|server| situation.data(server) == Data::Lost)
-}
-
-/// Whether a server sees another one alive in gossip, at its present address.
-fn knows(server: &Server, other: &Server) -> Option<bool> {
-    let address = other.agent.get().and(other.addresses.first())?.to_string();
-    let members = server.agent.get()?.members.as_ref()?;
-    Some(
-        members
-            .iter()
-            .any(|member| member.is_alive() && member.addr == address),
-    )
 }

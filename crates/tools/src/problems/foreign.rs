@@ -1,0 +1,92 @@
+//! Finds Raft peers that are Pods of another cluster. Consul joins the addresses that it remembers,
+//! so two clusters merge if their Pods get each other's addresses.
+
+use super::check::Finding;
+use super::setup::sources;
+use crate::cluster::ClusterView;
+use crate::cluster::objects::{Objects, consul_container, runs_consul};
+use convene_consul::source::Source;
+use convene_kubernetes::pod::{addresses, is_over};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+/// A cluster can have servers in several StatefulSets, or on machines. So only a Pod of another
+/// namespace counts, and only if neither manifest looks beyond its own namespace.
+pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
+    let own = &view.objects;
+    let service = own.stateful_set.service_name.as_deref();
+    if !stays_in_namespace(own, &view.kubectl.namespace, service) {
+        return None;
+    }
+    let mut details = Vec::new();
+    for address in view.peers_elsewhere() {
+        // With `hostNetwork`, several Pods have the node's address.
+        let pods: Vec<_> = (own.all_pods.seen().iter())
+            .filter(|pod| !is_over(pod) && addresses(pod).contains(&address))
+            .filter(|pod| (pod.spec.iter()).any(|spec| spec.containers.iter().any(runs_consul)))
+            .collect();
+        if let [pod] = pods.as_slice()
+            && is_foreign(view, pod)
+        {
+            let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
+            details.push(format!(
+                "the Raft peer {address} is the Pod {name} in namespace {namespace}"
+            ));
+        }
+    }
+    details.first()?;
+    let fix = "first save the data of each server. Then separate the clusters, and give each one a \
+               gossip key or a datacenter name of its own: docs/runbook.md#two-clusters-have-merged\n\
+               to keep one cluster on purpose, name the other namespace in retry_join or --discover";
+    Some(view.finding(details.join("\n"), fix))
+}
+
+fn is_foreign(view: &ClusterView, pod: &Pod) -> bool {
+    let namespace = pod.namespace().unwrap_or_default();
+    let pod_spec = pod.spec.clone().unwrap_or_default();
+    let objects = Objects {
+        container: consul_container(&pod_spec, &[]),
+        pod_spec,
+        ..Objects::default()
+    };
+    let service = objects.pod_spec.subdomain.as_deref();
+    namespace != view.kubectl.namespace && stays_in_namespace(&objects, &namespace, service)
+}
+
+/// Whether a manifest is known to look for servers only in its own namespace. `service` is the
+/// headless Service of its Pods.
+fn stays_in_namespace(objects: &Objects, namespace: &str, service: Option<&str>) -> bool {
+    let sources = sources(objects);
+    !sources.is_empty()
+        && sources
+            .iter()
+            .all(|source| is_local(source, namespace, service))
+}
+
+fn is_local(source: &str, namespace: &str, service: Option<&str>) -> bool {
+    // A variable or a provider's further words can name anything.
+    if source.contains('$') || source.contains("provider=") {
+        return false;
+    }
+    let parsed = source.parse().ok();
+    match parsed.or_else(|| Source::from_retry_join(source)) {
+        Some(Source::StatefulSet) => true,
+        Some(Source::Pods(selector)) => selector.namespace.is_none_or(|name| name == namespace),
+        Some(Source::Srv(name)) => is_local_name(&name, namespace, service),
+        Some(Source::Hosts(hosts)) => hosts
+            .iter()
+            .all(|host| is_local_name(&host.name, namespace, service)),
+        None => false,
+    }
+}
+
+fn is_local_name(name: &str, namespace: &str, service: Option<&str>) -> bool {
+    if let Some((before, _)) = name.split_once(".svc") {
+        return before.rsplit('.').next() == Some(namespace);
+    }
+    match name.rsplit_once('.') {
+        Some((_, last)) => last == namespace || Some(last) == service,
+        // An IPv6 address has no dot either.
+        None => !name.contains(':'),
+    }
+}
