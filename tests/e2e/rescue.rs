@@ -55,7 +55,7 @@ fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_c
     let directory = servers.directory.path();
     let mut files = std::fs::read_dir(directory).unwrap().flatten();
     let archive = files
-        .find_map(|it| Some(it.path().join("consul-0.tar.gz")).filter(|file| file.exists()))
+        .find_map(|it| Some(it.path().join("consul-0.tar")).filter(|file| file.exists()))
         .unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_convene"), directory.join("convene")).unwrap();
     let variables = [("ARCHIVE", archive.to_str().unwrap())];

@@ -96,6 +96,35 @@ fn without_kubectl_convene_reads_the_kubeconfig_file() {
     assert_reaches(&machine);
 }
 
+#[test]
+fn convene_runs_no_login_plugin_that_kuberc_limits() {
+    for (kuberc, is_run) in [
+        ("kind: Preference", true),
+        ("credentialPluginPolicy: AllowAll", true),
+        ("credentialPluginPolicy: DenyAll", false),
+        ("credentialPluginPolicy: Allowlist", false),
+        ("{damaged", false),
+    ] {
+        let (mut machine, kubernetes) = machine();
+        let script = format!(": >{}", machine.file("ran").display());
+        let plugin = json!({
+            "apiVersion": "client.authentication.k8s.io/v1", "interactiveMode": "Never",
+            "command": "/bin/sh", "args": ["-c", script],
+        });
+        let mut config: Value = serde_json::from_str(&kubernetes.kubeconfig()).unwrap();
+        config["users"] = json!([{"name": "test", "user": {"exec": plugin}}]);
+        fs::write(machine.file("config"), config.to_string()).unwrap();
+        fs::write(machine.file("kuberc"), kuberc).unwrap();
+        let [empty, file] = [machine.data.clone(), machine.file("kuberc")];
+        machine
+            .set("PATH", empty.to_str().unwrap())
+            .set("KUBERC", file.to_str().unwrap());
+        let output = machine.convene(["doctor"]).output().unwrap();
+        assert_eq!(output.status.code(), Some(69), "{output:?}");
+        assert_eq!(machine.file("ran").exists(), is_run, "{kuberc}");
+    }
+}
+
 /// Returns the socket of the `kubectl proxy` that has this argument.
 fn socket_of_proxy(argument: &str) -> Option<String> {
     fs::read_dir("/proc")

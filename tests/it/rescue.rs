@@ -21,7 +21,7 @@ echo "$*" >>all-calls
 for word; do case $word in consul-[0-9]) pod=$word;; esac; last=$word; done
 case "$*" in
   *' port-forward '*) echo "Forwarding from $(cat "$pod/ip")$last -> $last"; exec sleep 60;;
-  *'/dev/tcp/'* | *'config view '*) exit 1;;
+  *'/dev/tcp/'* | *'config view '* | *--help) exit 1;;
   *' exec '*) [ ! -e no-shell ] || { echo 'sh: executable file not found' >&2; exit 1; };;
 esac
 case "$last" in
@@ -30,14 +30,15 @@ case "$last" in
 esac
 printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
 case "$*" in
-  *'tar cz '*)
+  *'tar c '*)
     [ ! -e full ] || exit 1
     # As in a terminal, Ctrl-C reaches the whole process group.
-    [ ! -e interrupt ] || kill -INT "-$PPID"
+    [ ! -e interrupt ] || { kill -INT "-$PPID"; exec sleep 600; }
+    [ ! -e pasted ] || exec tar c -C "$pod" raft
     # At first, all or a part is lost without an error.
     echo >>saved
-    case $(wc -l <saved) in 1) ;; 2) tar cz -C "$pod" raft | head -c 15;; *) tar cz -C "$pod" raft;; esac;;
-  *'raft/peers.json'*) touch led; exit 137;;
+    case $(wc -l <saved) in 1) ;; 2) tar c -C "$pod" raft | head -c 300;; *) tar c -C "$pod" raft;; esac;;
+  *'raft/peers.json'*) [ ! -e interrupt-change ] || kill -INT "-$PPID"; touch led; exit 137;;
 esac
 "#;
 
@@ -130,14 +131,20 @@ impl Cluster {
     }
 
     fn convene(&self, arguments: &[&str]) -> Command {
+        let mut command = self.program(env!("CARGO_BIN_EXE_convene"));
+        command.args(arguments);
+        command
+    }
+
+    /// Prepares a program on the person's machine.
+    fn program(&self, program: &str) -> Command {
         let path = format!(
             "{}:{}",
             self.directory.path().display(),
             std::env::var("PATH").unwrap()
         );
-        let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
+        let mut command = Command::new(program);
         command
-            .args(arguments)
             .env_clear()
             .env("PATH", path)
             .env("KUBECONFIG", self.path("kubeconfig"))
@@ -228,12 +235,12 @@ fn what_runs_was_shown_and_the_data_is_saved_first() {
     let shown = cluster.rescue(&["--yes"], 0);
     let calls = cluster.read("calls");
     let at = |text: &str| calls.find(text).expect(text);
-    assert!(at("tar cz ") < at("raft/peers.json"), "{calls}");
+    assert!(at("tar c ") < at("raft/peers.json"), "{calls}");
     let bare = |text: &str| text.replace(['\'', '\\', ' ', '\n'], "");
     for call in calls.lines() {
         assert!(bare(&shown).contains(&bare(call)), "{call}\n{shown}");
     }
-    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar.gz"]);
+    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar"]);
     assert_eq!(cluster.annotation(), Value::Null);
 }
 
@@ -277,8 +284,31 @@ fn if_the_data_cannot_be_saved_nothing_changes() {
     cluster.touch("full");
     cluster.rescue(&["--yes"], 78);
     assert!(
-        cluster.read("calls").contains("tar cz ") && !cluster.read("calls").contains("peers.json")
+        cluster.read("calls").contains("tar c ") && !cluster.read("calls").contains("peers.json")
     );
+}
+
+#[test]
+fn after_a_failed_save_nobody_is_locked_out_and_the_printed_block_ends_at_a_failure() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("full");
+    let shown = cluster.rescue(&["--yes"], 78);
+    assert_eq!(cluster.annotation(), Value::Null);
+    let block = &shown[shown.rfind("   mkdir ").unwrap()..];
+    let block: Vec<_> = block.lines().take_while(|it| it.starts_with(' ')).collect();
+    let paste = || {
+        let elsewhere = tempfile::tempdir().unwrap();
+        let mut shell = cluster.program("sh");
+        shell.args(["-c", &block.join("\n")]);
+        shell.current_dir(elsewhere.path()).output().unwrap();
+        cluster.path("led").exists()
+    };
+    assert!(!paste(), "the save fails");
+    fs::remove_file(cluster.path("full")).unwrap();
+    fs::write(cluster.path("saved"), "\n").unwrap();
+    assert!(!paste(), "the archive is cut off");
+    cluster.touch("pasted");
+    assert!(paste());
 }
 
 #[test]
@@ -307,12 +337,23 @@ fn a_second_person_is_refused() {
 }
 
 #[test]
-fn ctrl_c_waits_for_the_end_of_a_step() {
+fn ctrl_c_ends_a_save_at_once_and_leaves_nothing_behind() {
     let cluster = Cluster::without_majority();
     cluster.touch("interrupt");
     cluster.rescue(&["--yes"], 75);
     assert!(!cluster.read("calls").contains("peers.json"));
-    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar.gz"]);
+    assert_eq!(cluster.saved().unwrap(), [""; 0]);
+    assert_eq!(cluster.annotation(), Value::Null);
+}
+
+#[test]
+fn ctrl_c_waits_for_the_end_of_a_change() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("interrupt-change");
+    cluster.rescue(&["--yes"], 75);
+    assert!(cluster.path("led").exists());
+    assert_eq!(cluster.annotation()["done"], json!(["Lead"]));
+    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar"]);
 }
 
 #[test]

@@ -30,7 +30,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-pub use person::Destination;
+pub use person::{Destination, LoginPlugins};
 
 /// How long one call to the Kubernetes API may take.
 const TIMEOUT: Duration = Duration::from_secs(3);

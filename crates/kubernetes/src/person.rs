@@ -31,39 +31,39 @@ pub struct Destination {
     pub namespace: String,
 }
 
+/// Whether convene may run the login plugin that a kubeconfig file names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoginPlugins {
+    Allowed,
+    /// The person has limited them in a kuberc file.
+    Limited,
+}
+
 impl Kube {
     /// Reads the kubeconfig file that these flags of `kubectl` mean, or else uses this Pod's
     /// service account.
     pub async fn for_person(
         kubeconfig: Option<&Path>,
         context: Option<&str>,
+        plugins: LoginPlugins,
     ) -> Result<Self, Error> {
-        let kube = if kubeconfig.is_some() || context.is_some() {
-            Self::of_context(kubeconfig, context).await?
+        let (config, chosen) = if kubeconfig.is_some() || context.is_some() {
+            config_of(kubeconfig, context).await?
         } else {
-            Self::new(None, false).await?
+            let config = Config::infer().await;
+            let config = config.map_err(|error| Error::NoAccess(chain(&error)))?;
+            (config, None)
         };
+        if plugins == LoginPlugins::Limited && config.auth_info.exec.is_some() {
+            return Err(Error::NoAccess(
+                "your kuberc file limits login plugins, so only kubectl may run one".to_owned(),
+            ));
+        }
+        let kube = Self::of(config, false)?;
         Ok(Self {
             timeout: TIMEOUT,
+            context: chosen.or(kube.context),
             ..kube
-        })
-    }
-
-    async fn of_context(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, Error> {
-        let no_access = |error| Error::NoAccess(chain(&error));
-        let file = kubeconfig
-            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
-            .map_err(no_access)?;
-        let options = KubeConfigOptions {
-            context: context.map(str::to_owned).or(file.current_context.clone()),
-            ..KubeConfigOptions::default()
-        };
-        let config = Config::from_custom_kubeconfig(file, &options)
-            .await
-            .map_err(no_access)?;
-        Ok(Self {
-            context: options.context,
-            ..Self::of(config, false)?
         })
     }
 
@@ -92,6 +92,25 @@ impl Kube {
         let answer = self.get_text(API_SERVER, "/version", "/version").await;
         matches!(answer, Ok(_) | Err(Error::Forbidden(_)))
     }
+}
+
+/// Returns the settings that these flags choose, and the name of their context.
+async fn config_of(
+    kubeconfig: Option<&Path>,
+    context: Option<&str>,
+) -> Result<(Config, Option<String>), Error> {
+    let no_access = |error| Error::NoAccess(chain(&error));
+    let file = kubeconfig
+        .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
+        .map_err(no_access)?;
+    let options = KubeConfigOptions {
+        context: context.map(str::to_owned).or(file.current_context.clone()),
+        ..KubeConfigOptions::default()
+    };
+    let config = Config::from_custom_kubeconfig(file, &options)
+        .await
+        .map_err(no_access)?;
+    Ok((config, options.context))
 }
 
 async fn send(

@@ -8,7 +8,7 @@ pub mod pod;
 use crate::agent::remote::Remote;
 use crate::cluster::objects::{Objects, runs_consul, words};
 use crate::cluster::{ClusterView, RaftRole, Server, Stored};
-use crate::kubectl::{Kubectl, connect};
+use crate::kubectl::{Kubectl, connect, knows_interactive};
 use convene_consul::access::Secret;
 use convene_consul::variable;
 use convene_kubernetes::Kube;
@@ -43,7 +43,11 @@ pub struct Collector {
 impl Collector {
     /// Finds the StatefulSet, and reads the person's token as Consul's own CLI does.
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
-        let kube = connect(target.kubeconfig, target.context).await?;
+        let (kube, knows_interactive) = tokio::join!(
+            connect(target.kubeconfig, target.context),
+            knows_interactive()
+        );
+        let kube = kube?;
         let kube = kube.in_namespace(target.namespace.unwrap_or(&kube.namespace));
         let token = match variable("CONSUL_HTTP_TOKEN_FILE") {
             Some(file) => Some(std::fs::read_to_string(&file).map_err(|error| {
@@ -63,6 +67,7 @@ impl Collector {
                     context: kube.context.clone(),
                     is_chosen: target.kubeconfig.is_some() || target.context.is_some(),
                     namespace: kube.namespace.clone(),
+                    knows_interactive,
                 },
                 token: token
                     .map(|text| Secret(text.trim().to_owned()))

@@ -1,6 +1,7 @@
 //! The user's `kubectl`. It logs in wherever the user does, and has the user's rights.
 
 mod api;
+mod kuberc;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,6 +37,8 @@ pub struct Kubectl {
     /// one.
     pub is_chosen: bool,
     pub namespace: String,
+    /// Whether `kubectl delete` is known to have the flag `--interactive`.
+    pub knows_interactive: bool,
 }
 
 /// A local port that leads to a port of a Pod, until this is dropped.
@@ -136,6 +139,13 @@ impl Kubectl {
         });
         Ok(Tunnel { address, task })
     }
+}
+
+/// Whether `kubectl delete` has the flag `--interactive`. Older versions refuse that flag.
+pub async fn knows_interactive() -> bool {
+    let mut help = command(&["delete".to_owned(), "--help".to_owned()]);
+    let help = finish(&mut help, CONNECT_TIMEOUT).await;
+    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--interactive"))
 }
 
 /// Prepares `kubectl`. Ctrl-C does not reach it, so that no command ends in the middle.

@@ -18,8 +18,10 @@ mod execute;
 mod history;
 mod manager;
 mod next;
+mod progress;
 mod rules;
 mod run;
+mod signals;
 mod text;
 
 pub use action::{Action, Consent, Loss, Needs, Obstacle, Step};

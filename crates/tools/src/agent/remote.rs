@@ -67,6 +67,12 @@ impl Remote {
             .map(drop)
     }
 
+    /// Returns a snapshot of the leader's data.
+    pub async fn snapshot(&self, within: Duration) -> Result<Vec<u8>, Error> {
+        self.send(Method::GET, "/v1/snapshot", Vec::new(), within)
+            .await
+    }
+
     /// Replaces all data by a snapshot.
     pub async fn restore(&self, snapshot: Vec<u8>, within: Duration) -> Result<(), Error> {
         self.send(Method::PUT, "/v1/snapshot", snapshot, within)

@@ -117,8 +117,6 @@ pub struct Disk {
     pub has_raft: bool,
     /// The size of the directory `raft`, in bytes.
     pub raft_size: Option<u64>,
-    /// Whether the container has no `gzip`, as in Consul's UBI image.
-    pub lacks_gzip: bool,
     /// Whether a rescue has moved earlier data aside.
     pub has_set_aside: bool,
     pub has_peers_json: bool,

@@ -95,7 +95,6 @@ impl Shell<'_> {
             gossip,
             space,
             size,
-            gzip,
         ] = self
             .run([
                 VARIABLES,
@@ -108,7 +107,6 @@ impl Shell<'_> {
                 "grep -a '^alive: ' serf/local.snapshot | tail -n 1000",
                 "df -Pk .",
                 "du -sk raft",
-                "command -v gzip",
             ])
             .await?
         else {
@@ -123,7 +121,6 @@ impl Shell<'_> {
                 let kibibytes: u64 = text.split_whitespace().next()?.parse().ok()?;
                 kibibytes.checked_mul(1024)
             }),
-            lacks_gzip: gzip.is_none(),
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),

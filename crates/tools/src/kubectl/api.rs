@@ -3,7 +3,7 @@
 //! Only `kubectl` itself knows all of its rules for kubeconfig files, proxies and logins. So
 //! `kubectl proxy` carries the calls. If that does not work, convene reads the kubeconfig file.
 
-use super::{CONNECT_TIMEOUT, Kubectl, command, failure, finish};
+use super::{CONNECT_TIMEOUT, Kubectl, command, failure, finish, kuberc};
 use convene_kubernetes::{Destination, Error, Kube};
 use serde_json::Value;
 use std::io;
@@ -43,7 +43,8 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
         Ok(kube) if kube.answers().await => return Ok(kube),
         carried => carried,
     };
-    match (Kube::for_person(kubeconfig, context).await, carried) {
+    let own = Kube::for_person(kubeconfig, context, kuberc::login_plugins()).await;
+    match (own, carried) {
         // The first call through `kubectl` says why it fails.
         (Ok(kube), _) | (Err(_), Ok(kube)) => Ok(kube),
         (Err(Error::NoAccess(own)), Err(error)) => {

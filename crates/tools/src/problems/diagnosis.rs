@@ -58,9 +58,9 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
     let (name, data) = (view.answering(), view.objects.data_path());
     let save = format!(
         "# first save the keys and the data, and delete no Pod\n{} >{name}-keys.json\n{} \
-         >{name}.tar.gz",
+         >{name}.tar",
         view.manage(name, "consul kv export -stale"),
-        view.exec(name, &format!("tar cz -C {data} raft")),
+        view.exec(name, &format!("tar c -C {data} raft")),
     );
     let mut claims = view.objects.claims.seen().iter();
     let claim = claims.find(|listed| {

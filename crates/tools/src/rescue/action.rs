@@ -156,6 +156,11 @@ impl Action {
         })
     }
 
+    /// Whether the action changes nothing of Consul or its servers.
+    pub fn only_reads(&self) -> bool {
+        matches!(self, Self::Save(_))
+    }
+
     /// Whether the action can change who leads, or what a disk has. Then the data is saved first.
     pub fn needs_save(&self) -> bool {
         !matches!(
@@ -247,7 +252,11 @@ impl Loss {
             Self::Cluster(servers) => {
                 format!("the data of {}, which is saved first", servers.join(", "))
             }
-            Self::Present => "all data that Consul has now, which is saved first".to_owned(),
+            Self::Present => {
+                "all data that Consul has now. A snapshot saves it first, but lacks the \
+                writes that arrive from then until the restore has ended"
+                    .to_owned()
+            }
             Self::Acl => "nothing, but whoever may run this gets all rights in Consul".to_owned(),
         }
     }

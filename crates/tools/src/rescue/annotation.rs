@@ -56,6 +56,18 @@ async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Opti
     Ok(None)
 }
 
+/// Replaces this person's note by the one that was there before, or by none.
+pub async fn put_back(kube: &Kube, name: &str, earlier: Option<RescueNote>) -> Result<(), Error> {
+    let Some(view) = kube.get(name).await?.map(view_of) else {
+        return Ok(());
+    };
+    if view.rescue.as_ref().is_none_or(|note| note.by != person()) {
+        return Ok(());
+    }
+    let earlier = earlier.map(|note| json!(note).to_string());
+    patch(kube, &view, &json!(earlier), None).await
+}
+
 pub async fn remove(kube: &Kube, view: &ClusterView) -> Result<(), Error> {
     patch(kube, view, &Value::Null, None).await
 }

@@ -20,6 +20,9 @@ use std::path::{Path, PathBuf};
 const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
 /// Between two commands of a script, so that each has a line of its own in the plan.
 const AND: &str = " &&\n       ";
+/// Prints the directory `raft`. `gzip` would be several times slower, most of all under a CPU limit.
+/// GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an incomplete end.
+const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; }";
 
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -47,6 +50,8 @@ pub enum Command {
         path: String,
         body: String,
     },
+    /// Saves a snapshot of a server.
+    Snapshot { server: String, file: PathBuf },
     /// Sends a snapshot to a server.
     Restore { server: String, file: PathBuf },
     /// Reads the gossip keys of one server, and installs them on another one. They are never shown.
@@ -66,7 +71,7 @@ pub struct Archive {
     /// The arguments of the `kubectl` that prints the file's content.
     pub arguments: Vec<String>,
     pub file: PathBuf,
-    /// The size of the data in bytes, before any compression.
+    /// The size of the data in bytes.
     pub size: Option<u64>,
 }
 
@@ -76,6 +81,20 @@ pub struct Commands<'a> {
     pub request: &'a Request,
     pub history: &'a History,
     pub directory: &'a Path,
+}
+
+impl Command {
+    /// Whether the command changes nothing in the cluster, so that Ctrl-C can end it at once.
+    pub fn only_reads(&self) -> bool {
+        matches!(self, Self::Save(_) | Self::Snapshot { .. })
+    }
+}
+
+impl Archive {
+    /// Where the data is until it is known to be complete.
+    pub fn incomplete(&self) -> PathBuf {
+        self.file.with_added_extension("incomplete")
+    }
 }
 
 impl Commands<'_> {
@@ -130,11 +149,11 @@ impl Commands<'_> {
             Action::Undo {
                 revision, servers, ..
             } => {
-                let mut delete = vec!["delete", "pod"];
+                let mut delete = vec!["pod"];
                 delete.extend(servers.iter().map(String::as_str));
                 self.change(vec![
                     self.kubectl(&["rollout", "undo", set, &format!("--to-revision={revision}")]),
-                    self.kubectl(&delete),
+                    run(self.delete(&delete)),
                 ])
             }
             Action::SetAside(server) => {
@@ -143,7 +162,7 @@ impl Commands<'_> {
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
             Action::RemoveMarker => {
-                vec![self.kubectl(&["delete", "configmap", &marker_name(&view.name)])]
+                vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
             }
             Action::CorrectExpect => {
                 // A rollout would replace the leader, whether or not the others vote.
@@ -159,7 +178,7 @@ impl Commands<'_> {
                 };
                 self.change([vec![pause], correct].concat())
             }
-            Action::Renew(server) => vec![self.kubectl(&["delete", "pod", server])],
+            Action::Renew(server) => vec![run(self.delete(&["pod", server]))],
             Action::Resume => vec![self.strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
                 vec![run(self.script(server, &["rm -f raft/peers.json"]))]
@@ -180,15 +199,22 @@ impl Commands<'_> {
                 reset: self.script(leader?, &[r#"echo "$0" >acl-bootstrap-reset"#]),
                 file: self.directory.join("token"),
             }],
-            Action::Restore => vec![Command::Restore {
-                server: leader?.to_owned(),
-                file: self.request.restore.clone()?,
-            }],
+            Action::Restore => self.restore(leader?)?,
         })
     }
 
     fn kubectl(&self, words: &[&str]) -> Command {
         run(self.view.kubectl.arguments(words))
+    }
+
+    /// A kuberc file can make `kubectl delete` ask first. Without an answer, it deletes nothing, and
+    /// ends with exit code 0.
+    fn delete(&self, objects: &[&str]) -> Vec<String> {
+        let mut words = [&["delete"], objects].concat();
+        if self.view.kubectl.knows_interactive {
+            words.push("--interactive=false");
+        }
+        self.view.kubectl.arguments(&words)
     }
 
     /// Returns the arguments that run commands in a server's data directory, until one fails.
@@ -241,40 +267,36 @@ impl Commands<'_> {
         self.kubectl(&["patch", &set, "-p", &change.to_string()])
     }
 
-    fn lacks_gzip(&self, server: &str) -> bool {
-        let disk = self.view.server(server).and_then(|it| it.disk.get());
-        disk.is_some_and(|disk| disk.lacks_gzip)
-    }
-
-    fn archive(&self, server: &str, number: usize) -> PathBuf {
-        let end = if self.lacks_gzip(server) {
-            "tar"
-        } else {
-            "tar.gz"
-        };
+    /// Returns the name of a file that a rescue may write more than once.
+    fn numbered(&self, name: &str, number: usize, extension: &str) -> PathBuf {
         self.directory.join(match number {
-            ..=1 => format!("{server}.{end}"),
-            _ => format!("{server}.{number}.{end}"),
+            ..=1 => format!("{name}.{extension}"),
+            _ => format!("{name}.{number}.{extension}"),
         })
     }
 
-    /// Returns the letter by which `tar` compresses or unpacks a server's archive.
-    fn compression(&self, server: &str) -> &'static str {
-        if self.lacks_gzip(server) { "" } else { "z" }
-    }
-
     fn save(&self, server: &String) -> Archive {
-        // GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an
-        // incomplete end.
-        let tar = format!(
-            "{{ tar c{} raft || {{ [ $? = 1 ] && tar --version | grep -q GNU; }}; }}",
-            self.compression(server)
-        );
         Archive {
-            arguments: self.script(server, &[&tar]),
-            file: self.archive(server, self.history.saves(server) + 1),
+            arguments: self.script(server, &[TAR]),
+            file: self.numbered(server, self.history.saves(server) + 1, "tar"),
             size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
+    }
+
+    /// The snapshot has the writes since the disks were saved. A restore that has failed may still
+    /// have replaced the data, so each try has its own file.
+    fn restore(&self, leader: &str) -> Option<Vec<Command>> {
+        let number = self.history.tries(&Action::Restore).count() + 1;
+        Some(vec![
+            Command::Snapshot {
+                server: leader.to_owned(),
+                file: self.numbered("before-restore", number, "snap"),
+            },
+            Command::Restore {
+                server: leader.to_owned(),
+                file: self.request.restore.clone()?,
+            },
+        ])
     }
 
     /// First copies the data, which is slow and changes nothing. Then stops agents, and only then
@@ -286,16 +308,16 @@ impl Commands<'_> {
         source: &String,
         aside: &str,
     ) -> Vec<Command> {
-        let unpack = format!("tar x{} -C raft.new raft", self.compression(source));
+        let unpack = "tar x -C raft.new raft";
         let container = &self.view.objects.container.name;
         let copy = servers.iter().map(|server| {
-            let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", &unpack]);
+            let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", unpack]);
             Command::Kubectl {
                 arguments: self
                     .view
                     .kubectl
                     .shell_with_input(server, container, &script),
-                input: Some(self.archive(source, self.history.saves(source))),
+                input: Some(self.numbered(source, self.history.saves(source), "tar")),
             }
         });
         let stop = stopped
@@ -393,7 +415,7 @@ impl Commands<'_> {
                 "--for=jsonpath={.status.phase}=Succeeded",
                 "--timeout=60s",
             ]),
-            self.kubectl(&["delete", "pod", name, "--grace-period=1"]),
+            run(self.delete(&["pod", name, "--grace-period=1"])),
         ]);
         Some(commands)
     }
@@ -405,10 +427,15 @@ impl Commands<'_> {
                 let retain = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
                 commands.push(self.kubectl(&["patch", "pv", volume, "-p", retain]));
             }
-            commands.push(self.kubectl(&["delete", "pvc", &claim.name, "--wait=false"]));
+            commands.push(run(self.delete(&["pvc", &claim.name, "--wait=false"])));
         }
         let name = &server.name;
-        commands.push(self.kubectl(&["delete", "pod", name, "--force", "--ignore-not-found"]));
+        commands.push(run(self.delete(&[
+            "pod",
+            name,
+            "--force",
+            "--ignore-not-found",
+        ])));
         commands
     }
 

@@ -1,6 +1,6 @@
 //! Runs the commands of an action, exactly as they were shown.
 
-use super::archive::content;
+use super::archive::{Content, content};
 use super::commands::{Archive, Command};
 use super::history::Failed;
 use crate::agent::remote::{Bootstrap, Remote};
@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
@@ -64,6 +64,7 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
                 .change(method.clone(), path, body)
                 .await?;
         }
+        Command::Snapshot { server, file } => snapshot(&api(collector, server)?, file).await?,
         Command::Restore { server, file } => {
             api(collector, server)?
                 .restore(fs::read(file)?, DATA_TIMEOUT)
@@ -142,6 +143,11 @@ async fn save_all(archives: &[Archive]) -> io::Result<()> {
         .collect()
 }
 
+/// Fails unless a rescue can create its directory in the current one.
+pub fn require_writable() -> io::Result<()> {
+    Ok(nix::unistd::access(".", nix::unistd::AccessFlags::W_OK)?)
+}
+
 /// Returns how many bytes fit into the current directory.
 fn free_space() -> Option<u64> {
     let disk = nix::sys::statvfs::statvfs(".").ok()?;
@@ -150,25 +156,44 @@ fn free_space() -> Option<u64> {
     bytes.try_into().ok()
 }
 
-/// `kubectl exec` can lose a part of the data, without an error.
-async fn save(
-    Archive {
-        arguments, file, ..
-    }: &Archive,
-) -> io::Result<()> {
-    for _ in 0..TRIES {
-        let saved = run(arguments, None, Some(file)).await;
-        let path = file.clone();
-        if saved.is_ok() && spawn_blocking(move || content(&path)).await?.is_ok() {
-            return Ok(());
-        }
-        let _ = fs::remove_file(file);
-        saved?;
+/// A file that is removed, also if Ctrl-C ends the save, unless it has been renamed.
+struct Incomplete(PathBuf);
+
+impl Drop for Incomplete {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
     }
-    Err(io::Error::other(format!(
-        "{} stays incomplete",
-        file.display()
-    )))
+}
+
+/// `kubectl exec` can lose a part of the data, without an error.
+async fn save(archive: &Archive) -> io::Result<()> {
+    let incomplete = Incomplete(archive.incomplete());
+    for _ in 0..TRIES {
+        run(&archive.arguments, None, Some(&incomplete.0)).await?;
+        if content_of(&incomplete.0).await.is_ok() {
+            return fs::rename(&incomplete.0, &archive.file);
+        }
+    }
+    Err(stays_incomplete(&archive.file))
+}
+
+async fn snapshot(api: &Remote, file: &Path) -> Result<(), Failed> {
+    let snapshot = api.snapshot(DATA_TIMEOUT).await?;
+    let incomplete = Incomplete(file.with_added_extension("incomplete"));
+    create(&incomplete.0)?.write_all(&snapshot)?;
+    match content_of(&incomplete.0).await {
+        Ok(Content::Snapshot) => Ok(fs::rename(&incomplete.0, file)?),
+        _ => Err(stays_incomplete(file).into()),
+    }
+}
+
+async fn content_of(file: &Path) -> io::Result<Content> {
+    let file = file.to_owned();
+    spawn_blocking(move || content(&file)).await?
+}
+
+fn stays_incomplete(file: &Path) -> io::Error {
+    io::Error::other(format!("{} stays incomplete", file.display()))
 }
 
 /// Creates a file that only its owner may read, since data and tokens are secrets.
@@ -177,7 +202,13 @@ fn create(file: &Path) -> io::Result<File> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(directory)?;
+            .create(directory)
+            .map_err(|error| {
+                let directory = directory.display();
+                io::Error::other(format!(
+                    "cannot create {directory}: {error}. Run the rescue in another directory"
+                ))
+            })?;
     }
     File::options()
         .write(true)

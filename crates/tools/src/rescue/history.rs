@@ -107,6 +107,11 @@ impl History {
         self.noted.contains(&noted.word())
     }
 
+    /// Whether this run has tried actions, and none of them changes anything.
+    pub(super) fn has_only_read(&self) -> bool {
+        !self.done.is_empty() && self.done.iter().all(|done| done.action.only_reads())
+    }
+
     pub(super) fn tries(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Done> {
         self.done.iter().filter(move |done| done.action == *action)
     }

@@ -81,7 +81,7 @@ fn is_needed(step: &Step) -> bool {
     step.action.is_grave() || matches!(step.action, Action::Save(_))
 }
 
-/// Saves each server once, and the leader again just before a restore.
+/// Saves each server once.
 fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
     let mut unsaved = situation.unsaved();
     // A join must also work without a shell. And a follower that was empty has only a copy.
@@ -90,13 +90,6 @@ fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
             let is_copy = server.sees_leader() && situation.history.emptied.contains(&server.name);
             server.disk.get().is_some() && !is_copy
         });
-    }
-    let is_fresh = matches!(
-        situation.history.successes().next_back(),
-        Some(Action::Save(_) | Action::Restore)
-    );
-    if unsaved.is_empty() && !is_fresh && steps.iter().any(|step| step.action == Action::Restore) {
-        unsaved.extend(situation.view.leader());
     }
     unsaved.first()?;
     let reason = format!(

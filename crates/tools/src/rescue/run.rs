@@ -1,23 +1,25 @@
 //! Carries out a rescue: collect, do what [`next`] says, collect again. This loop has no rules.
 
-use super::action::{Obstacle, Step};
+use super::action::{Loss, Noted, Obstacle, Step};
 use super::archive::{Content, content};
 use super::commands::{Command, Commands};
-use super::execute::execute;
+use super::execute::{execute, require_writable};
 use super::history::{Failed, History, Request};
 use super::next::{Next, begin, next, not_whole};
+use super::progress::{Progress, TICK};
 use super::rules::plan;
+use super::signals::Signals;
 use super::{annotation, text};
 use crate::cluster::{ClusterView, Server};
 use crate::collect::Collector;
 use crate::show::{self, wrapped};
 use convene_report::{Code, Failure, Reason};
-use futures_util::FutureExt;
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::{Duration, Instant};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +72,16 @@ pub async fn rescue(
     if !request.is_confirmed {
         return Ok(rescue.show_plan());
     }
+    let earlier = rescue.view.rescue.clone();
     let ended = rescue.carry_out().await;
+    // A rescue that has changed nothing must not keep another person waiting.
+    if !matches!(ended, Ok(Code::Done))
+        && rescue.history.has_only_read()
+        && let Err(error) =
+            annotation::put_back(rescue.collector.kube(), &rescue.view.name, earlier).await
+    {
+        tell(&format!("The annotation of this rescue stays: {error}"));
+    }
     for line in text::left_behind(&rescue.commands()) {
         tell(&line);
     }
@@ -145,31 +156,32 @@ impl Rescue<'_> {
     fn stop_at(&self, obstacle: &Obstacle) -> Code {
         (self.tell)(&text::obstacle(obstacle));
         if !obstacle.by_hand.is_empty() {
-            (self.tell)("\nThese steps remain. You can take them by hand:");
-            self.show_steps(&obstacle.by_hand);
+            (self.tell)(&text::by_hand(&obstacle.by_hand, &self.commands()));
         }
         obstacle.code()
     }
 
     async fn carry_out(&mut self) -> Result<Code, Failure> {
         let replicas = self.view.servers.len();
-        // These signals end the rescue between two actions.
-        let mut signals = [
-            SignalKind::interrupt(),
-            SignalKind::terminate(),
-            SignalKind::hangup(),
-        ]
-        .map(|kind| signal(kind).ok());
+        let mut signals = Signals::catch();
         let mut said = (String::new(), Instant::now());
         loop {
             match next(&self.view, self.request, &self.history) {
                 Next::Do(step) => {
+                    if let Some(obstacle) = why_not_saved_later(&step) {
+                        return Ok(self.stop_at(&obstacle));
+                    }
                     let (kube, noted) = (self.collector.kube(), step.action.noted());
                     if let Some(other) = annotation::write(kube, &self.view.name, noted).await? {
                         (self.tell)(&format!("\n{other} rescues this cluster. Wait, or ask."));
                         return Ok(Code::TryAgain);
                     }
-                    self.take(step).await;
+                    let only_reads = step.action.only_reads();
+                    self.take(step, &mut signals).await;
+                    // After a change, the next look shows what the rescue leaves behind.
+                    if only_reads && signals.has_come() {
+                        return Ok(self.stop_by_signal());
+                    }
                 }
                 Next::Wait(obstacle) => {
                     if said.0 != obstacle.what || said.1.elapsed() > REPEAT {
@@ -189,22 +201,26 @@ impl Rescue<'_> {
                 }
             }
             self.look_again(&mut signals).await?;
-            if has_signal(&mut signals) {
-                (self.tell)("\nStopped between two steps. The same command goes on from here.");
-                return Ok(Code::TryAgain);
+            if signals.has_come() {
+                return Ok(self.stop_by_signal());
             }
         }
     }
 
+    fn stop_by_signal(&self) -> Code {
+        (self.tell)("\nStopped. No change is half done, and the same command goes on from here.");
+        Code::TryAgain
+    }
+
     /// Runs the commands of a step until one fails, and notes the result.
-    async fn take(&mut self, step: Step) {
+    async fn take(&mut self, step: Step, signals: &mut Signals) {
         let commands = self.commands().of(&step.action).unwrap_or_default();
         (self.tell)(&text::step(self.history.done.len() + 1, &step, &commands));
         let mut failed = commands
             .is_empty()
-            .then(|| Failed::from(std::io::Error::other("a fact for this step is unknown")));
+            .then(|| Failed::from(io::Error::other("a fact for this step is unknown")));
         for command in &commands {
-            if let Err(error) = execute(command, &mut self.collector).await {
+            if let Err(error) = self.run(command, signals).await {
                 (self.tell)(&wrapped(&format!("   failed: {}", error.message), "     "));
                 if !matches!(command, Command::Pause(_)) {
                     failed = Some(error);
@@ -216,7 +232,26 @@ impl Rescue<'_> {
             .note_action(step.action, failed, Timestamp::now());
     }
 
-    async fn look_again(&mut self, signals: &mut [Option<Signal>]) -> Result<(), Failure> {
+    /// Runs a command, and shows its progress. A signal ends only a command that changes nothing.
+    async fn run(&mut self, command: &Command, signals: &mut Signals) -> Result<(), Failed> {
+        let mut progress = Progress::new(match command {
+            Command::Save(archives) => archives,
+            _ => &[],
+        });
+        let mut work = pin!(execute(command, &mut self.collector));
+        while !(command.only_reads() && signals.has_come()) {
+            tokio::select! {
+                ended = &mut work => return ended,
+                () = sleep(TICK) => progress.show(self.tell),
+                () = signals.next() => if !command.only_reads() {
+                    (self.tell)("   The rescue stops as soon as this step has ended.");
+                },
+            }
+        }
+        Err(io::Error::from(io::ErrorKind::Interrupted).into())
+    }
+
+    async fn look_again(&mut self, signals: &mut Signals) -> Result<(), Failure> {
         let (since, wrote) = (Instant::now(), self.view.accepts_writes());
         // Kubernetes needs a moment until it shows the effect of an action. A save has none.
         let has_saved = self.history.waiting.is_none()
@@ -231,7 +266,7 @@ impl Rescue<'_> {
         self.view = loop {
             match self.collector.collect().await {
                 Ok(view) => break view,
-                Err(failure) if since.elapsed() > API_PATIENCE || has_signal(signals) => {
+                Err(failure) if since.elapsed() > API_PATIENCE || signals.has_come() => {
                     return Err(failure);
                 }
                 Err(failure) => self.tell_time(&format!("waiting: {failure}")),
@@ -265,9 +300,15 @@ impl Rescue<'_> {
     }
 }
 
-fn has_signal(signals: &mut [Option<Signal>]) -> bool {
-    signals
-        .iter_mut()
-        .flatten()
-        .any(|signal| signal.recv().now_or_never().is_some())
+/// A step that starts stopped servers can come before the first save. So it must know that their
+/// data can be saved afterwards.
+fn why_not_saved_later(step: &Step) -> Option<Obstacle> {
+    if step.action.noted() != Some(Noted::Start) || step.loss == Loss::Nothing {
+        return None;
+    }
+    let error = require_writable().err()?;
+    Some(Obstacle::person(
+        format!("no data can be saved in this directory: {error}"),
+        "Run the rescue in another directory.",
+    ))
 }

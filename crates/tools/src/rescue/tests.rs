@@ -915,17 +915,16 @@ fn the_marker_goes_only_if_the_person_gives_up_all_volumes() {
 }
 
 #[test]
-fn data_is_also_saved_without_gzip_and_without_an_answer() {
+fn data_is_saved_without_gzip_and_also_without_an_answer() {
     let mut view = changed(healthy(5), |view| isolate(view, &[4]));
     silence(&mut view, 1);
     view.servers[2].disk = Known::Unknown("no shell".into());
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 3, 4]), join(&[4], 0)]));
-    disk(&mut view, 1).lacks_gzip = true;
     let Command::Save(archives) = commands(&view, &save(&[0, 1])).remove(0) else {
         panic!()
     };
     let files = Vec::from_iter(archives.iter().map(|it| it.file.to_str().unwrap()));
-    assert_eq!(files, ["saved/consul-0.tar.gz", "saved/consul-1.tar"]);
+    assert_eq!(files, ["saved/consul-0.tar", "saved/consul-1.tar"]);
     assert!(archives[1].arguments.concat().contains("tar c raft"));
 }
 
@@ -1222,8 +1221,27 @@ fn a_snapshot_is_restored_last_and_only_once() {
     // Applications have written since.
     assert_eq!(
         outcome_after(&view, &request, &history),
-        Ok(vec![save(&[0]), Action::Restore])
+        Ok(vec![Action::Restore])
     );
+    let snapshot = |history: &History| {
+        let (view, request, directory) = (&view, &request, "saved".as_ref());
+        let commands = Commands {
+            view,
+            request,
+            history,
+            directory,
+        };
+        match commands.of(&Action::Restore).unwrap().as_slice() {
+            [Command::Snapshot { server, file }, Command::Restore { .. }] if *server == name(0) => {
+                file.clone()
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    let first = snapshot(&history);
+    let timeout = std::io::Error::other("no answer").into();
+    history.note_action(Action::Restore, Some(timeout), ago(9));
+    assert_ne!(snapshot(&history), first);
     history.note_action(Action::Restore, None, ago(0));
     assert_eq!(next(&view, &request, &history), Next::Whole);
 }
@@ -1305,6 +1323,39 @@ fn behind_acls_the_disks_say_which_server_a_voter_was() {
         .members
         .insert("other".into(), vec![ip(1)]);
     assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn kubectl_deletes_without_a_question_where_it_could_ask_one() {
+    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
+    let undo = Action::Undo {
+        from: 2,
+        revision: 1,
+        servers: names(&[2]),
+    };
+    let actions = [
+        undo,
+        Action::Renew(name(1)),
+        Action::RemoveMarker,
+        Action::SetAside(name(1)),
+        Action::ReplaceDisk(name(1)),
+    ];
+    for knows_interactive in [false, true] {
+        view.kubectl.knows_interactive = knows_interactive;
+        let calls = actions.iter().flat_map(|action| kubectls(&view, action));
+        let flags: Vec<_> = calls
+            .filter(|call| call.starts_with("delete "))
+            .map(|call| call.ends_with(" --interactive=false"))
+            .collect();
+        assert_eq!(flags, [knows_interactive; 6]);
+    }
+}
+
+#[test]
+fn nothing_can_be_pasted_after_a_command_that_a_shell_cannot_run() {
+    let view = changed(healthy(3), |view| crash(view, 1, ""));
+    let block = text::block(&commands(&view, &Action::SetAside(name(1))));
+    assert!(block.lines().all(|line| line.trim().starts_with('#')));
 }
 
 /// Fails unless a page shows this output. With `UPDATE`, writes it there.

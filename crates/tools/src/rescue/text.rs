@@ -11,6 +11,8 @@ use std::path::Path;
 
 /// Where a person finds out how to use saved data.
 pub const WAY_BACK: &str = "To make a snapshot of it, see docs/runbook.md#use-saved-data";
+/// What begins a line that a shell does not run.
+const COMMENT: &str = "   # ";
 
 /// Returns the picture, and the causes that `doctor` names too.
 pub fn with_causes(picture: String, view: &ClusterView) -> String {
@@ -21,26 +23,78 @@ pub fn with_causes(picture: String, view: &ClusterView) -> String {
 }
 
 pub fn step(number: usize, step: &Step, commands: &[Command]) -> String {
-    let reason = format!("\n{number}. {}.", sentence(&step.reason));
-    let loss = format!("   It can lose: {}.", step.loss.text());
-    let mut lines = vec![wrapped(&reason, "   "), wrapped(&loss, "   ")];
+    let mut lines = vec![heading(number, step)];
     lines.extend(commands.iter().map(command));
     lines.join("\n")
 }
 
+fn heading(number: usize, step: &Step) -> String {
+    let reason = format!("\n{number}. {}.", sentence(&step.reason));
+    let loss = format!("   It can lose: {}.", step.loss.text());
+    format!("{}\n{}", wrapped(&reason, "   "), wrapped(&loss, "   "))
+}
+
+/// Returns the steps that remain, and then their commands as one block that a person can paste.
+pub fn by_hand(steps: &[Step], commands: &Commands) -> String {
+    let mut lines = vec!["\nThese steps remain:".to_owned()];
+    lines.extend((1..).zip(steps).map(|(number, step)| heading(number, step)));
+    let all: Vec<_> = steps
+        .iter()
+        .map_while(|step| commands.of(&step.action))
+        .flatten()
+        .collect();
+    lines.push("\nThis block ends at its first failure. To take the steps by hand:".to_owned());
+    lines.push(block(&all));
+    lines.join("\n")
+}
+
+/// Chains commands by `&&`. From the first one that a shell cannot run, all are only comments.
+pub fn block(commands: &[Command]) -> String {
+    let (mut hints, mut chain, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    for one in commands {
+        let text = command(one);
+        match one {
+            Command::Hint(_) => hints.push(text),
+            _ if text.starts_with(COMMENT) => rest.push(text),
+            _ if !rest.is_empty() => {
+                rest.extend(text.lines().map(|line| format!("{COMMENT}{}", line.trim())));
+            }
+            // `kubectl exec` can lose the end of an archive without an error.
+            Command::Save(archives) => {
+                chain.push(text);
+                let files = archives.iter().map(|archive| path(&archive.file));
+                chain.extend(files.map(|file| format!("   tar tf {file} >/dev/null")));
+            }
+            _ => chain.push(text),
+        }
+    }
+    let chain = (!chain.is_empty()).then(|| chain.join(" &&\n"));
+    let lines: Vec<_> = hints.into_iter().chain(chain).chain(rest).collect();
+    lines.join("\n")
+}
+
+fn path(file: &Path) -> String {
+    quoted(&file.to_string_lossy())
+}
+
 /// Writes a command so that `kubectl` can be pasted into a shell. The rest is a comment.
 fn command(command: &Command) -> String {
-    let path = |file: &Path| quoted(&file.to_string_lossy());
     let comment = match command {
         Command::Kubectl { arguments, input } => {
             return kubectl(arguments, input.iter().map(|it| format!("<{}", path(it))));
         }
         Command::Save(archives) => {
-            let lines: Vec<_> = archives
-                .iter()
-                .map(|one| kubectl(&one.arguments, [format!(">{}", path(&one.file))]))
+            let directory = archives.first().and_then(|archive| archive.file.parent());
+            let lines: Vec<_> = directory
+                .map(|directory| format!("   mkdir -p -m 700 {}", path(directory)))
+                .into_iter()
+                .chain(
+                    archives
+                        .iter()
+                        .map(|one| kubectl(&one.arguments, [format!(">{}", path(&one.file))])),
+                )
                 .collect();
-            return lines.join("\n");
+            return lines.join(" &&\n");
         }
         Command::Pause(arguments) => return kubectl(arguments, []),
         Command::Hint(hint) => hint.clone(),
@@ -51,6 +105,9 @@ fn command(command: &Command) -> String {
             path: call,
             body,
         } => format!("{server}: {method} {call} {}", body.replace(",\"", ", \"")),
+        Command::Snapshot { server, file } => {
+            format!("{server}: GET /v1/snapshot, into {}", path(file))
+        }
         Command::Restore { server, file } => {
             format!("{server}: PUT /v1/snapshot with {}", path(file))
         }
@@ -68,7 +125,7 @@ fn command(command: &Command) -> String {
             kubectl(reset, ["INDEX".to_owned()])
         ),
     };
-    wrapped(format!("   # {comment}").trim_end(), "   #   ")
+    wrapped(format!("{COMMENT}{comment}").trim_end(), "   #   ")
 }
 
 /// Continues a long command on further lines, as a shell allows.

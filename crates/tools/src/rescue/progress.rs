@@ -1,0 +1,90 @@
+//! Shows how far a save is: as a bar on a terminal, or else as a line now and then.
+
+use super::commands::Archive;
+use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+/// How often to draw the bar.
+pub const TICK: Duration = Duration::from_millis(200);
+/// How often to print a line, without a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// The width of the bar, in characters.
+const WIDTH: u64 = 30;
+const MEGABYTE: u64 = 1_000_000;
+/// Returns to the start of a terminal's line, and empties it.
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+pub struct Progress<'a> {
+    archives: &'a [Archive],
+    last_line: Instant,
+    has_bar: bool,
+}
+
+impl<'a> Progress<'a> {
+    pub fn new(archives: &'a [Archive]) -> Self {
+        Self {
+            archives,
+            last_line: Instant::now(),
+            has_bar: false,
+        }
+    }
+
+    pub fn show(&mut self, tell: &dyn Fn(&str)) {
+        if self.archives.is_empty() {
+            return;
+        }
+        let saved = self.archives.iter().map(saved_bytes).sum();
+        let total = self.archives.iter().map(|archive| archive.size).sum();
+        let line = line(saved, total);
+        if io::stderr().is_terminal() {
+            let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
+            self.has_bar = true;
+        } else if self.last_line.elapsed() >= LINE_INTERVAL {
+            tell(&line);
+            self.last_line = Instant::now();
+        }
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        if self.has_bar {
+            let _ = write!(io::stderr(), "{CLEAR_LINE}");
+        }
+    }
+}
+
+fn saved_bytes(archive: &Archive) -> u64 {
+    let metadata = archive.incomplete().metadata();
+    let metadata = metadata.or_else(|_| archive.file.metadata());
+    metadata.map_or(0, |metadata| metadata.len())
+}
+
+fn line(saved: u64, total: Option<u64>) -> String {
+    let megabytes = saved / MEGABYTE;
+    // An archive has headers too, and the log grows meanwhile.
+    let Some(total) = total.map(|total| total.max(saved).max(1)) else {
+        return format!("   {megabytes} MB");
+    };
+    let bar: String = (0..WIDTH)
+        .map(|at| if at < saved * WIDTH / total { '#' } else { '.' })
+        .collect();
+    format!("   [{bar}] {megabytes} of {} MB", total / MEGABYTE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bar_is_as_full_as_the_archive() {
+        for (saved, total, full) in [
+            (0, Some(0), 0),
+            (50, Some(100), 15),
+            (101, Some(100), 30),
+            (50, None, 0),
+        ] {
+            assert_eq!(line(saved, total).matches('#').count(), full);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The signals by which a person ends a rescue.
+
+use futures_util::FutureExt;
+use std::future::poll_fn;
+use std::task::Poll;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+pub struct Signals {
+    streams: Vec<Signal>,
+    has_come: bool,
+}
+
+impl Signals {
+    /// From now on, these signals no longer end the process by themselves.
+    pub fn catch() -> Self {
+        let kinds = [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ];
+        Self {
+            streams: kinds.into_iter().flat_map(signal).collect(),
+            has_come: false,
+        }
+    }
+
+    /// Waits for the next signal.
+    pub async fn next(&mut self) {
+        poll_fn(|context| {
+            let mut streams = self.streams.iter_mut();
+            if streams.any(|stream| stream.poll_recv(context).is_ready()) {
+                return Poll::Ready(());
+            }
+            Poll::Pending
+        })
+        .await;
+        self.has_come = true;
+    }
+
+    /// Whether a signal has come at any time.
+    pub fn has_come(&mut self) -> bool {
+        self.next().now_or_never();
+        self.has_come
+    }
+}
