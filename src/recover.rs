@@ -8,6 +8,7 @@ mod others;
 mod preconditions;
 mod raft_files;
 mod restart;
+mod space;
 mod this_server;
 
 pub use adopt::adopt;
@@ -21,6 +22,7 @@ use convene_report::{Failure, chain};
 use facts::{RecoveryFacts, ask};
 use preconditions::{all_hold, preconditions, tell_all};
 use restart::{end_agent, survives_restart};
+use space::Space;
 use std::error::Error;
 use std::fs::File;
 use std::io::Write;
@@ -60,6 +62,10 @@ pub async fn recover(
     if !tell_all(&answers, &tell) {
         return Ok(false);
     }
+    let space = Space::of(&context.data.path);
+    if let Some(warning) = space.and_then(Space::warning) {
+        tell(warning);
+    }
     if !yes {
         tell(
             "nothing was changed. With --yes, this server restarts and leads the cluster alone, \
@@ -68,7 +74,9 @@ pub async fn recover(
         );
         return Ok(true);
     }
-    if let Some(log_end) = facts.this.log_end {
+    if space.is_some_and(|space| !space.has_room_for_copy()) {
+        tell("saved no snapshot, since the recovery may need that space".to_owned());
+    } else if let Some(log_end) = facts.this.log_end {
         tell(save_snapshot(context, log_end).await);
     }
     // Other servers may have returned while the snapshot was saved.

@@ -7,6 +7,7 @@ use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
 use convene_consul::rpc::Connection;
 use convene_consul::source::{Host, Source};
+use convene_consul::survivors::{MEMBERS_FILE, remembered};
 use convene_consul::{Access, RaftPeer};
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_report::Failure;
@@ -51,11 +52,13 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
         .collect();
     let discovery = find(context, &listed).await;
     let members = agent.servers().await.unwrap_or_default();
+    let gossip = std::fs::read(context.data.path.join(MEMBERS_FILE)).unwrap_or_default();
     let others = Others {
         context,
         this: &this,
         discovery: &discovery,
         members: &members,
+        remembered: &remembered(&String::from_utf8_lossy(&gossip)),
         stopped,
     };
     let others = others.find(&listed).await?;

@@ -5,7 +5,7 @@ use crate::server::cluster::if_allowed;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
 use convene_consul::rpc::{Connection, LogEnd, connect};
-use convene_consul::survivors::{Place, is_lost};
+use convene_consul::survivors::{Place, Remembered, is_lost, name_of_peer};
 use convene_consul::{Member, RaftPeer};
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::{Failure, Reason};
@@ -55,6 +55,7 @@ pub struct Others<'a> {
     pub discovery: &'a Discovery,
     /// The gossip members that this server's agent knows. They have the servers' node IDs.
     pub members: &'a [Member],
+    pub remembered: &'a Remembered,
     /// The servers whose data is permanently lost, according to the user.
     pub stopped: &'a [String],
 }
@@ -141,31 +142,40 @@ impl Others<'_> {
     }
 
     /// Returns the server with a Raft peer's node ID, or else one at its address that is known or
-    /// answers.
+    /// answers, or else the one that had this address.
     fn behind(&self, raft: &RaftPeer) -> Option<&Peer> {
-        let (peers, name) = (&self.discovery.peers, self.name_of(&raft.id));
-        let by_id = peers.iter().find(|peer| Some(peer.name.as_str()) == name);
-        by_id.or_else(|| {
-            peers.iter().find(|peer| {
-                peer.is_at(raft.address.ip()) && (has_name(peer) || peer.view().is_some())
+        let peers = &self.discovery.peers;
+        let named = |name: &String| peers.iter().find(|peer| peer.name == *name);
+        let by_id = self.name_of(raft, None).and_then(named);
+        // A server that answers with data may have replaced the one that had this address.
+        let by_memory = (self.name_of(raft, Some(self.remembered)).and_then(named))
+            .filter(|peer| peer.view().is_none());
+        by_id
+            .or_else(|| {
+                peers.iter().find(|peer| {
+                    peer.is_at(raft.address.ip()) && (has_name(peer) || peer.view().is_some())
+                })
             })
-        })
+            .or(by_memory)
     }
 
-    fn name_of(&self, id: &str) -> Option<&str> {
-        if let Some(member) = self
-            .members
-            .iter()
-            .find(|member| member.tags.get("id").is_some_and(|found| found == id))
-        {
-            return Some(&member.name);
-        }
-        let listed = self
-            .discovery
-            .in_cluster()
-            .flat_map(|(_, view)| &view.node_ids);
-        let mut names = listed.filter(|(_, found)| *found == id);
-        names.find_map(|(name, _)| (name != "(unknown)").then_some(name.as_str()))
+    fn name_of<'a>(
+        &'a self,
+        raft: &RaftPeer,
+        remembered: Option<&'a Remembered>,
+    ) -> Option<&'a String> {
+        let members =
+            (self.members.iter()).filter_map(|member| Some((member.tags.get("id")?, &member.name)));
+        let listed = (self.discovery.in_cluster())
+            .flat_map(|(_, view)| &view.node_ids)
+            .filter(|(name, _)| *name != "(unknown)")
+            .map(|(name, id)| (id, name));
+        name_of_peer(
+            Some(&raft.id),
+            raft.address.ip(),
+            members.chain(listed),
+            remembered,
+        )
     }
 
     /// Finds out whether a server still has its data. Without proof that the data is lost, the user

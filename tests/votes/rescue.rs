@@ -10,8 +10,9 @@
 //! 3. If a cluster would heal without an action, it also heals with it, and survives a restart.
 //! 4. If a disk has data, and only disks and addresses are lost, the rescue ends with a whole cluster.
 //!    The person names the lost disks. The rescue never calls another cluster whole.
-//! 5. Each server that runs is saved before the first action. A join that can lose nothing loses
-//!    nothing, also if disks have gone back in time.
+//! 5. Each server that runs is saved before the first action, and each claim before a scale-up
+//!    starts it beside others. A join that can lose nothing loses nothing, also if disks have gone
+//!    back in time.
 //! 6. The rescue ends when somebody takes back its change of the StatefulSet.
 //!
 //! [`trial::Limit`] names what no rule can prevent, and a schedule below shows each limit.
@@ -120,6 +121,7 @@ fn a_rescue_keeps_its_promises() {
     println!("{counts:?}");
     for kind in [
         "Save",
+        "SaveStopped",
         "Adopt",
         "RemoveFile",
         "CreatePod",

@@ -99,7 +99,12 @@ impl Error {
 
     /// Whether gossip failed since the two agents have different encryption keys.
     pub fn is_about_encryption(&self) -> bool {
-        matches!(self, Self::Status { message, .. } if Logged::GossipKeyDiffers.is_in(message))
+        matches!(self, Self::Status { message, .. } if log::is_about_gossip_key(message))
+    }
+
+    /// Whether a join failed since only one of the two agents has a gossip key.
+    pub fn is_about_missing_key(&self) -> bool {
+        matches!(self, Self::Status { message, .. } if Logged::GossipKeyMissing.is_in(message))
     }
 
     /// Whether a join failed since the agent's gossip has ended, for example after another agent

@@ -6,9 +6,14 @@
 pub enum Logged {
     /// The server works, so what it logged before is over.
     Synced,
+    /// An agent starts. What the same container logged before is about an earlier agent.
+    Started,
     Error,
     JoinFailed,
+    /// Both agents have a gossip key, but not the same one.
     GossipKeyDiffers,
+    /// Only one of two agents has a gossip key.
+    GossipKeyMissing,
     WrongDatacenter,
     SameNodeId,
     /// ACLs have refused a request.
@@ -22,6 +27,9 @@ pub enum Logged {
     /// A server cannot pass a request on, since its table of servers lacks the leader.
     LeaderNotTracked,
     NoSpace,
+    /// The Raft log could not begin its next file. It then refuses all writes until the agent
+    /// restarts, also when there is space again (raft-wal 0.4.1).
+    LogSealed,
     /// The agent may not open a file.
     FileForbidden,
     /// The agent does not start, since `server_metadata.json` is too old or damaged.
@@ -39,10 +47,11 @@ impl Logged {
     const fn phrases(self) -> &'static [&'static [&'static str]] {
         match self {
             Self::Synced => &[&["synced node info"]],
+            Self::Started => &[&["starting consul agent"]],
             Self::Error => &[&["[error]"], &[r#""@level":"error""#]],
             Self::JoinFailed => &[&["* failed to "]],
-            Self::GossipKeyDiffers => &[
-                &["no installed keys could decrypt"],
+            Self::GossipKeyDiffers => &[&["no installed keys could decrypt"]],
+            Self::GossipKeyMissing => &[
                 &["encryption is not configured"],
                 &["remote state is not encrypted"],
             ],
@@ -60,6 +69,7 @@ impl Logged {
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
+            Self::LogSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
             // Go writes the errors of the system in this way. A refusal by ACLs continues with a
             // colon and the token, and has no path.
             Self::FileForbidden => &[&[" /", ": permission denied"]],
@@ -90,6 +100,11 @@ impl Logged {
             .iter()
             .any(|all| all.iter().all(|phrase| line.contains(phrase)))
     }
+}
+
+/// Whether two agents cannot read each other's gossip in this line, with whatever keys.
+pub fn is_about_gossip_key(line: &str) -> bool {
+    Logged::GossipKeyDiffers.is_in(line) || Logged::GossipKeyMissing.is_in(line)
 }
 
 /// Returns the name of the node that gossip refuses in this line.
@@ -148,6 +163,24 @@ mod tests {
         }
         let harmless = format!("target=\"{{Voter {token} 10.0.0.1:8300}}\" error=\"token lacks\"");
         assert_eq!(without_secrets(&harmless), harmless);
+    }
+
+    #[test]
+    fn no_gossip_key_is_not_another_key() {
+        for (line, is_missing) in [
+            ("No installed keys could decrypt the message", false),
+            (
+                "Remote state is encrypted and encryption is not configured",
+                true,
+            ),
+            (
+                "Encryption is configured but remote state is not encrypted",
+                true,
+            ),
+        ] {
+            assert_eq!(Logged::GossipKeyMissing.is_in(line), is_missing);
+            assert_eq!(Logged::GossipKeyDiffers.is_in(line), !is_missing);
+        }
     }
 
     #[test]

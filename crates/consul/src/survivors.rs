@@ -3,7 +3,16 @@
 
 use crate::rpc::LogEnd;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+/// The size of a file of the Raft log, in bytes. Consul reserves a whole one at once (1.22.6).
+pub const SEGMENT: u64 = 64 << 20;
+/// The file in the data directory in which gossip remembers its members.
+pub const MEMBERS_FILE: &str = "serf/local.snapshot";
+
+/// The names that gossip has seen, each with its addresses.
+pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
 
 /// What is known of the place where a server's data was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +68,70 @@ pub fn newest<T: Copy, Id: Ord>(
     })
 }
 
+/// Reads the lines of [`MEMBERS_FILE`].
+pub fn remembered(text: &str) -> Remembered {
+    let mut members = Remembered::new();
+    for line in text.lines() {
+        if let ["alive:", name, address] = line.split(' ').collect::<Vec<_>>().as_slice()
+            && let Ok(address) = address.parse::<SocketAddr>()
+        {
+            let addresses = members.entry((*name).to_owned()).or_default();
+            addresses.push(address.ip());
+        }
+    }
+    members
+}
+
+/// Returns the name of the server that a Raft peer is or was. `nodes` has node IDs, each with its
+/// name. If none has the peer's ID, its address counts, unless several servers had that address.
+pub fn name_of_peer<'a>(
+    id: Option<&str>,
+    address: IpAddr,
+    nodes: impl IntoIterator<Item = (&'a String, &'a String)>,
+    remembered: impl IntoIterator<Item = &'a Remembered>,
+) -> Option<&'a String> {
+    let mut nodes = nodes.into_iter();
+    if let Some((_, name)) = nodes.find(|(known, _)| Some(known.as_str()) == id) {
+        return Some(name);
+    }
+    let names: BTreeSet<_> = remembered
+        .into_iter()
+        .flatten()
+        .filter(|(_, addresses)| addresses.contains(&address))
+        .map(|(name, _)| name)
+        .collect();
+    let [name] = Vec::from_iter(names).try_into().ok()?;
+    Some(name)
+}
+
+/// Returns how many free bytes a server may need to start with `peers.json`. It writes a snapshot
+/// of all data, which is at most as large as the log and one snapshot, and then begins a new log.
+/// `raft` is the size of that directory, with the `snapshots` in it.
+pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
+    let log = raft.saturating_sub(snapshots.iter().sum());
+    log + snapshots.iter().max().unwrap_or(&0) + SEGMENT
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_peer_is_named_by_its_id_or_else_by_an_address_that_one_server_had() {
+        let remembered = super::remembered(
+            "alive: a 10.0.0.1:8301\nalive: a 10.0.0.2:8301\nalive: b 10.0.0.2:8301\nclock: 7",
+        );
+        let node = ("id".to_owned(), "c".to_owned());
+        for (id, address, expected) in [
+            ("id", "10.0.0.1", Some("c")),
+            ("other", "10.0.0.1", Some("a")),
+            ("other", "10.0.0.2", None),
+            ("other", "10.0.0.3", None),
+        ] {
+            let (address, nodes) = (address.parse().unwrap(), [(&node.0, &node.1)]);
+            let name = super::name_of_peer(Some(id), address, nodes, [&remembered]);
+            assert_eq!(name.map(String::as_str), expected, "{id} {address}");
+        }
+    }
+
     #[test]
     fn the_term_counts_first_then_the_index_then_the_lowest_id() {
         for (logs, expected) in [

@@ -173,6 +173,17 @@ impl Agent {
         })
     }
 
+    /// Returns the node IDs that the agent knows, each with its name.
+    pub fn nodes(&self) -> impl Iterator<Item = (&String, &String)> {
+        let raft = (self.raft.iter().flatten())
+            .filter(|peer| !peer.is_nameless())
+            .map(|peer| (&peer.id, &peer.node));
+        let members = (self.members.iter().flatten())
+            .filter_map(|member| Some((member.tags.get("id")?, &member.name)));
+        let catalog = (self.catalog.iter().flatten()).map(|node| (&node.id, &node.node));
+        raft.chain(members).chain(catalog)
+    }
+
     /// Whether the server has ever been part of a cluster.
     pub fn has_data(&self) -> bool {
         !self.peers.is_empty()

@@ -22,5 +22,5 @@ pub use crate::agent::{Agent, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
 pub use known::Known;
 pub use raft::{RaftRole, Voter, Writes};
-pub use server::{Claim, Disk, PodState, Server, Storage, names};
+pub use server::{Claim, Disk, InitContainer, PodState, Server, Storage, names};
 pub use view::{ClusterView, RescueNote, Rollout};

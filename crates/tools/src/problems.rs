@@ -12,6 +12,7 @@ mod diagnosis;
 mod exposure;
 mod fixes;
 mod foreign;
+mod keys;
 mod logged;
 mod logs;
 mod manifests;
@@ -24,6 +25,8 @@ mod zones;
 
 pub use check::{Check, Finding, Kind, Severity, Verdict};
 pub use crashes::known_cause;
+pub use diagnosis::sealed;
+pub use keys::KeySplit;
 pub use logged::last_errors;
 pub use pods::SIDECARS;
 pub use problem::Problem;

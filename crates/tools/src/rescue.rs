@@ -25,7 +25,7 @@ mod signals;
 mod text;
 
 pub use action::{Action, Consent, Loss, Needs, Obstacle, Step};
-pub use history::{Failed, History, Request};
+pub use history::{Failed, FailureKind, History, Request};
 pub use next::{Next, begin, next};
 pub use rules::{missing, plan};
 pub use run::rescue;

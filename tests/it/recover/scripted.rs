@@ -227,6 +227,21 @@ fn servers_with_new_addresses_are_found_by_their_names() {
     );
 }
 
+/// The two other servers have left, and so were no Raft peers any more.
+#[test]
+fn the_only_voter_is_found_by_the_name_that_gossip_remembers() {
+    let (_kubernetes, [first, ..]) = three();
+    let earlier = new_ip();
+    let voter = json!({"id": "lost", "address": format!("{earlier}:8300"), "voter": true});
+    write_state(&first, json!({"raft_peers": [voter]}));
+    let stopped = ["--stopped=consul-server-1"];
+    assert_eq!(recover(&first, &stopped), refused(&["OthersKnown"]));
+    fs::create_dir(first.data.join("serf")).unwrap();
+    let line = format!("alive: consul-server-1 {earlier}:8301\n");
+    fs::write(first.data.join("serf/local.snapshot"), line).unwrap();
+    assert_eq!(recover(&first, &stopped), (0, vec![]));
+}
+
 /// The term of another cluster says nothing, and its leader would take over this server.
 #[test]
 fn the_data_of_another_cluster_is_not_newer() {

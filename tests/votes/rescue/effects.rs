@@ -18,6 +18,8 @@ impl World {
                     saved[at] = Some(self.raft(at).clone());
                 }
             }
+            // No later action reads these archives, and `convene recover` is not in the model.
+            Action::SaveStopped(_) | Action::CheckLead { .. } => {}
             Action::Adopt {
                 servers,
                 stopped,

@@ -7,7 +7,9 @@ use super::look::{NAMES, ordinal, time};
 use super::properties::Broken;
 use super::weaker::Rules;
 use super::world::{Fault, SERVERS, Setup, World};
-use convene_tools::rescue::{Action, Consent, Failed, History, Loss, Next, Request, Step, begin};
+use convene_tools::rescue::{
+    Action, Consent, Failed, FailureKind, History, Loss, Next, Request, Step, begin,
+};
 use std::collections::BTreeSet;
 
 /// A rescue has ended after so many looks.
@@ -80,6 +82,8 @@ struct Rescue {
     given_up: Vec<usize>,
     /// The servers that the rescue has seen without data, or has given other data.
     begun_again: BTreeSet<usize>,
+    /// The stopped servers whose claims the rescue has saved.
+    saved_stopped: BTreeSet<usize>,
     is_reverted: bool,
 }
 
@@ -215,6 +219,7 @@ impl Trial {
             saved: Saved::default(),
             given_up,
             begun_again: BTreeSet::new(),
+            saved_stopped: BTreeSet::new(),
             is_reverted: false,
         });
     }
@@ -260,7 +265,7 @@ impl Trial {
                 let is_done = succeeds && self.take(&step, &mut rescue)?;
                 let failed = (!is_done).then(|| Failed {
                     message: String::new(),
-                    is_about_gossip_key: false,
+                    kind: FailureKind::Other,
                 });
                 history.note_action(step.action, failed, time(self.world.now));
             }
@@ -305,6 +310,21 @@ impl Trial {
         if has_unsaved && !matches!(step.action, Action::Save(_) | Action::NewToken) {
             return Err(End::Broken(Broken::Unsaved));
         }
+        match &step.action {
+            Action::SaveStopped(server) => _ = rescue.saved_stopped.insert(ordinal(server)),
+            // That rule is to show a later harm.
+            Action::Scale(replicas @ 2..) if self.rules != Rules::StartsEveryClaim => {
+                let starts_unsaved = (self.world.replicas..*replicas as usize).any(|at| {
+                    self.world.raft(at).is_usable()
+                        && !rescue.saved_stopped.contains(&at)
+                        && !rescue.request.lost.contains(NAMES[at])
+                });
+                if starts_unsaved {
+                    return Err(End::Broken(Broken::Unsaved));
+                }
+            }
+            _ => {}
+        }
         let before = self.world.clone();
         let is_done = self.carry_out(step, rescue);
         if self.world.has_older_copy
@@ -347,7 +367,7 @@ impl Trial {
         let kind = format!("{:?}", step.action);
         self.reached
             .extend(kind.split([' ', '(']).next().map(str::to_owned));
-        if matches!(step.action, Action::Save(_)) {
+        if step.action.only_reads() {
             return Ok(self.world.carry_out(&step.action, &mut rescue.saved));
         }
         self.has_acted = true;

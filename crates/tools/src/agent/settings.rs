@@ -16,6 +16,8 @@ pub struct Settings {
     pub bootstraps_alone: bool,
     /// Whether the agent has a token for requests that bring none (`acl.tokens.default`).
     pub has_default_token: bool,
+    /// Whether the agent has the setting `encrypt`.
+    pub has_gossip_key: bool,
     pub api_port: u16,
     /// The certificates of the HTTP API. `None` if it is open without TLS.
     pub api_tls: Option<Tls>,
@@ -52,6 +54,7 @@ impl Settings {
             advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
             bootstraps_alone: agent.bootstraps_alone(),
             has_default_token: agent.text("acl.tokens.default").is_some(),
+            has_gossip_key: agent.text("encrypt").is_some_and(|key| !key.is_empty()),
             api_port,
             api_tls: (!has_http).then(|| agent.tls("https")),
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
@@ -93,6 +96,8 @@ mod tests {
         assert_eq!((settings.server_port, settings.api_port), (8400, 3));
         assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
         assert_eq!(settings.data_dir, "/bitnami/consul");
+        assert!(!settings.has_gossip_key);
+        assert!(Settings::read(["agent", "-encrypt", "a2V5"], []).has_gossip_key);
         assert_eq!(settings.advertise, "10.96.0.7".parse().ok());
         assert!(!settings.bootstraps_alone && settings.servers_tls.is_none());
     }

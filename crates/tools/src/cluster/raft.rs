@@ -5,6 +5,7 @@ use super::server::{PodState, Server};
 use super::view::ClusterView;
 use crate::agent::Agent;
 use convene_consul::quorum::{is_majority, needed};
+use convene_consul::survivors::name_of_peer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -182,37 +183,9 @@ impl ClusterView {
     /// Returns the name of the node that has, or had, this node ID. Without a token, only the
     /// servers' disks say which name an address had.
     fn name_of(&self, id: Option<&str>, address: IpAddr) -> Option<String> {
-        for (_, agent) in self.agents() {
-            let raft = agent
-                .raft
-                .iter()
-                .flatten()
-                .filter(|peer| !peer.is_nameless());
-            let members = agent.members.iter().flatten();
-            let mut known = raft
-                .map(|peer| (&peer.id, &peer.node))
-                .chain(members.filter_map(|one| Some((one.tags.get("id")?, &one.name))))
-                .chain(
-                    agent
-                        .catalog
-                        .iter()
-                        .flatten()
-                        .map(|node| (&node.id, &node.node)),
-                );
-            if let Some((_, name)) = known.find(|(known, _)| Some(known.as_str()) == id) {
-                return Some(name.clone());
-            }
-        }
-        // Several servers can have had one address in turn.
-        let names: BTreeSet<_> = self
-            .all()
-            .filter_map(|server| server.disk.get())
-            .flat_map(|disk| &disk.members)
-            .filter(|(_, addresses)| addresses.contains(&address))
-            .map(|(name, _)| name.clone())
-            .collect();
-        let [name] = Vec::from_iter(names).try_into().ok()?;
-        Some(name)
+        let nodes = self.agents().flat_map(|(_, agent)| agent.nodes());
+        let disks = self.all().filter_map(|server| server.disk.get());
+        name_of_peer(id, address, nodes, disks.map(|disk| &disk.members)).cloned()
     }
 
     /// Returns the server in whose place a voter is or was, whatever disk that server has now.

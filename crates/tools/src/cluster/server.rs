@@ -6,10 +6,10 @@ use crate::agent::settings::Settings;
 use crate::agent::stored::Stored;
 use convene_consul::log::Logged;
 use convene_consul::rpc::LogEnd;
+use convene_consul::survivors::{Remembered, SEGMENT};
 use convene_kubernetes::LogLine;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::Timestamp;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 #[derive(Debug, Clone, Default)]
@@ -51,6 +51,8 @@ pub struct Server {
     pub stored: Option<Stored>,
     /// What Consul's container logged in the last ten minutes.
     pub log: Known<Vec<LogLine>>,
+    /// The init container for which the Pod waits.
+    pub init: Option<InitContainer>,
     /// What convene answers to the readiness probe, if the server is not ready.
     pub probe: Option<String>,
     /// Whether convene started the agent's command unchanged, according to convene's metrics.
@@ -117,6 +119,10 @@ pub struct Disk {
     pub has_raft: bool,
     /// The size of the directory `raft`, in bytes.
     pub raft_size: Option<u64>,
+    /// The size of each snapshot in that directory.
+    pub snapshot_sizes: Vec<u64>,
+    /// Whether gossip has stored keys. The agent uses them also without the setting `encrypt`.
+    pub has_keyring: bool,
     /// Whether a rescue has moved earlier data aside.
     pub has_set_aside: bool,
     pub has_peers_json: bool,
@@ -125,15 +131,31 @@ pub struct Disk {
     pub node_id: Option<String>,
     /// When the file `node-id` was written, at the first start on this disk.
     pub first_start: Option<Timestamp>,
-    /// The names that gossip has seen, each with its addresses.
-    pub members: BTreeMap<String, Vec<IpAddr>>,
+    pub members: Remembered,
     /// How full the disk is, in per cent.
     pub used: Option<u8>,
+    /// How many more bytes fit onto the disk.
+    pub free: Option<u64>,
     /// When the server's certificate for calls between servers ends, and its last authority.
     pub certificate_end: Option<Timestamp>,
     pub authority_end: Option<Timestamp>,
     /// The names of the container's variables that begin with `CONSUL_`.
     pub variables: Vec<String>,
+}
+
+/// An init container that has not done its work.
+#[derive(Debug, Clone, Default)]
+pub struct InitContainer {
+    pub name: String,
+    /// The lines of the last ten minutes. Empty if they cannot be read.
+    pub log: Vec<LogLine>,
+}
+
+impl Disk {
+    /// Whether the Raft log can begin its next file.
+    pub fn has_room(&self) -> Option<bool> {
+        Some(self.free? > SEGMENT)
+    }
 }
 
 impl PodState {
@@ -192,6 +214,11 @@ impl Server {
 
     pub fn uses_convene(&self) -> bool {
         self.disk.get().is_some_and(|disk| disk.has_convene)
+    }
+
+    /// Whether the agent encrypts its gossip. `None` if its files are unknown.
+    pub fn has_gossip_key(&self) -> Option<bool> {
+        Some(self.disk.get()?.has_keyring || self.settings.has_gossip_key)
     }
 
     /// Whether the data survives a new Pod.

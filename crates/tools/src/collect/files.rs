@@ -3,10 +3,10 @@
 use crate::cluster::{Disk, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
+use convene_consul::survivors::{MEMBERS_FILE, remembered};
 use convene_network::certificate;
 use k8s_openapi::jiff::Timestamp;
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -95,6 +95,8 @@ impl Shell<'_> {
             gossip,
             space,
             size,
+            snapshots,
+            keyring,
         ] = self
             .run([
                 VARIABLES,
@@ -104,9 +106,11 @@ impl Shell<'_> {
                 "ls raft",
                 "cat node-id",
                 "stat -c %Y node-id",
-                "grep -a '^alive: ' serf/local.snapshot | tail -n 1000",
+                &format!("grep -a '^alive: ' {MEMBERS_FILE} | tail -n 1000"),
                 "df -Pk .",
                 "du -sk raft",
+                "du -sk raft/snapshots/*",
+                "test -e serf/local.keyring",
             ])
             .await?
         else {
@@ -115,12 +119,15 @@ impl Shell<'_> {
                 settings.data_dir
             )));
         };
-        let mut disk = Disk {
+        Ok(Disk {
             has_raft: entries.lines().any(|name| name == "raft"),
-            raft_size: size.and_then(|text| {
-                let kibibytes: u64 = text.split_whitespace().next()?.parse().ok()?;
-                kibibytes.checked_mul(1024)
-            }),
+            raft_size: size.as_deref().and_then(kibibytes),
+            snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
+                .filter_map(kibibytes)
+                .collect(),
+            has_keyring: keyring.is_some(),
+            members: remembered(&gossip.unwrap_or_default()),
+            free: space.as_deref().and_then(available),
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
@@ -139,18 +146,20 @@ impl Shell<'_> {
                 .flat_map(|names| names.lines())
                 .map(str::to_owned)
                 .collect(),
-            ..Disk::default()
-        };
-        for line in gossip.iter().flat_map(|text| text.lines()) {
-            if let ["alive:", name, address] = line.split(' ').collect::<Vec<_>>().as_slice()
-                && let Ok(address) = address.parse::<SocketAddr>()
-            {
-                let addresses = disk.members.entry((*name).to_owned()).or_default();
-                addresses.push(address.ip());
-            }
-        }
-        Ok(disk)
+        })
     }
+}
+
+/// Returns the first word of a line of `du -k` or `df -k`, in bytes.
+fn kibibytes(text: &str) -> Option<u64> {
+    let count: u64 = text.split_whitespace().next()?.parse().ok()?;
+    count.checked_mul(1024)
+}
+
+/// Returns the free bytes that `df -Pk` prints before the percentage.
+fn available(text: &str) -> Option<u64> {
+    let words = text.lines().last()?.split_whitespace();
+    kibibytes(words.take_while(|word| !word.ends_with('%')).last()?)
 }
 
 fn cat(file: &Option<PathBuf>) -> String {

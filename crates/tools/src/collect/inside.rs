@@ -4,15 +4,16 @@
 //! listens only at the Pod's address, and the API server's proxy for a person who may use neither.
 
 use super::files::Shell;
+use super::pod::unfinished_init;
 use crate::agent::remote::Remote;
 use crate::cluster::objects::words;
-use crate::cluster::{Agent, Known, PodState, Server, Settings};
+use crate::cluster::{Agent, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
 use convene_consul::access::{Secret, Tls};
 use convene_consul::api::Api;
 use convene_consul::log::without_secrets;
 use convene_consul::{self as consul, rpc};
-use convene_kubernetes::{self as kubernetes, Kube};
+use convene_kubernetes::{self as kubernetes, Kube, LogLine};
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
@@ -71,15 +72,23 @@ impl Asker {
         }
         server.log = match server.state {
             PodState::Running | PodState::Down(_) if runs || server.starts > 0 => {
-                let mut log = self.kube.log(&pod, &container.name).await;
-                for line in log.iter_mut().flatten() {
-                    line.text = without_secrets(&line.text);
-                }
-                log.into()
+                self.log(&pod, &container.name).await.into()
             }
             _ => Known::Is(Vec::new()),
         };
+        if let Some(name) = unfinished_init(server) {
+            let log = self.log(&pod, &name).await.unwrap_or_default();
+            server.init = Some(InitContainer { name, log });
+        }
         link
+    }
+
+    async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, kubernetes::Error> {
+        let mut log = self.kube.log(pod, container).await?;
+        for line in &mut log {
+            line.text = without_secrets(&line.text);
+        }
+        Ok(log)
     }
 
     async fn ask_container(

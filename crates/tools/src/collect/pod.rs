@@ -92,6 +92,22 @@ pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a Container
         .find_map(|state| state.as_ref()?.terminated.as_ref())
 }
 
+/// Returns the name of the init container that has started, and keeps Consul's container waiting.
+pub fn unfinished_init(server: &Server) -> Option<String> {
+    let pod = server.pod.as_ref()?;
+    unmet(pod, "Initialized")?;
+    // They start one after the other. An earlier one that still runs is a sidecar.
+    let mut statuses = pod
+        .status
+        .as_ref()?
+        .init_container_statuses
+        .iter()
+        .flatten();
+    let last = statuses.rfind(|status| status.container_id.is_some())?;
+    let ended = (last.state.as_ref()).and_then(|state| state.terminated.as_ref());
+    (ended.is_none_or(|ended| ended.exit_code != 0)).then(|| last.name.clone())
+}
+
 pub fn is_out_of_memory(ended: &ContainerStateTerminated) -> bool {
     ended.reason.as_deref() == Some("OOMKilled")
 }

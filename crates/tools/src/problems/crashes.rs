@@ -3,9 +3,11 @@
 use super::check::Finding;
 use super::diagnosis::probe_kills_servers;
 use super::fixes::doubled;
+use super::setup::is_convenes_init;
 use crate::cluster::{ClusterView, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_end};
 use convene_consul::log::Logged;
+use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
 
@@ -59,6 +61,9 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     if lacks_memory(view, server) {
         return Some("it ran out of memory");
     }
+    if let Some(cause) = why_not_started(view, server) {
+        return Some(cause);
+    }
     let PodState::Down(why) = &server.state else {
         return None;
     };
@@ -72,6 +77,39 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     let mut events = server.events.seen().iter();
     let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
     (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe ends it")
+}
+
+/// Says what Kubernetes waits for before it starts a server's container, unless that may be the
+/// server's disk.
+fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> {
+    match &server.state {
+        PodState::Missing if view.extra.iter().all(|extra| extra.name != server.name) => {
+            let mut events = view.objects.events.seen().iter();
+            events
+                .any(|event| event.reason.as_deref() == Some("FailedCreate"))
+                .then_some("Kubernetes refuses to create its Pod")
+        }
+        PodState::Unscheduled(why) => (why.contains("Insufficient")
+            && !why.to_lowercase().contains("volume"))
+        .then_some("no node has room for its Pod"),
+        PodState::Down(_) if server.starts == 0 => match &server.init {
+            // convene holds back a server whose disk is empty.
+            Some(init) if is_convenes_init(&view.objects, &init.name) => None,
+            Some(_) => Some("an init container does not end"),
+            None => server.events.seen().iter().rev().find_map(why_not_set_up),
+        },
+        _ => None,
+    }
+}
+
+fn why_not_set_up(event: &Event) -> Option<&'static str> {
+    let message = event.message.as_deref()?;
+    let lacks =
+        |kind: &str| message.contains(&format!("{kind} \"")) && message.contains("not found");
+    if lacks("secret") || lacks("configmap") || message.contains("references non-existent") {
+        return Some("its Pod waits for a Secret or a ConfigMap");
+    }
+    (event.reason.as_deref() == Some("FailedCreatePodSandBox")).then_some("its Pod gets no network")
 }
 
 /// Returns the lines of a container's log that say why it has ended, as one line.

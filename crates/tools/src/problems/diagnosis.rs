@@ -6,6 +6,8 @@ use super::logs::wrong_datacenter;
 use super::manifests::{needs_leader, selects};
 use crate::cluster::{ClusterView, PodState, Server, Writes, names};
 use convene_consul::log::Logged;
+use convene_consul::survivors::SEGMENT;
+use convene_kubernetes::LogLine;
 use convene_network::certificate::AUTHORITY_WARNING;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
@@ -31,11 +33,51 @@ pub fn disk_full(view: &ClusterView) -> Option<Finding> {
 }
 
 fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
-    match (view.latest(server, Logged::NoSpace), used(server)) {
-        (Some(line), _) => Some(line.text.clone()),
-        (None, Some(100)) => Some("the disk is 100% full".to_owned()),
-        (None, _) => None,
+    // The log tries only once to begin its next file, so only the disk shows what is true now.
+    let line = view.latest(server, Logged::NoSpace);
+    let is_over =
+        |line: &&LogLine| Logged::LogSealed.is_in(&line.text) && has_room(server) == Some(true);
+    if let Some(line) = line.filter(|line| !is_over(line)) {
+        return Some(line.text.clone());
     }
+    if used(server) == Some(100) {
+        return Some("the disk is 100% full".to_owned());
+    }
+    let lacks_room = why_sealed(view, server).is_some() && has_room(server) == Some(false);
+    lacks_room.then(|| format!("the next file of the Raft log needs {} MiB", SEGMENT >> 20))
+}
+
+fn has_room(server: &Server) -> Option<bool> {
+    server.disk.get()?.has_room()
+}
+
+/// Returns the line that says that the log of the agent that runs now refuses writes.
+fn why_sealed<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a LogLine> {
+    server.agent.get()?;
+    let lines = server.log.seen().iter().rev();
+    lines
+        .take_while(|line| !Logged::Started.is_in(&line.text))
+        .find(|line| Logged::LogSealed.is_in(&line.text))
+        // Without a leader, a server tries to write only when it has won an election.
+        .filter(|line| view.is_recent(line.time) || !view.accepts_writes())
+}
+
+/// Returns the servers whose disks were full, and that write again only after a restart.
+pub fn sealed(view: &ClusterView) -> Vec<&Server> {
+    (view.servers.iter())
+        .filter(|server| why_sealed(view, server).is_some() && why_full(view, server).is_none())
+        .collect()
+}
+
+pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
+    let servers = sealed(view);
+    let line = why_sealed(view, servers.first()?)?;
+    let fix = format!(
+        "# this saves the data, and restarts the agents. With convene run, they restart by \
+         themselves\n{}",
+        view.rescue_command()
+    );
+    Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
 }
 
 fn used(server: &Server) -> Option<u8> {
@@ -57,7 +99,8 @@ pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
 fn more_space(view: &ClusterView, server: &Server) -> String {
     let (name, data) = (view.answering(), view.objects.data_path());
     let save = format!(
-        "# first save the keys and the data, and delete no Pod\n{} >{name}-keys.json\n{} \
+        "# first save the keys and the data, and delete no Pod while its disk is full. Once there is space, \
+         an agent may need a restart: docs/runbook.md#the-disk-is-full\n{} >{name}-keys.json\n{} \
          >{name}.tar",
         view.manage(name, "consul kv export -stale"),
         view.exec(name, &format!("tar c -C {data} raft")),

@@ -3,9 +3,10 @@
 
 use super::check::Finding;
 use super::fixes::commented_out;
+use super::keys::KeySplit;
 use crate::cluster::ClusterView;
 use crate::cluster::objects::runs_consul;
-use convene_consul::log::{self, Logged, sender};
+use convene_consul::log::{self, Logged, is_about_gossip_key, sender};
 use convene_kubernetes::pod::addresses;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -44,10 +45,19 @@ fn is_server(view: &ClusterView, address: IpAddr) -> bool {
 
 pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
     let line = view.refused_server(|line| {
-        Logged::GossipKeyDiffers.is_in(line)
-            && sender(line).is_none_or(|address| is_server(view, address))
+        is_about_gossip_key(line) && sender(line).is_none_or(|address| is_server(view, address))
     })?;
-    Some(view.finding(line, view.rescue_command()))
+    let Some(split) = KeySplit::of(view) else {
+        return Some(view.finding(line, view.rescue_command()));
+    };
+    let fix = match split.left_over() {
+        [] => split.advice().to_owned(),
+        _ => format!(
+            "# the key remains in serf/*.keyring from an earlier setting\n{}",
+            view.rescue_command()
+        ),
+    };
+    Some(view.finding(format!("{}\n{line}", split.text()), fix))
 }
 
 fn mounts_gossip_secret(view: &ClusterView) -> bool {
@@ -92,12 +102,12 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
         .servers
         .iter()
         .flat_map(|server| server.log.seen())
-        .filter(|line| Logged::GossipKeyDiffers.is_in(&line.text))
+        .filter(|line| is_about_gossip_key(&line.text))
         .filter_map(|line| sender(&line.text))
         .collect();
     senders.retain(|from| {
         let line = view.refused(client_at(view, *from), |line| {
-            Logged::GossipKeyDiffers.is_in(line) && sender(line) == Some(*from)
+            is_about_gossip_key(line) && sender(line) == Some(*from)
         });
         !is_server(view, *from) && line.is_some()
     });

@@ -6,7 +6,7 @@ use super::diagnosis::{forbidden_data, shared_nodes};
 use super::fixes::commented_out;
 use super::logged::{LASTING, not_ready_since};
 use super::zones;
-use crate::cluster::{ClusterView, PodState, RaftRole, Server};
+use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
 use convene_consul::log::without_secrets;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
@@ -255,11 +255,15 @@ fn why_waiting(
     let code = last
         .map(|last| format!(" (exit code {})", last.exit_code))
         .unwrap_or_default();
-    let log = server.log.seen().iter().map(|line| line.text.as_str());
+    let log = match &server.init {
+        Some(init) if init.name == container.name => init.log.as_slice(),
+        _ if container.name == view.objects.container.name => server.log.seen(),
+        _ => &[],
+    };
+    let log = log.iter().map(|line| line.text.as_str());
     let texts = [
         last.and_then(|last| last.message.as_deref().map(without_secrets)),
-        last.filter(|_| container.name == view.objects.container.name)
-            .map(|_| log.collect::<Vec<_>>().join("\n")),
+        last.map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.clone(),
     ];
     let text = texts
@@ -319,7 +323,15 @@ pub fn not_ready(view: &ClusterView) -> Option<Finding> {
                 event.message.as_ref()?
             ))
         });
-        let why = server.probe.clone().or(event).unwrap_or_default();
+        let why = (server.probe.clone())
+            .or_else(|| {
+                server
+                    .init
+                    .as_ref()
+                    .map(|init| why_init_waits(init, event.as_deref()))
+            })
+            .or(event)
+            .unwrap_or_default();
         (waited > LASTING).then(|| {
             (
                 format!("not ready for {} min. {why}", waited.as_mins()),
@@ -327,6 +339,15 @@ pub fn not_ready(view: &ClusterView) -> Option<Finding> {
             )
         })
     })
+}
+
+/// Without rights in Kubernetes, `convene init` writes no Event, so only its log has the reason.
+fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
+    let mut lines = init.log.iter().map(|line| line.text.trim());
+    match lines.rfind(|line| !line.is_empty()).or(event) {
+        Some(line) => format!("Its init container {} waits: {line}", init.name),
+        None => format!("Its init container {} waits", init.name),
+    }
 }
 
 pub fn unprotected(view: &ClusterView) -> Option<Finding> {

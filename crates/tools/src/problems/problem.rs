@@ -26,6 +26,7 @@ pub enum Problem {
     LeaderNotTracked,
     LivenessProbe,
     LocksWithClients,
+    LogSealed,
     NoLeader,
     NotBootstrapped,
     NotSynced,

@@ -86,6 +86,10 @@ fn init_container(objects: &Objects) -> Option<&Container> {
     })
 }
 
+pub fn is_convenes_init(objects: &Objects, container: &str) -> bool {
+    init_container(objects).is_some_and(|init| init.name == container)
+}
+
 fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let mut variables = container.env.iter().flatten();
     let variable = variables.rfind(|variable| variable.name == name)?;

@@ -30,6 +30,8 @@ checks! {
          data of the other.";
     DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
         "A server's disk is full, so it can neither vote nor save a write.";
+    LogSealed Error Cause [Logs] diagnosis::log_sealed,
+        "A server's disk was full. Its Raft log refuses all writes until the agent restarts.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "The kernel has killed a server, since it needed more memory than it may have.";
     CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
@@ -57,7 +59,7 @@ checks! {
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they do not join each other.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
-        "The servers have different gossip keys, so they do not join each other.";
+        "The servers have different gossip keys, or only some have one, so they do not join each other.";
     SameNodeId Error Cause [Logs] logs::same_node_id,
         "Two servers have the same node ID, so they do not join.";
     TokenUnknown Error Related [Logs] logs::token_unknown,

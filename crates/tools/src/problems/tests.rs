@@ -979,6 +979,22 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| disk(view, 1).used = None,
     ),
     (
+        "DiskFull",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(20_000_000);
+        },
+        |view| disk(view, 1).free = Some(20_000_000),
+    ),
+    (
+        "LogSealed",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(80_000_000);
+        },
+        |view| log(view, "segment is sealed\n==> Starting Consul agent..."),
+    ),
+    (
         "DiskNearlyFull",
         |view| disk(view, 1).used = Some(90),
         |view| disk(view, 1).used = Some(89),
@@ -2098,4 +2114,39 @@ fn a_sidecar_with_consuls_image_is_not_taken_for_the_agent() {
             }
         }
     }
+}
+
+#[test]
+fn an_init_container_that_waits_is_told_by_its_last_line() {
+    let mut view = deploy_server(3);
+    waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
+    let init = |name: &str, id: Value| {
+        let mut status = status(json!({"running": {}}));
+        merge(&mut status, &json!({"name": name, "containerID": id}));
+        status
+    };
+    let conditions = json!([
+        {"type": "Initialized", "status": "False"},
+        {"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO},
+    ]);
+    let inits = [
+        init("proxy", json!("a")),
+        init("convene", json!("b")),
+        init("later", Value::Null),
+    ];
+    pod(
+        &mut view,
+        1,
+        json!({"status": {"conditions": conditions, "initContainerStatuses": inits}}),
+    );
+    log(&mut view, "earlier\nCAUSE");
+    let server = &mut view.servers[1];
+    let (name, log) = (
+        collect::pod::unfinished_init(server).unwrap(),
+        server.log.seen().to_vec(),
+    );
+    assert_eq!(name, "convene");
+    (server.init, server.probe) = (Some(crate::cluster::InitContainer { name, log }), None);
+    assert_eq!(reasons(&view), ["PodNotReady"]);
+    assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }

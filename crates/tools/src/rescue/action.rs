@@ -18,6 +18,10 @@ pub enum Consent {
 pub enum Action {
     /// Copies the servers' Raft data to the person's machine.
     Save(Vec<String>),
+    /// Does the same for a server without a Pod, by a Pod that only mounts its claim.
+    SaveStopped(String),
+    /// Ends the agents, so that their containers start again.
+    Restart(Vec<String>),
     /// Gives servers of another cluster the saved data of `source`. Their own moves aside. Before
     /// that, the agents of `stopped` stop, so that no old leader appends to the new data.
     Adopt {
@@ -37,6 +41,8 @@ pub enum Action {
     Join { servers: Vec<String>, to: IpAddr },
     /// Lets each of the servers and `with` learn each other's gossip keys.
     ShareKeys { servers: Vec<String>, with: String },
+    /// Renames the files with the gossip keys, and restarts the server.
+    SetKeyAside(String),
     /// Returns the StatefulSet from one revision to another one, by their numbers, and replaces the
     /// servers' Pods.
     Undo {
@@ -48,6 +54,8 @@ pub enum Action {
     SetAside(String),
     /// Gives a server a new claim and a new Pod. The old volume stays, but no Pod mounts it.
     ReplaceDisk(String),
+    /// Asks `convene recover` whether it would carry out [`Self::Lead`].
+    CheckLead { server: String, lost: Vec<String> },
     /// Makes a server the only member of its cluster. `lost` names the others.
     Lead { server: String, lost: Vec<String> },
     /// Deletes convene's cluster marker, so that empty servers form a new cluster.
@@ -147,7 +155,12 @@ impl Action {
     /// not give up.
     pub fn takes(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
-            Self::Save(_) | Self::ShareKeys { .. } | Self::NewToken | Self::CorrectExpect => 0,
+            Self::Save(_)
+            | Self::SaveStopped(_)
+            | Self::CheckLead { .. }
+            | Self::ShareKeys { .. }
+            | Self::NewToken
+            | Self::CorrectExpect => 0,
             Self::RemovePeersJson(_) | Self::RemovePeer(_) | Self::Register(_) | Self::Prune(_) => {
                 5
             }
@@ -158,19 +171,19 @@ impl Action {
 
     /// Whether the action changes nothing of Consul or its servers.
     pub fn only_reads(&self) -> bool {
-        matches!(self, Self::Save(_))
+        matches!(
+            self,
+            Self::Save(_) | Self::SaveStopped(_) | Self::CheckLead { .. }
+        )
     }
 
     /// Whether the action can change who leads, or what a disk has. Then the data is saved first.
     pub fn needs_save(&self) -> bool {
-        !matches!(
-            self,
-            Self::Save(_)
-                | Self::RemovePeersJson(_)
-                | Self::Register(_)
-                | Self::Prune(_)
-                | Self::NewToken
-        )
+        !self.only_reads()
+            && !matches!(
+                self,
+                Self::RemovePeersJson(_) | Self::Register(_) | Self::Prune(_) | Self::NewToken
+            )
     }
 
     /// Whether the action replaces data or Pods. If it has no effect, nothing may follow.

@@ -9,7 +9,7 @@ use crate::kubectl::quoted;
 use crate::problems::SIDECARS;
 use convene_consul::percent_encoded;
 use convene_kubernetes::stateful_set::marker_name;
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -20,6 +20,11 @@ use std::path::{Path, PathBuf};
 const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
 /// Between two commands of a script, so that each has a line of its own in the plan.
 const AND: &str = " &&\n       ";
+/// The container of a Pod that mounts a server's disk.
+const HELPER: &str = "rescue";
+/// How many seconds such a Pod may run to change a file, and to save the data.
+const CHANGE_S: u32 = 60;
+const SAVE_S: u32 = 3600;
 /// Prints the directory `raft`. `gzip` would be several times slower, most of all under a CPU limit.
 /// GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an incomplete end.
 const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; }";
@@ -35,6 +40,10 @@ pub enum Command {
     Save(Vec<Archive>),
     /// `kubectl` pauses the program that manages the StatefulSet. The rescue goes on if it may not.
     Pause(Vec<String>),
+    /// `kubectl` prepares a Pod that mounts the disk of a stopped server.
+    Mount(Vec<String>),
+    /// `kubectl` deletes that Pod, also after a command has failed.
+    CleanUp(Vec<String>),
     /// Something that only the person can do.
     Hint(String),
     /// Writes a file for the next command.
@@ -86,7 +95,7 @@ pub struct Commands<'a> {
 impl Command {
     /// Whether the command changes nothing in the cluster, so that Ctrl-C can end it at once.
     pub fn only_reads(&self) -> bool {
-        matches!(self, Self::Save(_) | Self::Snapshot { .. })
+        matches!(self, Self::Save(_) | Self::Snapshot { .. } | Self::Mount(_))
     }
 }
 
@@ -102,12 +111,25 @@ impl Commands<'_> {
     pub fn of(&self, action: &Action) -> Option<Vec<Command>> {
         let view = self.view;
         let set = &format!("statefulset/{}", view.name);
-        let aside = format!("raft.before-rescue-{}", view.now.as_second());
+        let suffix = format!("before-rescue-{}", view.now.as_second());
+        let aside = format!("raft.{suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
             Action::Save(servers) => vec![Command::Save(
                 servers.iter().map(|server| self.save(server)).collect(),
             )],
+            Action::SaveStopped(server) => self.save_stopped(server)?,
+            Action::Restart(servers) => servers
+                .iter()
+                .map(|server| run(self.script(server, &[&end()])))
+                .collect(),
+            Action::SetKeyAside(server) => {
+                let rename = format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{suffix}"; done"#);
+                self.on_disk(server, &rename)?
+            }
+            Action::CheckLead { server, lost } => {
+                vec![self.recover(view.server(server)?, lost, &[])]
+            }
             Action::Adopt {
                 servers,
                 stopped,
@@ -336,21 +358,38 @@ impl Commands<'_> {
         copy.chain(stop).chain(replace).collect()
     }
 
+    /// Calls `convene recover`, which sees less than a rescue. So a lost voter is also named by its
+    /// address in the Raft configuration, which every version of that command understands.
+    fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> Command {
+        let (view, container) = (self.view, &self.view.objects.container);
+        let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
+            let is_there = view.server_of(&voter).is_some_and(|server| {
+                if lost.contains(&server.name) {
+                    server.addresses.contains(&voter.address)
+                } else {
+                    voter.is(server)
+                }
+            });
+            Some(voter.address.to_string()).filter(|address| !is_there && !lost.contains(address))
+        });
+        let names: Vec<_> = lost.iter().cloned().chain(addresses).collect();
+        let stopped = format!("--stopped={}", names.join(","));
+        let exec = ["exec", &server.name, "-c", &container.name, "--"];
+        self.kubectl(
+            &[
+                &exec[..],
+                &[convene(container), "recover"],
+                flags,
+                &[&stopped],
+            ]
+            .concat(),
+        )
+    }
+
     fn lead(&self, server: &Server, lost: &[String]) -> Option<Command> {
-        let container = &self.view.objects.container;
         // With convene, only `convene recover` also changes the cluster marker.
         if server.uses_convene() {
-            return Some(self.kubectl(&[
-                "exec",
-                &server.name,
-                "-c",
-                &container.name,
-                "--",
-                convene(container),
-                "recover",
-                "--yes",
-                &format!("--stopped={}", lost.join(",")),
-            ]));
+            return Some(self.recover(server, lost, &["--yes"]));
         }
         let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
         let script = [
@@ -376,35 +415,12 @@ impl Commands<'_> {
             };
             return Some(vec![run(self.script(name, script))]);
         }
-        let (pod, container) = (server.pod.as_ref()?, &self.view.objects.container);
-        let spec = pod.spec.as_ref()?;
-        let (mount, volume) = self.view.objects.data_volume(spec)?;
+        let pod = server.pod.as_ref()?;
         let helper = format!("rescue-{}-{}", server.ordinal, self.view.now.as_second());
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": pod.metadata.uid});
-        let resources = json!({"cpu": "100m", "memory": "64Mi"});
-        // A sidecar would keep this Pod from ending.
-        let no_sidecars: BTreeMap<_, _> = SIDECARS
-            .iter()
-            .map(|(_, annotation, value)| (annotation, value))
-            .collect();
-        let beside = json!({
-            "apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": helper, "ownerReferences": [owner], "annotations": no_sidecars},
-            "spec": {
-                "nodeName": spec.node_name, "tolerations": spec.tolerations, "volumes": [volume],
-                "securityContext": spec.security_context,
-                "imagePullSecrets": spec.image_pull_secrets,
-                "restartPolicy": "Never", "activeDeadlineSeconds": 60,
-                "automountServiceAccountToken": false,
-                "containers": [{
-                    "name": "rescue", "image": container.image, "imagePullPolicy": "IfNotPresent",
-                    "command": ["sh", "-c", self.in_data(name, &[command])],
-                    "volumeMounts": [mount], "securityContext": container.security_context,
-                    "resources": {"requests": {"cpu": "1m"}, "limits": resources},
-                }],
-            },
-        });
+        let script = self.in_data(name, &[command]);
+        let beside = self.helper_pod(&helper, &owner, pod.spec.as_ref()?, &script, CHANGE_S)?;
         let about = format!("mounts the disk, and runs: {command}");
         let mut commands = self.apply(&["create", "-f"], &helper, &about, beside);
         commands.extend([
@@ -418,6 +434,89 @@ impl Commands<'_> {
             run(self.delete(&["pod", name, "--grace-period=1"])),
         ]);
         Some(commands)
+    }
+
+    /// Saves a claim before its server starts, since a leader could then overwrite the data.
+    fn save_stopped(&self, server: &str) -> Option<Vec<Command>> {
+        let (view, helper) = (self.view, format!("rescue-{server}"));
+        let owner = json!({
+            "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name,
+            "uid": view.objects.metadata.uid,
+        });
+        let (spec, script) = (view.objects.pod_spec_of(server), format!("sleep {SAVE_S}"));
+        let content = self.helper_pod(&helper, &owner, &spec, &script, SAVE_S)?;
+        let file = self.directory.join(format!("{helper}.json"));
+        let create = view
+            .kubectl
+            .arguments(&["create", "-f", &file.to_string_lossy()]);
+        let wait = [
+            "wait",
+            "pod",
+            &helper,
+            "--for=condition=Ready",
+            "--timeout=90s",
+        ];
+        let inside = |command| {
+            view.kubectl
+                .shell(&helper, HELPER, &self.in_data(server, &[command]))
+        };
+        let delete = self.delete(&["pod", &helper, "--ignore-not-found"]);
+        Some(vec![
+            Command::Write {
+                file,
+                about: format!("is a Pod that only mounts the disk of {server}"),
+                content,
+            },
+            // A rescue that was killed leaves this Pod behind.
+            Command::Mount(delete.clone()),
+            Command::Mount(create),
+            Command::Mount(view.kubectl.arguments(&wait)),
+            Command::Mount(inside("ls -d raft")),
+            Command::Save(vec![Archive {
+                arguments: inside(TAR),
+                file: self.directory.join(format!("{server}.stopped.tar")),
+                size: None,
+            }]),
+            Command::CleanUp(delete),
+        ])
+    }
+
+    /// Returns a Pod that mounts the data volume of `spec`, and runs a script for at most so many
+    /// seconds. It has no labels, so that no Service and no StatefulSet takes it for a server.
+    fn helper_pod(
+        &self,
+        name: &str,
+        owner: &Value,
+        spec: &PodSpec,
+        script: &str,
+        seconds: u32,
+    ) -> Option<Value> {
+        let container = &self.view.objects.container;
+        let (mount, volume) = self.view.objects.data_volume(spec)?;
+        let limits = json!({"cpu": "100m", "memory": "64Mi"});
+        // A sidecar would keep this Pod from ending.
+        let no_sidecars: BTreeMap<_, _> = SIDECARS
+            .iter()
+            .map(|(_, annotation, value)| (annotation, value))
+            .collect();
+        Some(json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": name, "ownerReferences": [owner], "annotations": no_sidecars},
+            "spec": {
+                "nodeName": spec.node_name, "nodeSelector": spec.node_selector,
+                "tolerations": spec.tolerations, "volumes": [volume],
+                "securityContext": spec.security_context,
+                "imagePullSecrets": spec.image_pull_secrets,
+                "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
+                "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
+                "containers": [{
+                    "name": HELPER, "image": container.image, "imagePullPolicy": "IfNotPresent",
+                    "command": ["sh", "-c", script],
+                    "volumeMounts": [mount], "securityContext": container.security_context,
+                    "resources": {"requests": {"cpu": "1m"}, "limits": limits},
+                }],
+            },
+        }))
     }
 
     fn replace_disk(&self, server: &Server) -> Vec<Command> {

@@ -2,7 +2,7 @@
 
 use super::archive::{Content, content};
 use super::commands::{Archive, Command};
-use super::history::Failed;
+use super::history::{Failed, FailureKind};
 use crate::agent::remote::{Bootstrap, Remote};
 use crate::collect::Collector;
 use crate::kubectl;
@@ -28,7 +28,7 @@ impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
         Self {
             message: error.to_string(),
-            is_about_gossip_key: false,
+            kind: FailureKind::Other,
         }
     }
 }
@@ -42,7 +42,11 @@ impl From<consul::Error> for Failed {
         };
         Self {
             message: format!("{error}{hint}"),
-            is_about_gossip_key: error.is_about_encryption(),
+            kind: if error.is_about_encryption() {
+                FailureKind::GossipKey
+            } else {
+                FailureKind::Other
+            },
         }
     }
 }
@@ -51,7 +55,13 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
     match command {
         Command::Save(archives) => save_all(archives).await?,
         Command::Kubectl { arguments, input } => run(arguments, input.as_deref(), None).await?,
-        Command::Pause(arguments) => run(arguments, None, None).await?,
+        Command::Pause(arguments) | Command::CleanUp(arguments) => {
+            run(arguments, None, None).await?
+        }
+        Command::Mount(arguments) => run(arguments, None, None).await.map_err(|error| Failed {
+            kind: FailureKind::NotMounted,
+            ..error.into()
+        })?,
         Command::Hint(_) => {}
         Command::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
         Command::Call {

@@ -26,8 +26,16 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failed {
     pub message: String,
-    /// Whether a server refused another one because of its gossip key.
-    pub is_about_gossip_key: bool,
+    pub kind: FailureKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// A server refused another one because of a gossip key.
+    GossipKey,
+    /// No Pod could mount the disk of a stopped server, or it has no data.
+    NotMounted,
+    Other,
 }
 
 #[derive(Debug, Clone)]

@@ -20,20 +20,23 @@ use crate::cluster::{ClusterView, names};
 use situation::{Advice, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Advice; 16] = [
+const RULES: [fn(&Situation) -> Advice; 19] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
+    start::restart,
     start::repair,
     start::create_pods,
     start::place,
     start::scale,
+    join::left_over_key,
     join::join,
     rollout::undo,
     force::fence_named,
     force::force,
     force::new_cluster,
     rollout::expect,
+    join::missing_key,
     finish::clean,
     finish::token,
     finish::last,
@@ -47,11 +50,12 @@ pub fn plan(
 ) -> Result<Vec<Step>, Obstacle> {
     let situation = Situation::new(view, request, history);
     for rule in RULES {
-        let mut steps = rule(&situation)?;
+        let mut steps = rule(&situation).map_err(|obstacle| Obstacle {
+            by_hand: after_saves(&situation, obstacle.by_hand),
+            ..obstacle
+        })?;
         steps.retain(|step| is_needed(step) || !history.is_spent(&step.action));
-        if steps.iter().any(|step| step.action.needs_save()) {
-            steps.splice(..0, save(&situation, &steps));
-        }
+        let steps = after_saves(&situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_spent(&step.action)) {
             let failed = history
                 .tries(&step.action)
@@ -78,7 +82,17 @@ pub fn plan(
 
 /// Whether nothing may follow if this step has no effect.
 fn is_needed(step: &Step) -> bool {
-    step.action.is_grave() || matches!(step.action, Action::Save(_))
+    step.action.is_grave() || step.action.only_reads()
+}
+
+/// Puts the saves before steps that need them.
+fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
+    if !steps.iter().any(|step| step.action.needs_save()) {
+        return steps;
+    }
+    let stopped = start::save_stopped(situation, &steps);
+    let running = save(situation, &steps);
+    running.into_iter().chain(stopped).chain(steps).collect()
 }
 
 /// Saves each server once.

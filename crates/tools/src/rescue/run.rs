@@ -220,11 +220,13 @@ impl Rescue<'_> {
             .is_empty()
             .then(|| Failed::from(io::Error::other("a fact for this step is unknown")));
         for command in &commands {
+            if failed.is_some() && !matches!(command, Command::CleanUp(_)) {
+                continue;
+            }
             if let Err(error) = self.run(command, signals).await {
                 (self.tell)(&wrapped(&format!("   failed: {}", error.message), "     "));
-                if !matches!(command, Command::Pause(_)) {
+                if !matches!(command, Command::Pause(_) | Command::CleanUp(_)) {
                     failed = Some(error);
-                    break;
                 }
             }
         }

@@ -3,11 +3,12 @@
 
 use super::commands::{Command, Commands};
 use super::{
-    Action, Consent, Failed, History, Loss, Needs, Next, Request, begin, missing, next, plan, text,
+    Action, Consent, Failed, FailureKind, History, Loss, Needs, Next, Request, begin, missing,
+    next, plan, text,
 };
 use crate::cluster::{
-    Agent, CatalogNode, Claim, ClusterView, Disk, Known, PodState, RaftRole, RaftServer,
-    RescueNote, Server, Storage, Stored, Writes,
+    Agent, CatalogNode, Claim, ClusterView, Disk, InitContainer, Known, PodState, RaftRole,
+    RaftServer, RescueNote, Server, Storage, Stored, Writes,
 };
 use crate::collect::pod::note_restart;
 use crate::collect::view_of;
@@ -314,6 +315,10 @@ fn save(numbers: &[usize]) -> Action {
     Action::Save(names(numbers))
 }
 
+fn stopped(number: usize) -> Action {
+    Action::SaveStopped(name(number))
+}
+
 fn join(servers: &[usize], to: usize) -> Action {
     Action::Join {
         servers: names(servers),
@@ -439,7 +444,9 @@ fn the_newest_log_leads_after_the_older_ones_are_fenced() {
     (disk(&mut view, 0).has_convene, view.has_marker) = (true, Some(true));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), lead(0, &[2, 3, 4])]));
     let recover = kubectls(&view, &lead(0, &[2, 3, 4])).remove(0);
-    assert!(recover.ends_with("convene recover --yes --stopped=consul-2,consul-3,consul-4"));
+    assert!(recover.ends_with(
+        "convene recover --yes --stopped=consul-2,consul-3,consul-4,10.0.0.2,10.0.0.3,10.0.0.4"
+    ));
 }
 
 #[test]
@@ -974,16 +981,12 @@ fn gossip_keys_are_shared_only_after_a_refusal() {
         servers: names(&[2]),
         with: name(0),
     };
-    for (is_about_gossip_key, expected) in [(true, &share), (false, &join)] {
+    for (kind, expected) in [
+        (FailureKind::GossipKey, &share),
+        (FailureKind::Other, &join),
+    ] {
         let (mut history, message) = (begin(&view, &request), String::new());
-        history.note_action(
-            join.clone(),
-            Some(Failed {
-                message,
-                is_about_gossip_key,
-            }),
-            ago(0),
-        );
+        history.note_action(join.clone(), Some(Failed { message, kind }), ago(0));
         assert_eq!(
             outcome_after(&view, &request, &history),
             Ok(vec![save(&[0, 1, 2]), expected.clone()])
@@ -995,7 +998,7 @@ fn gossip_keys_are_shared_only_after_a_refusal() {
 fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
     assert_eq!(
         outcome(&changed(leaderless(3), |view| scale(view, 1))),
-        Ok(vec![save(&[0]), Action::Scale(3)])
+        Ok(vec![save(&[0]), stopped(1), stopped(2), Action::Scale(3)])
     );
     let alone = changed(leaderless(3), |view| {
         scale(view, 1);
@@ -1040,7 +1043,7 @@ fn pods_that_kubernetes_does_not_create_are_created() {
     let view = changed(leaderless(3), |view| stop(view, 1, PodState::Missing));
     assert_eq!(
         outcome(&view),
-        Ok(vec![save(&[0, 2]), Action::CreatePod(name(1))])
+        Ok(vec![save(&[0, 2]), stopped(1), Action::CreatePod(name(1))])
     );
     let Command::Write { content: pod, .. } =
         commands(&view, &Action::CreatePod(name(1))).remove(0)
@@ -1356,6 +1359,217 @@ fn nothing_can_be_pasted_after_a_command_that_a_shell_cannot_run() {
     let view = changed(healthy(3), |view| crash(view, 1, ""));
     let block = text::block(&commands(&view, &Action::SetAside(name(1))));
     assert!(block.lines().all(|line| line.trim().starts_with('#')));
+}
+
+const MB: u64 = 1_000_000;
+
+fn logs(view: &mut ClusterView, number: usize, lines: &[(i64, &str)]) {
+    let lines = lines.iter().map(|(age, text)| LogLine {
+        time: ago(*age),
+        text: (*text).to_owned(),
+    });
+    view.servers[number].log = Known::Is(lines.collect());
+}
+
+#[test]
+fn agents_restart_when_their_full_disks_have_space_again() {
+    let rotate = "[ERROR] agent.server.raft.logstore.wal: rotate error: no space left on device";
+    let sealed = "[ERROR] agent.server.raft: failed to commit logs: error=\"segment is sealed\"";
+    let restarted = Ok(vec![save(&[0, 1, 2]), Action::Restart(names(&[0, 1]))]);
+    let only_saved = Ok(vec![save(&[0, 1, 2])]);
+    for (lines, free, expected) in [
+        (&[(200, sealed)][..], 80 * MB, &restarted),
+        (&[(9, rotate), (5, sealed)], 80 * MB, &restarted),
+        (&[(5, sealed)], 20 * MB, &only_saved),
+        (
+            &[(9, sealed), (5, "==> Starting Consul agent...")],
+            80 * MB,
+            &Ok(vec![]),
+        ),
+    ] {
+        let mut view = leaderless(3);
+        for number in 0..2 {
+            logs(&mut view, number, lines);
+            disk(&mut view, number).free = Some(free);
+        }
+        assert_eq!(outcome(&view), *expected, "{lines:?} {free}");
+    }
+    // These restarts would lose the data, or force a leader.
+    let mut view = leaderless(3);
+    (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed)]));
+    view.servers[0].storage = Storage::Container;
+    disk(&mut view, 1).has_peers_json = true;
+    assert_eq!(stops(view), (10, Needs::Person));
+}
+
+#[test]
+fn no_step_begins_whose_data_may_not_fit() {
+    let mut view = two_disks();
+    let first = disk(&mut view, 0);
+    (first.raft_size, first.snapshot_sizes) = (Some(300 * MB), vec![90 * MB, 100 * MB]);
+    first.free = Some(270 * MB);
+    let forced = vec![save(&[0]), lead(0, &[1, 2])];
+    let obstacle = plan(&view, &Request::default(), &History::default()).unwrap_err();
+    let by_hand = Vec::from_iter(obstacle.by_hand.into_iter().map(|step| step.action));
+    assert_eq!((obstacle.needs, &by_hand), (Needs::Person, &forced));
+    disk(&mut view, 0).free = Some(280 * MB);
+    assert_eq!(outcome(&view), Ok(forced));
+
+    let mut view = two_clusters();
+    disk(&mut view, 1).raft_size = Some(100 * MB);
+    disk(&mut view, 0).free = Some(99 * MB);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn convene_agrees_to_a_recovery_before_good_data_moves_aside() {
+    // Two servers have left, and the disk of the only voter is lost.
+    let mut view = changed(leaderless(3), |view| lose(view, 0));
+    for number in 1..3 {
+        lists(agent(&mut view, number), &[0]);
+        disk(&mut view, number).has_convene = true;
+    }
+    agent(&mut view, 1).log_end = Some((2, 101));
+    let check = Action::CheckLead {
+        server: name(1),
+        lost: names(&[0]),
+    };
+    let (aside, request) = (Action::SetAside(name(2)), Request::default());
+    let expected = vec![save(&[1, 2]), check.clone(), aside.clone(), lead(1, &[0])];
+    assert_eq!(outcome(&view), Ok(expected));
+    assert!(kubectls(&view, &check)[0].ends_with("recover --stopped=consul-0,10.0.0.0"));
+    let mut history = begin(&view, &request);
+    history.note_action(save(&[1, 2]), None, ago(0));
+    for _ in 0..2 {
+        history.note_action(
+            check.clone(),
+            Some(std::io::Error::other("NO").into()),
+            ago(0),
+        );
+    }
+    assert_eq!(outcome_after(&view, &request, &history), Err(Needs::Person));
+    history.note_action(check, None, ago(0));
+    let rest = vec![aside, lead(1, &[0])];
+    assert_eq!(outcome_after(&view, &request, &history), Ok(rest));
+}
+
+#[test]
+fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
+    let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+    disk(&mut view, 2).has_keyring = true;
+    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    logs(
+        &mut view,
+        2,
+        &[(
+            5,
+            "Encryption is configured but remote state is not encrypted",
+        )],
+    );
+    let aside = Action::SetKeyAside(name(2));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
+    for change in [
+        (|view| view.servers[2].settings.has_gossip_key = true) as fn(&mut ClusterView),
+        |view| (0..3).for_each(|number| disk(view, number).has_keyring = number < 2),
+    ] {
+        let (view, request) = (changed(view.clone(), change), Request::default());
+        let mut history = begin(&view, &request);
+        history.note_action(save(&[0, 1, 2]), None, ago(0));
+        for _ in 0..2 {
+            assert_eq!(
+                outcome_after(&view, &request, &history),
+                Ok(vec![join(&[2], 0)])
+            );
+            let (message, kind) = (String::new(), FailureKind::GossipKey);
+            history.note_action(join(&[2], 0), Some(Failed { message, kind }), ago(0));
+        }
+        assert_eq!(outcome_after(&view, &request, &history), Err(Needs::Person));
+    }
+}
+
+#[test]
+fn a_stopped_disk_starts_unsaved_only_if_no_pod_can_mount_it() {
+    let (view, request) = (
+        changed(leaderless(3), |view| scale(view, 1)),
+        Request::default(),
+    );
+    for (kind, tries, expected) in [
+        (FailureKind::NotMounted, 1, Ok(vec![Action::Scale(3)])),
+        (
+            FailureKind::Other,
+            1,
+            Ok(vec![stopped(2), Action::Scale(3)]),
+        ),
+        (FailureKind::Other, 2, Err(Needs::Person)),
+    ] {
+        let mut history = begin(&view, &request);
+        history.note_action(save(&[0]), None, ago(0));
+        history.note_action(stopped(1), None, ago(0));
+        for _ in 0..tries {
+            let message = String::new();
+            history.note_action(stopped(2), Some(Failed { message, kind }), ago(0));
+        }
+        assert_eq!(outcome_after(&view, &request, &history), expected);
+    }
+    let commands = commands(&view, &stopped(2));
+    let [Command::Write { content: pod, .. }, .., Command::CleanUp(_)] = &commands[..] else {
+        panic!("{commands:?}")
+    };
+    let claim = &pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"];
+    assert_eq!(
+        (claim, &pod["metadata"]["labels"]),
+        (&json!("data-consul-2"), &Value::Null)
+    );
+}
+
+#[test]
+fn no_disk_is_offered_as_lost_whose_pod_waits_for_something_else() {
+    let offers = |change: &dyn Fn(&mut Server)| {
+        let mut view = leaderless(3);
+        for number in 1..3 {
+            stop(
+                &mut view,
+                number,
+                PodState::Down("is in ContainerCreating".into()),
+            );
+            view.servers[number].starts = 0;
+            change(&mut view.servers[number]);
+        }
+        advice(&view).contains("--lost=")
+    };
+    for (reason, message, is_offered) in [
+        (
+            "FailedMount",
+            r#"failed for volume "certs" : secret "certs" not found"#,
+            false,
+        ),
+        (
+            "FailedMount",
+            r#"failed for volume "a" : configmap "a" not found"#,
+            false,
+        ),
+        ("FailedCreatePodSandBox", "no IP addresses available", false),
+        (
+            "FailedAttachVolume",
+            r#"failed for volume "pv-1" : disk "d" not found"#,
+            true,
+        ),
+    ] {
+        let event =
+            json!([{"metadata": {}, "involvedObject": {}, "reason": reason, "message": message}]);
+        let events = Known::Is(serde_json::from_value::<Vec<_>>(event).unwrap());
+        assert_eq!(
+            offers(&|server| server.events = events.clone()),
+            is_offered,
+            "{message}"
+        );
+    }
+    assert!(!offers(
+        &|server| server.init = Some(InitContainer::default())
+    ));
+    assert!(!offers(
+        &|server| server.state = PodState::Unscheduled("Insufficient cpu".into())
+    ));
 }
 
 /// Fails unless a page shows this output. With `UPDATE`, writes it there.

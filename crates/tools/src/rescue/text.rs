@@ -96,7 +96,9 @@ fn command(command: &Command) -> String {
                 .collect();
             return lines.join(" &&\n");
         }
-        Command::Pause(arguments) => return kubectl(arguments, []),
+        Command::Pause(arguments) | Command::Mount(arguments) | Command::CleanUp(arguments) => {
+            return kubectl(arguments, []);
+        }
         Command::Hint(hint) => hint.clone(),
         Command::Write { file, about, .. } => format!("{} {about}", path(file)),
         Command::Call {

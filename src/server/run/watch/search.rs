@@ -125,6 +125,12 @@ impl Search {
                 {
                     return Some(Restart::GossipEnded);
                 }
+                Err(error) if error.is_about_missing_key() => warn!(
+                    reason = %Reason::GossipKeyDiffers, address, error = chain(&error),
+                    "could not join a server, since only one of the two has a gossip key. An agent \
+                     keeps an earlier key in serf/*.keyring: see \
+                     docs/runbook.md#a-gossip-key-on-some-servers"
+                ),
                 Err(error) if error.is_about_encryption() => warn!(
                     reason = %Reason::GossipKeyDiffers, address, error = chain(&error),
                     "could not join a server, since the two have different gossip keys: install \

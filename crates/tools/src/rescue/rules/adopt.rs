@@ -61,6 +61,12 @@ pub fn adopt(situation: &Situation) -> Advice {
         .iter()
         .find(|server| view.role(server) == RaftRole::Leader);
     let source = leader.map_or_else(|| situation.newest(&main), |leader| Ok(*leader))?;
+    if let Some(size) = source.disk.get().and_then(|disk| disk.raft_size) {
+        let why = format!("it gets a copy of the data of {}", source.name);
+        for server in &foreign {
+            require_space(server, size, &why)?;
+        }
+    }
     let reason = format!(
         "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",
         source.name
@@ -191,4 +197,20 @@ pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
             "Save it with `consul snapshot save -stale`, and then give the StatefulSet a volume.",
         ),
     })
+}
+
+/// Fails if the server's disk is known to have fewer free bytes than a step may need.
+pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Obstacle> {
+    let free = server.disk.get().and_then(|disk| disk.free);
+    let Some(free) = free.filter(|free| *free < needed) else {
+        return Ok(());
+    };
+    let what = format!(
+        "{} has {} MB of free space, but may need up to {} MB: {why}",
+        server.name,
+        free / 1_000_000,
+        needed.div_ceil(1_000_000)
+    );
+    let advice = "Make space, and run the rescue again: docs/runbook.md#the-disk-is-full";
+    Err(Obstacle::person(what, advice))
 }

@@ -1,9 +1,9 @@
 //! What remains to be done once Consul accepts writes, and when a cluster is whole.
 
 use super::situation::{Advice, Situation, owned};
-use crate::cluster::{Agent, ClusterView, PodState, Server, Voter, Writes};
+use crate::cluster::{Agent, ClusterView, Disk, PodState, Server, Voter, Writes};
 use crate::problems::{Problem, is_found};
-use crate::rescue::action::{Action, Loss, Noted, Obstacle};
+use crate::rescue::action::{Action, Loss, Needs, Noted, Obstacle};
 use crate::rescue::history::History;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Place;
@@ -11,8 +11,9 @@ use convene_consul::survivors::Place;
 /// Serf's status of a member that has failed.
 const FAILED: u8 = 4;
 /// With these causes, Consul can work for a moment, and then fail again.
-const RELAPSES: [Problem; 3] = [
+const RELAPSES: [Problem; 4] = [
     Problem::DiskFull,
+    Problem::LogSealed,
     Problem::ProbeKillsServers,
     Problem::DataDiverged,
 ];
@@ -133,10 +134,16 @@ pub fn full_disk(situation: &Situation) -> Advice {
     }
     let unsaved = owned(situation.unsaved());
     if unsaved.is_empty() {
-        return Err(Obstacle::person(
+        let obstacle = Obstacle::person(
             "a disk is full",
-            "No step of a rescue helps against the cause above.",
-        ));
+            "Make space as above. Then run the rescue again: it restarts the agents that need it.",
+        );
+        // A line in the log counts for a minute, also if the person has made space since.
+        let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
+        if disks.all(|disk| disk.and_then(Disk::has_room) == Some(true)) {
+            return Err(obstacle.after(70, Needs::Person));
+        }
+        return Err(obstacle);
     }
     let reason = format!("a disk is full: save the data of {}", unsaved.join(", "));
     Ok(vec![Action::Save(unsaved).because(reason)])

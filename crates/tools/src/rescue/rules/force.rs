@@ -3,7 +3,7 @@
 //! Consul has no fence of its own. If old disks return and elect a leader, the forced one follows
 //! it, and all writes since the rescue vanish.
 
-use super::adopt::require_restartable;
+use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
 use super::rollout::with_expect;
 use super::situation::{Advice, ELECTION, Situation, owned};
@@ -12,7 +12,7 @@ use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::Place;
+use convene_consul::survivors::{Place, space_for_recovery};
 
 pub fn force(situation: &Situation) -> Advice {
     let view = situation.view;
@@ -80,8 +80,44 @@ pub fn force(situation: &Situation) -> Advice {
          member. The others join it{warning}"
     );
     let loss = Loss::Writes(lost.clone());
+    steps.splice(..0, check_lead(situation, chosen, &steps, &lost));
     steps.push(Action::Lead { server, lost }.because(reason).loses(loss));
-    Ok(steps)
+    match lack_of_space(chosen) {
+        Some(obstacle) => Err(Obstacle {
+            by_hand: steps,
+            ..obstacle
+        }),
+        None => Ok(steps),
+    }
+}
+
+/// A forced leader that cannot write its snapshot crashes at each start.
+fn lack_of_space(chosen: &Server) -> Option<Obstacle> {
+    let disk = chosen.disk.get()?;
+    let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
+    let what = "to lead alone, it first writes a snapshot of all data";
+    require_space(chosen, needed, what).err()
+}
+
+/// `convene recover` has preconditions of its own. So ask it before good data moves aside. Data that
+/// the person has given up must go first, since that command would count it.
+fn check_lead(
+    situation: &Situation,
+    chosen: &Server,
+    fences: &[Step],
+    lost: &[String],
+) -> Option<Step> {
+    let mut successes = situation.history.successes();
+    if !chosen.uses_convene()
+        || fences.is_empty()
+        || fences.iter().any(|step| step.loss != Loss::Nothing)
+        || successes.any(|action| matches!(action, Action::CheckLead { .. }))
+    {
+        return None;
+    }
+    let (server, lost) = (chosen.name.clone(), lost.to_vec());
+    let reason = format!("before data moves aside, check that convene lets {server} lead alone");
+    Some(Action::CheckLead { server, lost }.because(reason))
 }
 
 /// Fails if a voter may be alive somewhere else, or if a server may have joined while `chosen` was

@@ -1,11 +1,53 @@
 //! Servers that do not know each other learn an address, and each other's gossip keys.
 
 use super::situation::{Advice, Situation, owned};
+use super::start::can_restart;
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, Server, names};
+use crate::problems::{KeySplit, Problem, is_found};
 use crate::rescue::action::{Action, Loss, Obstacle};
+use crate::rescue::history::FailureKind;
 use convene_consul::quorum::is_majority;
 use std::cmp::Reverse;
+
+/// Consul keeps a gossip key on the disk, also after the setting is gone.
+pub fn left_over_key(situation: &Situation) -> Advice {
+    let Some(split) = refused_split(situation) else {
+        return Ok(Vec::new());
+    };
+    Ok(split
+        .left_over()
+        .iter()
+        .filter(|server| can_restart(server))
+        .map(|server| {
+            Action::SetKeyAside(server.name.clone()).because(format!(
+                "{} still uses a gossip key that no setting has: move it aside",
+                server.name
+            ))
+        })
+        .collect())
+}
+
+/// In all other cases, only a person knows whether the cluster is to have a key.
+pub fn missing_key(situation: &Situation) -> Advice {
+    match refused_split(situation) {
+        Some(split) => Err(Obstacle::person(
+            split.text(),
+            format!("Either {}", split.advice()),
+        )),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// While a key is introduced step by step, servers with and without it work together.
+fn refused_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
+    let view = situation.view;
+    let split = KeySplit::of(view)?;
+    let mut failures = situation.history.done.iter().flat_map(|done| &done.failed);
+    let is_refused = failures.any(|failed| failed.kind == FailureKind::GossipKey)
+        || is_found(view, Problem::GossipKeyDiffers);
+    is_refused.then_some(split)
+}
 
 pub fn join(situation: &Situation) -> Advice {
     let view = situation.view;
@@ -47,7 +89,9 @@ pub fn join(situation: &Situation) -> Advice {
         .done
         .last()
         .and_then(|done| done.failed.as_ref());
-    let step = if failed.is_some_and(|failed| failed.is_about_gossip_key) {
+    let is_refused = failed.is_some_and(|failed| failed.kind == FailureKind::GossipKey);
+    // An agent without a key has no keyring that could learn one.
+    let step = if is_refused && KeySplit::of(view).is_none() {
         let with = hub.name.clone();
         Action::ShareKeys { servers, with }.because(format!(
             "{both} have different gossip keys: each learns the keys of the other"

@@ -94,13 +94,13 @@ impl<'a> Situation<'a> {
     }
 
     /// Gives its loss to a step that starts servers. Without a leader, their disks take part in an
-    /// election before anybody has read them.
+    /// election before anybody has compared them.
     pub fn starting(&self, step: Step, unread: &str) -> Step {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
         }
         step.loses(Loss::Unknown(format!(
-            "the data of {unread} was neither read nor saved"
+            "the log of {unread} was not compared"
         )))
     }
 

@@ -1,10 +1,12 @@
 //! Starts servers that do not run, but may have data. A claim beyond the replicas starts only if it
 //! is a voter: old disks could elect a leader of their own.
 
-use super::situation::{Advice, Situation};
+use super::situation::{Advice, Situation, owned};
 use crate::cluster::loss::Data;
-use crate::cluster::{Known, PodState, Server, Storage, names};
-use crate::rescue::action::{Action, Obstacle};
+use crate::cluster::{ClusterView, Known, PodState, Server, Storage, names};
+use crate::problems::sealed;
+use crate::rescue::action::{Action, Obstacle, Step};
+use crate::rescue::history::FailureKind;
 use convene_consul::log::Logged;
 
 /// How many servers a new cluster has.
@@ -15,6 +17,71 @@ const FILES: [(Logged, &str); 3] = [
     (Logged::BadPeersJson, "raft/peers.json"),
     (Logged::BadNodeId, "node-id"),
 ];
+
+/// After a full disk, only a restart makes an agent write again. Such an agent stores no entry, so
+/// no leader needs it meanwhile.
+pub fn restart(situation: &Situation) -> Advice {
+    let mut servers = sealed(situation.view);
+    servers.retain(|server| can_restart(server) && !situation.is_named(server));
+    if servers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let reason = format!(
+        "there is space again, but the Raft log of {} refuses writes: restart Consul there",
+        names(servers.iter().copied())
+    );
+    Ok(vec![Action::Restart(owned(servers)).because(reason)])
+}
+
+/// Whether a server returns from a restart with its data, and with the same Raft peers.
+pub fn can_restart(server: &Server) -> bool {
+    server.storage != Storage::Container
+        && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
+}
+
+/// Saves the claims that these steps start. Without a leader, a majority of older copies would
+/// otherwise overwrite the newest disk before anybody has read it.
+pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
+    let view = situation.view;
+    view.all()
+        .filter(|server| {
+            steps
+                .iter()
+                .any(|step| starts_unread(view, &step.action, server))
+        })
+        .filter(|server| server.state == PodState::Missing)
+        .filter(|server| server.claim().is_some_and(|claim| claim.volume.is_some()))
+        .filter(|server| situation.data(server) == Data::Unknown)
+        .map(|server| {
+            Action::SaveStopped(server.name.clone()).because(format!(
+                "before {} starts, save its data, if a Pod can mount its disk",
+                server.name
+            ))
+        })
+        .filter(|step| {
+            // A disk that no Pod can mount must not keep the others from starting.
+            situation.history.tries(&step.action).all(|done| {
+                (done.failed.as_ref()).is_some_and(|failed| failed.kind != FailureKind::NotMounted)
+            })
+        })
+        .collect()
+}
+
+fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
+    match action {
+        _ if view.accepts_writes() => false,
+        // One server alone meets no other log, and is saved as soon as it runs.
+        Action::Scale(replicas @ 2..) => {
+            (view.first_ordinal..view.first_ordinal + replicas).contains(&server.ordinal)
+        }
+        // With the other policy, Kubernetes itself may create the Pod at any moment.
+        Action::CreatePod(name) => {
+            let policy = &view.objects.stateful_set.pod_management_policy;
+            *name == server.name && policy.as_deref() != Some("Parallel")
+        }
+        _ => false,
+    }
+}
 
 /// Removes a file only if the agent's own log names it.
 pub fn repair(situation: &Situation) -> Advice {

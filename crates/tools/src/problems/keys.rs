@@ -1,0 +1,53 @@
+//! Servers with a gossip key beside servers without one. No command of Consul lets them meet.
+
+use crate::cluster::{ClusterView, Server, names};
+use convene_consul::quorum::is_majority;
+
+pub struct KeySplit<'a> {
+    view: &'a ClusterView,
+    with_key: Vec<&'a Server>,
+    without_key: Vec<&'a Server>,
+}
+
+impl<'a> KeySplit<'a> {
+    /// Returns `None` unless there are servers of both kinds.
+    pub fn of(view: &'a ClusterView) -> Option<Self> {
+        let those = |has_key| {
+            let servers = view.agents().map(|(server, _)| server);
+            Vec::from_iter(servers.filter(|server| server.has_gossip_key() == Some(has_key)))
+        };
+        let (with_key, without_key) = (those(true), those(false));
+        (!with_key.is_empty() && !without_key.is_empty()).then_some(Self {
+            view,
+            with_key,
+            without_key,
+        })
+    }
+
+    /// Returns the servers whose key only remains from a change that was taken back: no setting has
+    /// a key, and the servers without one accept writes by themselves.
+    pub fn left_over(&self) -> &[&'a Server] {
+        let is_set = self.view.all().any(|server| server.settings.has_gossip_key);
+        let voting = self.without_key.iter().filter(|it| self.view.votes(it));
+        let is_enough =
+            self.view.accepts_writes() && is_majority(voting.count(), self.view.voters().len());
+        if is_set || !is_enough {
+            return &[];
+        }
+        &self.with_key
+    }
+
+    pub fn text(&self) -> String {
+        format!(
+            "there is a gossip key on {}, but none on {}",
+            names(self.with_key.iter().copied()),
+            names(self.without_key.iter().copied())
+        )
+    }
+
+    /// Says what a person can do. A key on the wrong side would shut the clients out.
+    pub fn advice(&self) -> &'static str {
+        "give the key to all servers as the setting encrypt, or remove that setting and the files \
+         serf/*.keyring from all: docs/runbook.md#a-gossip-key-on-some-servers"
+    }
+}

@@ -1,0 +1,93 @@
+//! Whether the volume has room for a recovery. A server that cannot write its snapshot crashes at
+//! each start.
+
+use convene_consul::survivors::space_for_recovery;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Both numbers are bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Space {
+    free: u64,
+    /// The most that the next start can need.
+    needed: u64,
+}
+
+impl Space {
+    /// Returns `None` if the free space is unknown.
+    pub fn of(data: &Path) -> Option<Self> {
+        let disk = nix::sys::statvfs::statvfs(data).ok()?;
+        // The types of both numbers differ between systems.
+        let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+        let snapshots: Vec<_> = entries(&data.join("raft/snapshots"))
+            .map(|snapshot| size(&snapshot))
+            .collect();
+        Some(Self {
+            free: free.try_into().ok()?,
+            needed: space_for_recovery(size(&data.join("raft")), &snapshots),
+        })
+    }
+
+    /// The need is only an upper limit, so it forbids nothing.
+    pub fn warning(self) -> Option<String> {
+        (self.free < self.needed).then(|| {
+            format!(
+                "LittleSpace: this volume has {} MB of free space, but the server may need up to \
+                 {} MB for a snapshot of all data. Without enough space, it crashes at each start",
+                self.free / 1_000_000,
+                self.needed.div_ceil(1_000_000)
+            )
+        })
+    }
+
+    /// Whether another copy of the data leaves enough space.
+    pub fn has_room_for_copy(self) -> bool {
+        self.free / 2 >= self.needed
+    }
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+fn size(path: &Path) -> u64 {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => entries(path).map(|entry| size(&entry)).sum(),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use convene_consul::survivors::SEGMENT;
+
+    #[test]
+    fn the_log_and_one_snapshot_must_fit_before_a_copy_does() {
+        let data = tempfile::tempdir().unwrap();
+        for (file, length) in [
+            ("wal/1", 7),
+            ("snapshots/a/state", 10),
+            ("snapshots/b/state", 20),
+        ] {
+            let file = data.path().join("raft").join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, vec![0; length]).unwrap();
+        }
+        let needed = Space::of(data.path()).unwrap().needed;
+        assert_eq!(needed, 27 + SEGMENT);
+        for (free, expected) in [
+            (needed - 1, (true, false)),
+            (needed, (false, false)),
+            (2 * needed, (false, true)),
+        ] {
+            let space = Space { free, needed };
+            assert_eq!(
+                (space.warning().is_some(), space.has_room_for_copy()),
+                expected
+            );
+        }
+    }
+}
