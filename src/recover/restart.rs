@@ -17,7 +17,7 @@ pub fn survives_restart(config: &Config) -> Answer {
     let pod = &config.pod_name;
     Answer::No(format!(
         "{data} is in the container itself, so a restart deletes all data. First copy the data to \
-         your machine: kubectl -n {namespace} exec {pod} -- tar cz -C {data} . >{pod}.tar.gz. \
+         your machine: kubectl -n {namespace} exec {pod} -- tar c -C {data} . >{pod}.tar. \
          Then put it on a volume, and mount the volume at {data}"
     ))
 }

@@ -156,7 +156,8 @@ reasons! {
     /// The agent could not join a server, since the two have different gossip keys. To do: To
     /// change the key, a new Secret is not enough: first install the new key on a running agent,
     /// with `consul keyring -install`. See [a new gossip
-    /// key](../runbook.md#a-new-gossip-key).
+    /// key](../runbook.md#a-new-gossip-key). If only one of the two has a key, see [a gossip key on
+    /// some servers](../runbook.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not answer.
     /// To do: Nothing: the liveness probe restarts it.
