@@ -2,7 +2,9 @@ use super::others::{Fate, Other};
 use super::preconditions::Answer;
 use super::this_server::ThisServer;
 use super::*;
+use crate::server::cluster::recovery::why_void;
 use crate::server::peers::{Discovery, Peer, Status, View};
+use crate::volume::{Recovery, State};
 use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -129,4 +131,17 @@ fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
         ..Discovery::default()
     };
     refuses(&found, &["NoLeader"]);
+}
+
+#[test]
+fn a_server_that_has_left_is_no_majority_against_its_own_recovery() {
+    let state = State {
+        recovery: Some(Recovery::new("new".to_owned())),
+        raft_peers: Some(vec![raft(0)]),
+        ..State::default()
+    };
+    for (node_id, is_void) in [("0", true), ("1", false)] {
+        let why = why_void(Some(&state), Some(node_id), None, &Discovery::default());
+        assert_eq!(why.is_some(), is_void, "{node_id}");
+    }
 }

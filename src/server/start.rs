@@ -196,8 +196,10 @@ async fn record_own_loss(context: &Context, stored: &mut Stored) {
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
 fn cancel_void_recovery(context: &Context, found: &mut Found) -> Result<(), Failure> {
     let state = found.volume.state.as_ref();
+    let node_id = found.volume.node_id.as_deref();
     if found.volume.has_peers_json
-        && let Some(why) = recovery::why_void(state, found.marker.content(), &found.discovery)
+        && let Some(why) =
+            recovery::why_void(state, node_id, found.marker.content(), &found.discovery)
     {
         recovery::cancel(context, &why)?;
         found.volume.has_peers_json = false;

@@ -22,6 +22,7 @@ use tracing::warn;
 /// a second cluster. `None` if it may.
 pub fn why_void(
     state: Option<&State>,
+    node_id: Option<&str>,
     marker: Option<&Marker>,
     discovery: &Discovery,
 ) -> Option<String> {
@@ -34,7 +35,7 @@ pub fn why_void(
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("there was a later one on another server".to_owned());
     }
-    let can_elect = !is_recorded(state, marker) && has_quorum(state, discovery);
+    let can_elect = !is_recorded(state, marker) && has_quorum(state, node_id, discovery);
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
 
@@ -73,7 +74,7 @@ fn is_recorded(state: &State, marker: Option<&Marker>) -> bool {
 
 /// Whether this server and those that run with their data are a majority of the voters. If the
 /// voters are unknown, so is their majority.
-fn has_quorum(state: &State, discovery: &Discovery) -> bool {
+fn has_quorum(state: &State, node_id: Option<&str>, discovery: &Discovery) -> bool {
     let Some(raft_peers) = &state.raft_peers else {
         return false;
     };
@@ -83,5 +84,7 @@ fn has_quorum(state: &State, discovery: &Discovery) -> bool {
             .in_cluster()
             .any(|(peer, _)| peer.is_at(voter.address.ip()))
     });
-    is_majority(1 + running.count(), voters.count())
+    // A server that has left the cluster has no vote.
+    let votes = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
+    is_majority(usize::from(votes) + running.count(), voters.count())
 }

@@ -350,7 +350,8 @@ impl World {
             ..Discovery::default()
         };
         let volume = &mut server.disk.volume;
-        if why_void(volume.state.as_ref(), marker.content(), &discovery).is_some() {
+        let (state, node_id) = (volume.state.as_ref(), volume.node_id.as_deref());
+        if why_void(state, node_id, marker.content(), &discovery).is_some() {
             volume.has_peers_json = false;
         }
     }
