@@ -5,6 +5,7 @@ pub mod settings;
 pub mod stored;
 
 use crate::agent::remote::Remote;
+use convene_consul::log::Logged;
 use convene_consul::rpc::{Connection, LogEnd, known_end};
 use convene_consul::{AgentSelf, CaRoots, Error, Member, RaftConfiguration, RaftServer};
 use reqwest::Method;
@@ -31,6 +32,8 @@ pub struct Agent {
     pub commits: Option<bool>,
     /// Whether ACLs refuse a write.
     pub is_denied: bool,
+    /// Whether a write fails since the server's table of servers lacks the leader.
+    pub is_leader_untracked: bool,
     pub log_end: Option<LogEnd>,
     pub cluster_id: Option<String>,
     pub raft: Option<Vec<RaftServer>>,
@@ -148,6 +151,7 @@ impl Agent {
             leader,
             peers,
             commits,
+            is_leader_untracked: is_leader_untracked(&written),
             is_denied: written.is_err_and(|error| error.is_denied()),
             log_end: described.as_ref().and_then(|agent| {
                 known_end((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
@@ -167,6 +171,17 @@ impl Agent {
             cleans_up: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
             withheld: itself.err().map(|error| why_withheld(&error, has_leader)),
         })
+    }
+
+    /// Returns the node IDs that the agent knows, each with its name.
+    pub fn nodes(&self) -> impl Iterator<Item = (&String, &String)> {
+        let raft = (self.raft.iter().flatten())
+            .filter(|peer| !peer.is_nameless())
+            .map(|peer| (&peer.id, &peer.node));
+        let members = (self.members.iter().flatten())
+            .filter_map(|member| Some((member.tags.get("id")?, &member.name)));
+        let catalog = (self.catalog.iter().flatten()).map(|node| (&node.id, &node.node));
+        raft.chain(members).chain(catalog)
     }
 
     /// Whether the server has ever been part of a cluster.
@@ -252,6 +267,10 @@ fn commits(written: &Result<bool, Error>) -> Option<bool> {
     }
 }
 
+fn is_leader_untracked(written: &Result<bool, Error>) -> bool {
+    matches!(written, Err(Error::Status { message, .. }) if Logged::LeaderNotTracked.is_in(message))
+}
+
 async fn count_keys(api: &Remote, has_data: bool) -> Option<usize> {
     if !has_data {
         return None;
@@ -307,12 +326,15 @@ fn why_withheld(error: &Error, has_leader: bool) -> String {
 mod tests {
     use super::*;
 
+    const UNTRACKED: &str = "Raft leader not found in server lookup mapping";
+
     #[test]
     fn only_an_answer_of_the_leader_says_that_writes_are_committed() {
         for (status, message, expected) in [
             (403, "Permission denied", Some(true)),
             (500, "No cluster leader", Some(false)),
             (500, "timed out enqueuing operation", None),
+            (500, UNTRACKED, None),
             (429, "", None),
         ] {
             let error = Error::Status {
@@ -320,7 +342,9 @@ mod tests {
                 status,
                 message: message.to_owned(),
             };
-            assert_eq!(commits(&Err(error)), expected, "{status} {message}");
+            let written = Err(error);
+            assert_eq!(commits(&written), expected, "{status} {message}");
+            assert_eq!(is_leader_untracked(&written), message == UNTRACKED);
         }
     }
 

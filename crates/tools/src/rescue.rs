@@ -18,12 +18,14 @@ mod execute;
 mod history;
 mod manager;
 mod next;
+mod progress;
 mod rules;
 mod run;
+mod signals;
 mod text;
 
 pub use action::{Action, Consent, Loss, Needs, Obstacle, Step};
-pub use history::{Failed, History, Request};
+pub use history::{Failed, FailureKind, History, Request};
 pub use next::{Next, begin, next};
 pub use rules::{missing, plan};
 pub use run::rescue;

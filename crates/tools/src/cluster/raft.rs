@@ -5,6 +5,7 @@ use super::server::{PodState, Server};
 use super::view::ClusterView;
 use crate::agent::Agent;
 use convene_consul::quorum::{is_majority, needed};
+use convene_consul::survivors::name_of_peer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -134,6 +135,27 @@ impl ClusterView {
             .collect()
     }
 
+    /// Returns the addresses of the Raft peers that are not servers of this StatefulSet. Names do
+    /// not count, since the servers of two clusters often have the same ones.
+    pub fn peers_elsewhere(&self) -> BTreeSet<IpAddr> {
+        let Some((_, agent)) = self.best() else {
+            return BTreeSet::new();
+        };
+        let mut addresses: BTreeSet<_> = agent.peers.iter().map(SocketAddr::ip).collect();
+        for server in self.all() {
+            let mut raft = agent.raft.iter().flatten();
+            let listed = raft.find(|peer| Some(&peer.id) == server.node_id.as_ref());
+            let listed = listed.and_then(|peer| peer.ip());
+            addresses.retain(|ip| !server.addresses.contains(ip) && Some(*ip) != listed);
+        }
+        addresses
+    }
+
+    /// Returns how many Raft peers the cluster has, wherever they run.
+    pub fn raft_peers(&self) -> Option<usize> {
+        Some(self.best()?.1.peers.len())
+    }
+
     /// Returns the voters that a server lists. If ACLs hide who votes, these are all its Raft
     /// peers.
     pub fn voters_of(&self, server: &Server) -> Vec<Voter> {
@@ -161,37 +183,9 @@ impl ClusterView {
     /// Returns the name of the node that has, or had, this node ID. Without a token, only the
     /// servers' disks say which name an address had.
     fn name_of(&self, id: Option<&str>, address: IpAddr) -> Option<String> {
-        for (_, agent) in self.agents() {
-            let raft = agent
-                .raft
-                .iter()
-                .flatten()
-                .filter(|peer| !peer.is_nameless());
-            let members = agent.members.iter().flatten();
-            let mut known = raft
-                .map(|peer| (&peer.id, &peer.node))
-                .chain(members.filter_map(|one| Some((one.tags.get("id")?, &one.name))))
-                .chain(
-                    agent
-                        .catalog
-                        .iter()
-                        .flatten()
-                        .map(|node| (&node.id, &node.node)),
-                );
-            if let Some((_, name)) = known.find(|(known, _)| Some(known.as_str()) == id) {
-                return Some(name.clone());
-            }
-        }
-        // Several servers can have had one address in turn.
-        let names: BTreeSet<_> = self
-            .all()
-            .filter_map(|server| server.disk.get())
-            .flat_map(|disk| &disk.members)
-            .filter(|(_, addresses)| addresses.contains(&address))
-            .map(|(name, _)| name.clone())
-            .collect();
-        let [name] = Vec::from_iter(names).try_into().ok()?;
-        Some(name)
+        let nodes = self.agents().flat_map(|(_, agent)| agent.nodes());
+        let disks = self.all().filter_map(|server| server.disk.get());
+        name_of_peer(id, address, nodes, disks.map(|disk| &disk.members)).cloned()
     }
 
     /// Returns the server in whose place a voter is or was, whatever disk that server has now.
@@ -230,6 +224,9 @@ impl ClusterView {
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Leader => "leads",
+            RaftRole::Voter if server.is_leader_untracked() => {
+                "votes, but answers requests with the status 500"
+            }
             RaftRole::Voter => "votes",
             RaftRole::NonVoter => "does not vote",
             RaftRole::NoLeader => "sees no leader",

@@ -2,8 +2,8 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    Problem, agents, applications, backups, crashes, diagnosis, exposure, logs, manifests, pods,
-    services, setup, zones,
+    Problem, agents, applications, backups, crashes, diagnosis, exposure, foreign, logs, manifests,
+    pods, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -25,8 +25,13 @@ macro_rules! checks {
 checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
+    ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
+        "Servers of another cluster are Raft peers of this one, so one cluster can overwrite the \
+         data of the other.";
     DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
         "A server's disk is full, so it can neither vote nor save a write.";
+    LogSealed Error Cause [Logs] diagnosis::log_sealed,
+        "A server's disk was full. Its Raft log refuses all writes until the agent restarts.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "The kernel has killed a server, since it needed more memory than it may have.";
     CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
@@ -41,6 +46,9 @@ checks! {
         "The volumes of several servers belong to one node, but the servers may not share a node.";
     DataDiverged Error Cause [Agents] diagnosis::data_diverged,
         "A server has data that the leader lacks. This happens if old disks return after a recovery.";
+    LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
+        "A server follows the leader, but answers requests with the status 500: \"Raft leader not \
+         found in server lookup mapping\".";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "So few voters answer that they cannot elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,
@@ -51,7 +59,7 @@ checks! {
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they do not join each other.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
-        "The servers have different gossip keys, so they do not join each other.";
+        "The servers have different gossip keys, or only some have one, so they do not join each other.";
     SameNodeId Error Cause [Logs] logs::same_node_id,
         "Two servers have the same node ID, so they do not join.";
     TokenUnknown Error Related [Logs] logs::token_unknown,

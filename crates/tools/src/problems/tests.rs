@@ -341,6 +341,20 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| agent(view, 2).cluster_id = None,
     ),
     (
+        "ForeignServers",
+        |view| by_hand::merge_with(view, "statefulset", "-retry-join=consul"),
+        // The other servers are meant to join these.
+        |view| by_hand::merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
+    ),
+    (
+        "LeaderNotTracked",
+        |view| agent(view, 2).is_leader_untracked = true,
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            view.servers[2].started = JUST_NOW.parse().ok();
+        },
+    ),
+    (
         "QuorumLost",
         |view| {
             lose_leader(view);
@@ -965,6 +979,22 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| disk(view, 1).used = None,
     ),
     (
+        "DiskFull",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(20_000_000);
+        },
+        |view| disk(view, 1).free = Some(20_000_000),
+    ),
+    (
+        "LogSealed",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(80_000_000);
+        },
+        |view| log(view, "segment is sealed\n==> Starting Consul agent..."),
+    ),
+    (
         "DiskNearlyFull",
         |view| disk(view, 1).used = Some(90),
         |view| disk(view, 1).used = Some(89),
@@ -1208,6 +1238,17 @@ const FIXES: &[(Change, &str)] = &[
     ),
     (|view| log(view, &refused("10.244.0.2")), RESCUE),
     (lose_leader, RESCUE),
+    (
+        |view| agent(view, 2).is_leader_untracked = true,
+        "delete pod consul-server-2",
+    ),
+    (
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            agent(view, 2).members.as_mut().unwrap().remove(0);
+        },
+        RESCUE,
+    ),
     (
         |view| {
             lose_leader(view);
@@ -2049,4 +2090,63 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
         let fix = findings(&view).remove(0).1.fix;
         assert_eq!(fix.contains("--replicas=2"), reduces, "{fix}");
     }
+}
+
+#[test]
+fn a_sidecar_with_consuls_image_is_not_taken_for_the_agent() {
+    let image = "hashicorp/consul:1.22.6";
+    let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+    for sidecar in ["consul snapshot save backup", "consul snapshot agent"] {
+        for mut main in [
+            json!({"args": ["agent", "-server"]}),
+            json!({"command": ["/scripts/start.sh"], "volumeMounts": mounts}),
+            json!({}),
+        ] {
+            merge(&mut main, &json!({"name": "main", "image": image}));
+            let sidecar = json!({"name": "backup", "image": image, "args": ["sh", "-c", sidecar]});
+            for containers in [[&sidecar, &main], [&main, &sidecar]] {
+                let spec = json!({
+                    "selector": {}, "template": {"spec": {"containers": containers}},
+                    "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+                });
+                let view = view_of(typed(json!({ "spec": spec })));
+                assert_eq!(view.objects.container.name, "main", "{containers:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_init_container_that_waits_is_told_by_its_last_line() {
+    let mut view = deploy_server(3);
+    waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
+    let init = |name: &str, id: Value| {
+        let mut status = status(json!({"running": {}}));
+        merge(&mut status, &json!({"name": name, "containerID": id}));
+        status
+    };
+    let conditions = json!([
+        {"type": "Initialized", "status": "False"},
+        {"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO},
+    ]);
+    let inits = [
+        init("proxy", json!("a")),
+        init("convene", json!("b")),
+        init("later", Value::Null),
+    ];
+    pod(
+        &mut view,
+        1,
+        json!({"status": {"conditions": conditions, "initContainerStatuses": inits}}),
+    );
+    log(&mut view, "earlier\nCAUSE");
+    let server = &mut view.servers[1];
+    let (name, log) = (
+        collect::pod::unfinished_init(server).unwrap(),
+        server.log.seen().to_vec(),
+    );
+    assert_eq!(name, "convene");
+    (server.init, server.probe) = (Some(crate::cluster::InitContainer { name, log }), None);
+    assert_eq!(reasons(&view), ["PodNotReady"]);
+    assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }

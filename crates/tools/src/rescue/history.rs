@@ -26,8 +26,16 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failed {
     pub message: String,
-    /// Whether a server refused another one because of its gossip key.
-    pub is_about_gossip_key: bool,
+    pub kind: FailureKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// A server refused another one because of a gossip key.
+    GossipKey,
+    /// No Pod could mount the disk of a stopped server, or it has no data.
+    NotMounted,
+    Other,
 }
 
 #[derive(Debug, Clone)]
@@ -105,6 +113,11 @@ impl History {
     /// Whether this run, or an earlier one, has done an action of this kind.
     pub(super) fn has(&self, noted: Noted) -> bool {
         self.noted.contains(&noted.word())
+    }
+
+    /// Whether this run has tried actions, and none of them changes anything.
+    pub(super) fn has_only_read(&self) -> bool {
+        !self.done.is_empty() && self.done.iter().all(|done| done.action.only_reads())
     }
 
     pub(super) fn tries(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Done> {
