@@ -14,8 +14,8 @@ pub use mistake::Mistake;
 use crate::server::ready::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
-use clap::builder::Resettable;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::builder::{BoolishValueParser, Resettable};
+use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use convene_report::log::LogFormat;
 use std::ffi::OsString;
@@ -228,6 +228,35 @@ pub enum Output {
     Json,
 }
 
+/// Who reads what a command prints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// The command is that of a container or its hook, so it writes a log, and the termination log.
+    Container,
+    Person,
+}
+
+impl Audience {
+    /// Works even if the rest of the command line is wrong.
+    pub fn of(arguments: &[OsString]) -> Self {
+        match subcommand(arguments).as_deref() {
+            Some("install" | "run" | "init" | "leave" | "sync" | "secrets") => Self::Container,
+            _ => Self::Person,
+        }
+    }
+}
+
+/// Returns the first word that is a subcommand.
+fn subcommand(arguments: &[OsString]) -> Option<String> {
+    let command = command();
+    arguments
+        .iter()
+        .skip(1)
+        .take_while(|word| *word != "--")
+        .find_map(|word| command.find_subcommand(word))
+        .map(|found| found.get_name().to_owned())
+}
+
 /// Reads the command line and the variables.
 /// For `--help` and `--version`, clap returns the text to print as an error too.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
@@ -251,7 +280,11 @@ pub fn command() -> clap::Command {
             .get_env()
             .and_then(std::env::var_os)
             .is_some_and(|value| value.is_empty());
-        let argument = argument.hide_env_values(true);
+        let mut argument = argument.hide_env_values(true);
+        if matches!(argument.get_action(), ArgAction::SetTrue) {
+            // Its variable may also be 1, yes or on.
+            argument = argument.value_parser(BoolishValueParser::new());
+        }
         if empty {
             argument.env(Resettable::Reset)
         } else {

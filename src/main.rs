@@ -2,7 +2,7 @@
 
 use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
-use convene::cli::{self, Mistake};
+use convene::cli::{self, Audience, Mistake};
 use convene::commands;
 use convene_report::log::{self, LogFormat};
 use convene_report::{Code, Failure, Reason};
@@ -13,8 +13,6 @@ use tracing::{error, warn};
 
 /// The file from which kubelet reads why a container ended.
 const TERMINATION_LOG: &str = "/dev/termination-log";
-/// The commands of containers and their hooks.
-const CONTAINERS: [&str; 6] = ["install", "run", "init", "leave", "sync", "secrets"];
 /// The colour of errors. `anstream` removes it if the output is no terminal.
 const RED: Style = AnsiColor::Red.on_default().bold();
 
@@ -23,20 +21,17 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(failure) => {
             eprintln!("{failure}");
-            return ended(&failure, true);
+            return ended(&failure, Audience::Container);
         }
     };
-    // Only a container's own command writes the termination log, never one that a person runs by
-    // `kubectl exec`.
-    let mut words = arguments.iter().take_while(|word| *word != "--");
-    let is_container = words.any(|word| CONTAINERS.iter().any(|name| word == name));
+    let audience = Audience::of(&arguments);
     let cli = match cli::parse(arguments.clone()) {
         Ok(cli) => cli,
-        Err(error) => return not_parsed(error, &arguments, is_container),
+        Err(error) => return not_parsed(error, &arguments, audience),
     };
     let log_format = match cli.log_format {
         LogFormat::Auto if commands::logs_json(&cli.command) => LogFormat::Json,
-        LogFormat::Auto if is_container => LogFormat::Plain,
+        LogFormat::Auto if audience == Audience::Container => LogFormat::Plain,
         format => format,
     };
     log::start(log_format, cli.log_level);
@@ -61,14 +56,14 @@ fn main() -> ExitCode {
                 LogFormat::Auto => print_error(&failure),
                 LogFormat::Json | LogFormat::Plain => error!(reason = %failure.reason, "{failure}"),
             }
-            ended(&failure, is_container)
+            ended(&failure, audience)
         }
     }
 }
 
 /// Prints the help or the version if the user asked for it, and otherwise what is wrong with the
 /// command line. Returns the exit code.
-fn not_parsed(error: clap::Error, arguments: &[OsString], is_container: bool) -> ExitCode {
+fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let _ = error.print();
@@ -86,7 +81,7 @@ fn not_parsed(error: clap::Error, arguments: &[OsString], is_container: bool) ->
                 Ok("json" | "plain") => print_error(&failure),
                 _ => anstream::eprintln!("{}", mistake.text()),
             }
-            ended(&failure, is_container)
+            ended(&failure, audience)
         }
     }
 }
@@ -98,8 +93,8 @@ fn print_error(failure: &Failure) {
 
 /// Writes the failure into the termination log if this is the container's own command, so that
 /// `kubectl describe pod` shows the failure. Returns the exit code.
-fn ended(failure: &Failure, is_container: bool) -> ExitCode {
-    if is_container
+fn ended(failure: &Failure, audience: Audience) -> ExitCode {
+    if audience == Audience::Container
         && let Ok(mut file) = std::fs::OpenOptions::new()
             .write(true)
             .truncate(true)

@@ -23,14 +23,13 @@ pub struct Mistake {
 impl Mistake {
     pub fn new(mut error: clap::Error, arguments: &[OsString]) -> Self {
         let program = super::program(arguments);
-        let subcommand = subcommand(arguments);
+        let subcommand = super::subcommand(arguments);
         if let Some(name @ ("run" | "init")) = subcommand.as_deref()
-            && lacks_separator(&error, arguments)
+            && let Some(tip) = tip(&error, arguments, &format!("{program} {name}"))
         {
-            let tip =
-                format!("put '--' before the agent's command: {program} {name} -- consul agent …");
             let tips = ContextValue::StyledStrs(vec![tip.into()]);
             error.insert(ContextKind::Suggested, tips);
+            error.remove(ContextKind::SuggestedArg);
         }
 
         let rendered = error.render().ansi().to_string();
@@ -69,24 +68,26 @@ impl Mistake {
     }
 }
 
-fn subcommand(arguments: &[OsString]) -> Option<String> {
-    let command = super::command();
-    arguments
-        .iter()
-        .skip(1)
-        .take_while(|word| *word != "--")
-        .find_map(|word| command.find_subcommand(word))
-        .map(|found| found.get_name().to_owned())
-}
-
-/// Whether the agent's command stands among convene's own arguments.
-fn lacks_separator(error: &clap::Error, arguments: &[OsString]) -> bool {
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else {
-        return false;
+/// Says what to write instead, if a part of the agent's command stands among convene's arguments.
+fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<String> {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return None;
     };
-    error.kind() == ErrorKind::UnknownArgument
-        && !word.starts_with('-')
-        && !arguments.iter().any(|word| word == "--")
+    let instead = match word.split('=').next()? {
+        "--bootstrap-expect" => "--expect=3",
+        "--retry-join" => "--discover=dns:NAME",
+        _ if word.starts_with('-') || arguments.iter().any(|word| word == "--") => return None,
+        _ => {
+            return Some(format!(
+                "put '--' before the agent's command: {command} -- consul agent …"
+            ));
+        }
+    };
+    Some(format!(
+        "convene's own flag is {instead}. Consul's flags stand after '--'"
+    ))
 }
 
 /// Hides what follows `=`, since `provider=aws secret_access_key=…` has a secret. Keeps only a name

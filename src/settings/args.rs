@@ -2,8 +2,10 @@
 
 use clap::{Args, ValueEnum};
 use convene_consul::source::Source;
-use std::net::SocketAddr;
+use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
+
+const DNS_PORT: u16 = 53;
 
 #[derive(Debug, Default, Args)]
 pub struct DiscoveryArgs {
@@ -22,7 +24,8 @@ pub struct DiscoveryArgs {
     #[arg(
         long,
         env = "CONVENE_NAMESERVER",
-        value_name = "ADDR:PORT",
+        value_name = "ADDR[:PORT]",
+        value_parser = nameserver,
         value_delimiter = ','
     )]
     pub nameserver: Vec<SocketAddr>,
@@ -65,7 +68,7 @@ pub struct ShutdownArgs {
         env = "CONVENE_GRACE_PERIOD",
         value_name = "DURATION",
         default_value = "30s",
-        value_parser = humantime::parse_duration
+        value_parser = duration
     )]
     pub grace_period: Duration,
 }
@@ -92,4 +95,16 @@ fn expect(text: &str) -> Result<Option<u32>, String> {
         Err(_) if text.trim() == "auto" => Ok(None),
         _ => Err("allowed are auto and 1 to 99".to_owned()),
     }
+}
+
+/// A number alone means seconds, as in a Pod's terminationGracePeriodSeconds.
+fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
+    let seconds = text.trim().parse().map(Duration::from_secs);
+    seconds.or_else(|_| humantime::parse_duration(text))
+}
+
+fn nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {
+    let text = text.trim();
+    let ip: Result<IpAddr, _> = text.trim_matches(['[', ']']).parse();
+    text.parse().or(ip.map(|ip| SocketAddr::new(ip, DNS_PORT)))
 }

@@ -46,6 +46,14 @@ fn a_mistake_leads_to_what_was_meant_and_to_the_help_of_its_command() {
         (&["run", "consul", "agent"][..], "run -- consul agent"),
         (&["init", "consul", "agent"], "init -- consul agent"),
         (&["run", "--expct=3", "--", "consul"], "--expect"),
+        (
+            &["run", "--bootstrap-expect=3", "--", "consul"],
+            "--expect=3",
+        ),
+        (
+            &["init", "--retry-join", "a", "--", "consul"],
+            "--discover=dns:",
+        ),
         (&["discover", "--discover", "app=consul"], "k8s:"),
         (&["discover", "--discover", "consul.prod.svc"], "dns:"),
         (&["inject", "--image=a", "-f", "a", "b"], "--filename"),
@@ -253,4 +261,37 @@ fn a_person_reads_which_kubernetes_api_was_asked() {
         output.contains(&format!("http://{api} (context prod)")),
         "{output}"
     );
+}
+
+#[test]
+fn values_may_be_written_as_in_a_manifest() {
+    let mut server = fake("exit 7");
+    server.set("CONVENE_CREATE_DATA_DIR", "1");
+    server.set("CONVENE_EXEC", "0");
+    assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+
+    let words = "convene run --grace-period=45 --nameserver=10.0.0.1 --nameserver=[::1] \
+                 --nameserver=10.0.0.2:5353 -- consul";
+    let parsed = cli::parse(words.split_whitespace().map(Into::into)).unwrap();
+    let cli::Command::Run(run) = parsed.command else {
+        panic!("{parsed:?}")
+    };
+    assert_eq!(run.shutdown.grace_period.as_secs(), 45);
+    let nameservers = ["10.0.0.1:53", "[::1]:53", "10.0.0.2:5353"];
+    let nameservers = nameservers.map(|address| address.parse::<SocketAddr>().unwrap());
+    assert_eq!(run.start.discovery.nameserver, nameservers);
+}
+
+#[test]
+fn only_the_subcommand_says_who_reads_the_output() {
+    use cli::Audience::{self, Container, Person};
+    for (words, expected) in [
+        ("convene doctor sync", Person),
+        ("convene rescue -n secrets", Person),
+        ("convene --log-level debug sync", Container),
+        ("convene run --wrong -- doctor", Container),
+    ] {
+        let arguments: Vec<_> = words.split(' ').map(Into::into).collect();
+        assert_eq!(Audience::of(&arguments), expected, "{words}");
+    }
 }

@@ -3,6 +3,7 @@
 
 pub use convene_network::dns::Host;
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 const ALLOWED: &str =
@@ -55,7 +56,11 @@ impl Source {
     pub fn to_argument(&self) -> String {
         match self {
             Self::Pods(selector) => selector.to_go_discover(),
-            _ => self.to_string(),
+            Self::Hosts(hosts) => {
+                let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
+                format!("static:{}", hosts.join(","))
+            }
+            Self::StatefulSet | Self::Srv(_) => self.to_string(),
         }
     }
 
@@ -150,17 +155,10 @@ impl fmt::Display for Source {
             }
             Self::Pods(selector) => write!(f, "k8s:{}", selector.labels),
             Self::Srv(name) => write!(f, "srv:{name}"),
-            Self::Hosts(hosts) => {
-                write!(
-                    f,
-                    "static:{}",
-                    hosts
-                        .iter()
-                        .map(ToString::to_string)
-                        .collect::<Vec<_>>()
-                        .join(",")
-                )
-            }
+            Self::Hosts(hosts) => match &hosts[..] {
+                [host] if host.name.parse::<IpAddr>().is_err() => write!(f, "dns:{host}"),
+                _ => f.write_str(&self.to_argument()),
+            },
         }
     }
 }
@@ -175,13 +173,13 @@ mod tests {
             "statefulset",
             "k8s:app=consul,component=server",
             "srv:_server._tcp.consul",
-            "static:consul.default.svc",
+            "dns:consul.default.svc",
             "static:10.0.0.1,10.0.0.2:9301,::1,[::1]:9301,name:8301",
         ] {
             assert_eq!(text.parse::<Source>().unwrap().to_string(), text);
         }
         assert_eq!(
-            "dns:a.b".parse::<Source>().unwrap().to_string(),
+            "dns:a.b".parse::<Source>().unwrap().to_argument(),
             "static:a.b"
         );
         assert_eq!(
