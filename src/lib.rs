@@ -20,9 +20,12 @@
 //! The modules below are in groups. A module imports only from its own group and from the groups
 //! above that group. Hidden modules are public only for tests.
 
-mod settings;
+mod formats;
+
 #[doc(hidden)]
 pub mod volume;
+
+mod settings;
 
 #[doc(hidden)]
 pub mod server;

@@ -6,7 +6,6 @@ mod adopt;
 mod facts;
 mod others;
 mod preconditions;
-mod raft_files;
 mod restart;
 mod space;
 mod this_server;

@@ -4,22 +4,20 @@
 //! another user than convene. So all users can read the files, and the owner of the data directory
 //! owns them. `docs/reference/files.md` is made of the comments on the constants.
 
+mod state;
+
 pub use convene_consul::RaftPeer;
-use convene_consul::{Access, agent_command};
+pub use state::{Recovery, SavedDiscovery, State};
+
+use convene_consul::{agent_command, if_exists};
 use convene_report::{Failure, Reason};
 use nix::sys::statvfs::statvfs;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
-use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, ErrorKind, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The format in which this version of convene writes the state file.
-const FORMAT: u32 = 2;
 const DIRECTORY: &str = "convene";
 /// The agent's node ID. Consul creates this file. But if you set `node_id`, and for clients in
 /// Kubernetes, convene writes it.
@@ -75,134 +73,6 @@ pub enum StateFile {
     Read(Box<State>),
 }
 
-/// What convene remembers between two starts.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct State {
-    /// The number of this file's format. Files in format 1 do not have this field.
-    pub format: u32,
-    /// The server's name in Consul. By this name, convene notices if the volume belongs to another
-    /// server. `None` if convene has never started the agent, only `convene recover` has run.
-    #[serde(with = "or_unknown")]
-    pub node_name: Option<String>,
-    /// The server's namespace.
-    pub namespace: Option<String>,
-    /// The server's StatefulSet.
-    pub stateful_set: Option<String>,
-    /// The UID of this volume's PersistentVolumeClaim.
-    pub claim_uid: Option<String>,
-    /// Whether the agent is a server.
-    pub server: bool,
-    /// The address that the server advertises to the others.
-    pub advertise: Option<IpAddr>,
-    /// Whether the address in `advertise` stays the same when the Pod is replaced. This is true for
-    /// the address of the server's own Service, and for any address outside of Kubernetes.
-    pub outlives_pod: bool,
-    /// Whether convene may turn off autopilot's `cleanup_dead_servers`. False if you set it
-    /// yourself, or if an earlier version of convene wrote this file.
-    pub keeps_dead_servers: bool,
-    /// The agent's `bootstrap_expect` at its last start. `null` if the agent did not have to
-    /// bootstrap a cluster.
-    pub bootstrap_expect: Option<u32>,
-    /// Whether the server was part of a cluster with a leader.
-    pub in_cluster: bool,
-    /// The cluster's ID in the cluster marker, which is a ConfigMap. If the marker has another ID
-    /// now, the data on this volume is old.
-    pub marker_id: Option<String>,
-    /// The UIDs of the servers' PersistentVolumeClaims when this server was last ready. With a new
-    /// claim, this volume is a copy: its data is old if another server still has its claim.
-    pub claims: BTreeMap<String, String>,
-    /// Whether the server left the cluster. Only earlier versions of convene record this.
-    pub left: bool,
-    /// The last `convene recover` on this volume, until the server has started.
-    pub recovery: Option<Recovery>,
-    /// Whether this volume is a copy of another server's volume that was adopted with `convene
-    /// recover --adopt`. The agent then starts only with the `peers.json` that this command wrote.
-    pub adopted: bool,
-    /// Whether the server may hold the restart lock: from a restart or a start until it is ready.
-    /// Then it releases the lock.
-    pub restarting: bool,
-    /// How long each step of the last restart took, in seconds.
-    pub last_restart: BTreeMap<String, f64>,
-    /// The Raft configuration when the server last saw a leader.
-    #[serde(with = "or_unknown")]
-    pub raft_peers: Option<Vec<RaftPeer>>,
-    /// Whether `convene init` wrote the next fields. It does not see the agent's container, so the
-    /// running agent's own command and files count before them.
-    pub by_init: bool,
-    /// Consul's server port.
-    #[serde(with = "or_unknown")]
-    pub server_port: Option<u16>,
-    /// How to reach the agent's API and the other servers. `null` if convene could not read all
-    /// files.
-    pub access: Option<Access>,
-    /// Your settings of the agent that `convene check`, `leave` and `recover` need. `null` if
-    /// convene could not read all files, or if an earlier version of convene wrote this file.
-    pub agent: Option<Map<String, Value>>,
-    /// Where convene looked for the servers at the last start. `null` if an earlier version of
-    /// convene wrote this file.
-    pub discovery: Option<SavedDiscovery>,
-}
-
-/// The settings with which `convene check ready` and `convene discover` find the servers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SavedDiscovery {
-    /// Values of `--discover`.
-    pub sources: Vec<String>,
-    pub nameservers: Vec<SocketAddr>,
-    /// The user's number of servers.
-    pub expect: Option<u32>,
-}
-
-/// In the file, an empty text or list and the number 0 mean "unknown". Earlier versions of convene
-/// write them, and cannot read `null` there.
-mod or_unknown {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub fn serialize<T, S>(value: &Option<T>, serializer: S) -> Result<S::Ok, S::Error>
-    where
-        T: Serialize + Default,
-        S: Serializer,
-    {
-        match value {
-            Some(known) => known.serialize(serializer),
-            None => T::default().serialize(serializer),
-        }
-    }
-
-    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<Option<T>, D::Error>
-    where
-        T: Deserialize<'de> + Default + PartialEq,
-        D: Deserializer<'de>,
-    {
-        let value = T::deserialize(deserializer)?;
-        Ok((value != T::default()).then_some(value))
-    }
-}
-
-/// A `convene recover` that has not ended yet.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Recovery {
-    /// The cluster's new ID. The recovery counts as soon as the cluster marker has this ID too.
-    pub id: String,
-    /// Whether the server has started with its `peers.json`, but the marker could not be written.
-    pub unrecorded: bool,
-    /// Always empty. Earlier versions of convene cannot read the state file without these fields.
-    earlier_ids: Vec<String>,
-    left_out: Vec<String>,
-}
-
-impl Recovery {
-    pub fn new(id: String) -> Self {
-        Self {
-            id,
-            ..Self::default()
-        }
-    }
-}
-
 #[derive(Debug, Clone)]
 pub struct DataDir {
     pub path: PathBuf,
@@ -232,7 +102,8 @@ impl DataDir {
         let Some(content) = content.map_err(self.error("read", STATE))? else {
             return Ok(StateFile::Missing);
         };
-        Ok(serde_json::from_slice(&content).map_or_else(StateFile::Damaged, StateFile::Read))
+        Ok(State::parse(&content)
+            .map_or_else(StateFile::Damaged, |state| StateFile::Read(state.into())))
     }
 
     pub fn state_is_recent(&self, time: Duration) -> bool {
@@ -241,14 +112,8 @@ impl DataDir {
     }
 
     pub fn write_state(&self, state: &State) -> Result<(), Error> {
-        let state = State {
-            format: FORMAT,
-            ..state.clone()
-        };
-        let text = serde_json::to_string_pretty(&state)
-            .map_err(io::Error::from)
-            .map_err(self.error("write", STATE))?;
-        self.write(STATE, &(text + "\n"))
+        let text = state.to_text().map_err(io::Error::from);
+        self.write(STATE, &text.map_err(self.error("write", STATE))?)
     }
 
     /// Makes [`DataDir::state_is_recent`] true again, even if the state has not changed.
@@ -453,14 +318,6 @@ pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
         path: path.to_owned(),
         cause,
     })
-}
-
-/// Returns `None` instead of the error for a missing file.
-pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Creates one directory, and gives it to the owner of its parent if that is allowed.

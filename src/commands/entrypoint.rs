@@ -9,7 +9,7 @@
 //!
 //! [`Process::start`]: crate::server::run::process::Process::start
 
-use crate::server::run::process::{AGENT, PREPARED, become_agent, exec};
+use crate::server::run::process::{AGENT, Launch, PREPARED, become_agent, exec};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ENTRYPOINT;
 use convene_consul::variable;
@@ -46,7 +46,7 @@ pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStri
     // An agent with `-dev`, which is the default in this image, keeps no data. Commands that start
     // no agent keep none either.
     if is_prepared || AgentCommand::read(command.clone()).is_ok_and(|agent| !agent.keeps_data) {
-        return Err(exec(&command, false));
+        return Err(exec(&command, Launch::Unchanged));
     }
     Ok([program.clone(), "run".into(), "--".into()]
         .into_iter()

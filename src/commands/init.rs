@@ -8,7 +8,7 @@ use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
-use crate::settings::{Config, Role};
+use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
@@ -43,10 +43,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             format!("cannot prepare the agent: {why}"),
         ));
     }
-    let mut config = Config::read(&args.start, &command);
-    config.in_init_container = true;
-    config.overrides = command.flags;
-    config.warnings.extend(command.unclear);
+    let config = Config::read(&args.start, &command, Container::Init);
     warn_of(&config);
     let mut context = Context::new(config).await?;
     let prepared = async {

@@ -3,13 +3,13 @@
 
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
-use crate::server::context::Context;
+use crate::server::context::{Context, CurrentObstacle};
 use crate::server::run::probes::{ProbePort, serve};
-use crate::server::run::process::{Signals, exec, find};
+use crate::server::run::process::{Launch, Signals, exec, find};
 use crate::server::run::{run as run_agent, run_as_it_is, until_stopped};
 use crate::server::start::prepare;
-use crate::settings::Config;
 use crate::settings::args::StartArgs;
+use crate::settings::{Config, Container};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
 use convene_kubernetes::Kube;
@@ -35,10 +35,13 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
-    spawn_probes(args.probe_port, &context.config);
+    spawn_probes(args.probe_port, &context.config, context.obstacle.clone());
     if args.exec {
         return match until_stopped(&mut signals, prepare(&context)).await {
-            Ok(prepared) => Err(exec(&command.with_flag(&prepared?.config_argument), true)),
+            Ok(prepared) => Err(exec(
+                &command.with_flag(&prepared?.config_argument),
+                Launch::Prepared,
+            )),
             Err(code) => Ok(code),
         };
     }
@@ -47,7 +50,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
 
 /// Reads the settings, and logs the warnings about them.
 fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
-    let mut config = Config::read(args, command);
+    let mut config = Config::read(args, command, Container::OfAgent);
     if !config.create_data_dir && !config.data_dir.exists() {
         // Only warn, since Consul without convene would start here too.
         let directory = config.data_dir.display();
@@ -62,9 +65,9 @@ fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
 }
 
 /// Answers HTTP probes in the background, if `--probe-port` is set.
-fn spawn_probes(port: Option<ProbePort>, config: &Config) {
+fn spawn_probes(port: Option<ProbePort>, config: &Config, obstacle: CurrentObstacle) {
     if let Some(port) = port {
-        tokio::spawn(serve(port, config.clone()));
+        tokio::spawn(serve(port, config.clone(), obstacle));
     }
 }
 
@@ -90,14 +93,14 @@ async fn run_unchanged(
     // PID 1 must supervise the command, and so must convene if it answers probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
-        spawn_probes(probe_port, &config);
+        spawn_probes(probe_port, &config, CurrentObstacle::default());
         return run_as_it_is(signals, &command.words).await;
     }
     // Become the command, so that signals for a whole process group reach it as without convene.
     if let Some(event) = event {
         let _ = timeout(EVENT_TIMEOUT, event).await;
     }
-    Err(exec(&command.words, false))
+    Err(exec(&command.words, Launch::Unchanged))
 }
 
 /// Writes an Event about a command that starts unchanged.

@@ -138,7 +138,10 @@ fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
 #[test]
 fn a_server_that_has_left_is_no_majority_against_its_own_recovery() {
     let state = State {
-        recovery: Some(Recovery::new("new".to_owned())),
+        recovery: Some(Recovery {
+            id: "new".to_owned(),
+            unrecorded: false,
+        }),
         raft_peers: Some(vec![raft(0)]),
         ..State::default()
     };

@@ -1,9 +1,9 @@
 //! What the server knows in whose container the recovery runs.
 
-use super::raft_files::RaftFiles;
 use crate::server::context::Context;
 use crate::server::peers::View;
 use crate::server::ready::check_name;
+use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::Membership;
 use convene_consul::{Access, AgentSelf, Error, RaftPeer};

@@ -9,6 +9,7 @@ use convene_consul::access::{self, Access, Token};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::Limit;
+use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
 use futures_util::future::OptionFuture;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -28,12 +29,30 @@ pub struct Context {
     pub data: DataDir,
     pub kube: Option<Kube>,
     pub events: Events,
+    pub obstacle: CurrentObstacle,
     /// The PersistentVolumeClaim with the agent's data. `None` for any other volume, such as an
     /// emptyDir: its data is meant to end with the Pod.
     claim: OnceCell<Option<OwnerReference>>,
     in_service: OnceCell<()>,
     /// For messages about calls that convene repeats.
     log: Arc<Mutex<Limit>>,
+}
+
+/// What the agent's start waits for now. The start sets it, and the probes show it.
+#[derive(Clone, Default)]
+pub struct CurrentObstacle(Arc<Mutex<Option<Failure>>>);
+
+impl CurrentObstacle {
+    pub fn get(&self) -> Option<Failure> {
+        self.0.lock().ok()?.clone()
+    }
+
+    pub fn set(&self, obstacle: Option<Failure>) {
+        METRICS.set_waiting(obstacle.as_ref().map(|obstacle| obstacle.reason));
+        if let Ok(mut current) = self.0.lock() {
+            *current = obstacle;
+        }
+    }
 }
 
 impl Context {
@@ -78,12 +97,21 @@ impl Context {
             data,
             kube,
             events,
+            obstacle: CurrentObstacle::default(),
             claim: OnceCell::new(),
             in_service: OnceCell::new(),
             log: Arc::default(),
         };
         this.config.access = this.access().await;
         Ok(this)
+    }
+
+    /// Forgets what was found out, for the agent's next start.
+    pub async fn renewed(self) -> Result<Self, Failure> {
+        Ok(Self {
+            obstacle: self.obstacle,
+            ..Self::new(self.config).await?
+        })
     }
 
     /// Returns what the volume says about this agent. If the state file cannot be read, only the

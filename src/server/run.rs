@@ -10,7 +10,6 @@ mod watch;
 
 use crate::server::context::Context;
 use crate::server::start::prepare;
-use crate::server::start::progress::set_obstacle;
 use crate::server::stop::{KILL_AFTER, Outcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
@@ -19,7 +18,7 @@ use convene_consul::agent_command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
-use process::{Process, Signals, exit_code_of};
+use process::{Launch, Process, Signals, exit_code_of};
 use restart::Restart;
 use std::ffi::OsString;
 use std::future::pending;
@@ -108,7 +107,7 @@ pub async fn run(
                 return Err(Failure::new(restart.reason(), restart.to_string()));
             }
         }
-        context = Context::new(context.config).await?;
+        context = context.renewed().await?;
     }
 }
 
@@ -130,12 +129,11 @@ async fn run_once(
     };
     let words = command.with_flag(&prepared.config_argument);
     let mut agent = Supervisor {
-        process: Process::start(&words, true)?,
+        process: Process::start(&words, Launch::Prepared)?,
         signals,
         must_exit: false,
     };
     info!("started the agent");
-    set_obstacle(None);
     METRICS.enter("running");
     let restart = match agent
         .run_beside(pin!(attend(context, begun, min_run)))
@@ -196,7 +194,7 @@ async fn until_answering(agent: &Access) {
 /// Runs a command that convene does not prepare. Forwards all signals to it, and returns its exit
 /// code.
 pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<ExitCode, Failure> {
-    let mut process = Process::start(words, false)?;
+    let mut process = Process::start(words, Launch::Unchanged)?;
     loop {
         match signals.next().await {
             Signal::SIGCHLD => {
@@ -245,7 +243,7 @@ impl Supervisor<'_> {
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
-            self.process = Process::start(words, true)?;
+            self.process = Process::start(words, Launch::Prepared)?;
             let answers = timeout_at(until, until_answering(&context.config.access));
             if self.finish(pin!(answers)).await.is_err() {
                 break;

@@ -3,7 +3,6 @@
 
 mod by_itself;
 pub mod cause;
-mod leaderless;
 pub mod leadership;
 #[doc(hidden)]
 pub mod leave;
@@ -44,6 +43,8 @@ const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
 const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part of the grace period that is reserved for leaving the cluster.
 const LEAVE_RESERVE: Duration = Duration::from_secs(10);
+/// How long to wait for other servers while there is no leader: the quorum is lost anyway then.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What has begun a shutdown.

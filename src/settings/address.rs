@@ -1,7 +1,97 @@
 //! Reads the addresses in the agent's configuration, and finds those of this Pod.
 
+use super::Config;
+use convene_consul::agent_config::AgentConfig;
+use convene_consul::sockets::Listeners;
 use convene_consul::variable;
-use std::net::{IpAddr, UdpSocket};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+/// Which address the agent advertises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Advertise {
+    /// The address of the Service with the Pod's name, else the Pod's address.
+    Auto,
+    /// The address in the agent's own configuration. `None` if Consul itself must find it, for
+    /// example by a go-sockaddr template.
+    Given(Option<IpAddr>),
+}
+
+impl Advertise {
+    pub fn given(self) -> Option<IpAddr> {
+        if let Self::Given(ip) = self { ip } else { None }
+    }
+}
+
+impl Config {
+    /// The one rule for the IP family of an agent and of its Service: IPv4, unless the Pod has only
+    /// IPv6. So a cluster keeps its family when Kubernetes gets a second one.
+    pub fn uses_ipv6(&self) -> bool {
+        !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
+    }
+
+    /// This server's own addresses: those of its Pod, and the address that the user set. If only
+    /// Consul can tell the agent's address, it is known once the agent runs.
+    pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
+        let bound = self.agent.text("bind_addr");
+        let is_unclear = bound.is_some_and(|bound| address(bound).is_none());
+        let found = is_unclear.then(|| Listeners::find(self.serf_port, &self.data_dir));
+        let found = found.and_then(|found| found.own);
+        found
+            .filter(|ip| !ip.is_unspecified())
+            .map_or_else(|| self.pod_ips.clone(), |ip| vec![ip])
+            .into_iter()
+            .chain(self.second_ip)
+            .chain(self.advertise.given())
+            .collect()
+    }
+
+    /// The addresses and ports at which other servers may list this server. `advertise` is the
+    /// address that this server advertises. The port matters, since two servers can share an
+    /// address and use different ports.
+    pub fn own_server_ports(&self, advertise: Option<IpAddr>) -> BTreeSet<SocketAddr> {
+        self.own_addresses()
+            .into_iter()
+            .chain(advertise)
+            .map(|ip| SocketAddr::new(ip, self.server_port))
+            .collect()
+    }
+}
+
+/// Returns the address that the user set: `advertise_addr`, else `bind_addr`. If that is the Pod's
+/// address, returns `Auto`, since the address of a Service is better: it stays when the Pod is
+/// replaced.
+pub(super) fn advertise(
+    agent: &AgentConfig,
+    pod_ips: &[IpAddr],
+    warnings: &mut Vec<String>,
+) -> Advertise {
+    for key in ["advertise_addr", "bind_addr"] {
+        let Some(text) = agent.text(key) else {
+            continue;
+        };
+        let given = address(text);
+        if given.is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip)) {
+            continue;
+        }
+        if given.is_none() {
+            warnings.push(format!(
+                "only Consul can evaluate the template in {key}: set -advertise=ADDRESS, so that \
+                 convene knows the address too"
+            ));
+        }
+        return Advertise::Given(given);
+    }
+    Advertise::Auto
+}
+
+/// The addresses of this host that the agent may use. With `bind_addr`, another server may use
+/// another one.
+pub(super) fn bound_ips(agent: &AgentConfig) -> Vec<IpAddr> {
+    let bound = agent.text("bind_addr").and_then(address);
+    let bound = bound.filter(|ip| !ip.is_unspecified());
+    bound.map_or_else(host_ips, |ip| vec![ip])
+}
 
 /// Parses an IP address, optionally in brackets, or a go-sockaddr template. Returns the first of
 /// several addresses.

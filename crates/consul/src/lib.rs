@@ -16,6 +16,7 @@ pub mod gossip;
 mod hcl;
 pub mod log;
 pub mod quorum;
+pub mod raft_files;
 pub mod rpc;
 mod server_tls;
 mod services;
@@ -37,6 +38,7 @@ use reqwest::{Client, Method};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sockets::Listeners;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -405,6 +407,14 @@ pub fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())
+}
+
+/// Returns `None` instead of the error for a missing file.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Makes a text a part of a path or of a query.

@@ -285,7 +285,10 @@ impl Ledger<'_> {
         self.volume.has_peers_json = true;
         self.volume.node_id = Some(node_id.to_owned());
         let state = self.volume.state.get_or_insert_default();
-        state.recovery = Some(Recovery::new(id.to_owned()));
+        state.recovery = Some(Recovery {
+            id: id.to_owned(),
+            unrecorded: false,
+        });
         // A server that was never ready with convene has not saved them.
         state.raft_peers = Some(raft_peers.to_vec());
         if let MarkerStatus::Present(marker) = &mut self.marker

@@ -6,36 +6,19 @@
 //!
 //! [`super::ledger`] decides what the marker says, and [`super::record`] writes it.
 
+mod config_map;
+
 use crate::volume::State;
 use convene_consul::{RaftPeer, RaftServer};
-use convene_kubernetes::stateful_set::marker_name;
-use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Display};
 use std::net::IpAddr;
-use std::str::FromStr;
 use uuid::Uuid;
 
-/// The key and value for the format of this version. Format 1 has no such key and no cluster ID.
-/// Format 2 has no claims and no addresses. An earlier version of convene keeps them, but does not
-/// update them, and writes format 2. So they count only in format 3.
-const FORMAT: (&str, &str) = ("format", "3");
-const FORMED: &str = "formed";
-const ID: &str = "id";
-const NODE_IDS: &str = "node_ids";
-const CLAIMS: &str = "claims";
-const ADDRESSES: &str = "addresses";
-const LEFT_OUT: &str = "left_out";
-const LEAVING: &str = "leaving";
 /// What the marker has instead of the node ID of a server that was removed from the cluster while
 /// it did not run. No volume has this node ID.
 const REMOVED: &str = "removed";
-/// What the ConfigMap has instead of the claim of a server whose data is lost permanently.
-const LOST: &str = "lost";
-/// What follows the claim of a server that started without data to vote, until it is ready.
-const VOTES: &str = "/votes";
 
 /// Whether the cluster marker exists, and what it says.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,7 +54,7 @@ pub struct ClaimId {
 pub struct Marker {
     /// Whether a cluster has formed. If false, the servers are still bootstrapping it.
     pub formed: bool,
-    /// The cluster's ID, which `convene recover` changes. Earlier versions could write two.
+    /// The cluster's ID, which `convene recover` changes. A volume must have one of these.
     pub ids: BTreeSet<String>,
     /// For each server's name, the node ID on the volume with the server's latest data.
     pub node_ids: BTreeMap<String, String>,
@@ -80,8 +63,8 @@ pub struct Marker {
     /// For each server's name, the address at which Consul listed the server when it was last
     /// ready, if the server keeps its address when its Pod is replaced.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// The node IDs of servers that `convene recover` of an earlier version removed.
-    pub left_out: BTreeSet<String>,
+    /// Further node IDs whose data is old.
+    pub outdated_ids: BTreeSet<String>,
     /// The servers that may have been removed from the cluster without knowing it, each with the
     /// node ID of its data. That data still counts, until somebody sees that the server is no Raft
     /// peer any more.
@@ -107,36 +90,6 @@ pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
 }
 
 impl Marker {
-    /// Reads a StatefulSet's marker. Returns `None` if there is no marker. After an error, it is
-    /// unknown whether a cluster exists.
-    pub async fn read(kube: &Kube, stateful_set: &str) -> Result<Option<Self>, Error> {
-        Ok(kube
-            .get::<ConfigMap>(&marker_name(stateful_set))
-            .await?
-            .map(Self::from))
-    }
-
-    /// Writes the marker. Returns false if another server has changed it since it was read.
-    pub(super) async fn write(&self, kube: &Kube, stateful_set: &str) -> Result<bool, Error> {
-        let mut object = (*self.object).clone();
-        let data = object.data.get_or_insert_default();
-        for (key, value) in [
-            (FORMAT.0, FORMAT.1.to_owned()),
-            (FORMED, self.formed.to_string()),
-            (ID, Vec::from_iter(self.ids.clone()).join(" ")),
-            (NODE_IDS, write_pairs(&self.node_ids)),
-            (CLAIMS, write_pairs(&self.claims)),
-            (ADDRESSES, write_pairs(&self.addresses)),
-            (LEAVING, write_pairs(&self.leaving)),
-        ] {
-            data.insert(key.to_owned(), value);
-        }
-        object.metadata.name = Some(marker_name(stateful_set));
-        object.metadata.namespace = Some(kube.namespace.clone());
-        object.metadata.owner_references = Some(self.owners.clone());
-        kube.write(&object).await
-    }
-
     /// Records that a server's latest data is on this volume. Every other volume of this server is
     /// old from now on. If the server started without data to vote, it stays so.
     pub(in crate::server) fn record_data(
@@ -327,9 +280,10 @@ impl Marker {
     ///   recover` started it anew from another server's data.
     /// - The marker has another node ID for this server: it was removed while it did not run, or it
     ///   began again with an empty volume.
+    /// - The marker or the volume says so outright.
     ///
-    /// Whatever is unknown makes no data old: an earlier version may have written the marker, and
-    /// without a state file, plain Consul has written the data.
+    /// Whatever is unknown makes no data old. Without a state file, plain Consul has written the
+    /// data.
     pub fn went_on_without(
         &self,
         server: &str,
@@ -341,9 +295,9 @@ impl Marker {
         };
         let latest = self.node_ids.get(server).map(String::as_str);
         let has_begun_again = node_id.is_some() && latest.is_some() && node_id != latest;
-        // Only earlier versions write these two.
-        let is_left_out = node_id.is_some_and(|id| self.left_out.contains(id)) || state.left;
-        self.is_of_another_cluster(state) || has_begun_again || is_left_out
+        let is_outdated =
+            state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
+        self.is_of_another_cluster(state) || has_begun_again || is_outdated
     }
 
     /// Whether the marker has another cluster's ID than a volume. After `convene recover`, a volume
@@ -363,7 +317,7 @@ impl Marker {
         }
         let is_this = match self.node_ids.get(&peer.node) {
             Some(id) => id == REMOVED,
-            // Format 1 has no node IDs.
+            // The marker does not know the node ID of each server.
             None => self.owners.iter().any(|it| is_claim_of(it, &peer.node)),
         };
         is_this.then_some(&peer.node)
@@ -400,91 +354,4 @@ impl From<&OwnerReference> for ClaimId {
             uid: owner.uid.clone(),
         }
     }
-}
-
-impl Display for Latest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
-            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES}"),
-            Self::Lost => f.write_str(LOST),
-        }
-    }
-}
-
-impl FromStr for Latest {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        if text == LOST {
-            return Ok(Self::Lost);
-        }
-        let (path, votes) = match text.strip_suffix(VOTES) {
-            Some(path) => (path, true),
-            None => (text, false),
-        };
-        let (name, uid) = path.split_once('/').ok_or(())?;
-        let claim = ClaimId {
-            name: name.to_owned(),
-            uid: uid.to_owned(),
-        };
-        Ok(if votes {
-            Self::Votes(claim)
-        } else {
-            Self::On(claim)
-        })
-    }
-}
-
-impl From<ConfigMap> for Marker {
-    fn from(object: ConfigMap) -> Self {
-        let text = |key: &str| value_of(&object, key);
-        let words = |key: &str| text(key).split_whitespace().map(str::to_owned).collect();
-        let current = |key: &str| {
-            if text(FORMAT.0) == FORMAT.1 {
-                text(key)
-            } else {
-                ""
-            }
-        };
-        Self {
-            // Only the exact text "false" allows a new cluster to form. Treat any other text as a
-            // sign that a cluster exists.
-            formed: text(FORMED) != "false",
-            ids: words(ID),
-            node_ids: read_pairs(text(NODE_IDS)),
-            claims: read_pairs(current(CLAIMS)),
-            addresses: read_pairs(current(ADDRESSES)),
-            left_out: words(LEFT_OUT),
-            leaving: read_pairs(text(LEAVING)),
-            owners: object.metadata.owner_references.clone().unwrap_or_default(),
-            object: Box::new(object),
-        }
-    }
-}
-
-/// Returns the text of a key. A missing key counts as empty.
-fn value_of<'a>(object: &'a ConfigMap, key: &str) -> &'a str {
-    object
-        .data
-        .as_ref()
-        .and_then(|data| data.get(key))
-        .map_or("", String::as_str)
-}
-
-/// Writes `NAME=VALUE NAME=VALUE …`.
-fn write_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
-    let pairs: Vec<_> = map
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
-    pairs.join(" ")
-}
-
-/// Reads what [`write_pairs`] writes. Skips a pair that cannot be read.
-fn read_pairs<V: FromStr>(text: &str) -> BTreeMap<String, V> {
-    text.split_whitespace()
-        .filter_map(|word| word.split_once('='))
-        .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
-        .collect()
 }

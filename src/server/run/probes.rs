@@ -6,9 +6,9 @@
 //! Every answer comes within a second. If the agent is slower, the server repeats the last answer
 //! for this probe.
 
+use crate::server::context::CurrentObstacle;
 use crate::server::ready::patience::{Patience, Seen, ask_others};
 use crate::server::ready::{Probe, check};
-use crate::server::start::progress::obstacle;
 use crate::settings::Config;
 use clap::ValueEnum;
 use convene_consul::Error;
@@ -84,13 +84,15 @@ enum Question {
 
 struct Probes {
     config: Config,
+    obstacle: CurrentObstacle,
     last: Mutex<BTreeMap<Question, ProbeResult>>,
     patience: Mutex<Patience>,
 }
 
-pub async fn serve(port: ProbePort, config: Config) -> Infallible {
+pub async fn serve(port: ProbePort, config: Config, obstacle: CurrentObstacle) -> Infallible {
     let probes = Arc::new(Probes {
         config,
+        obstacle,
         last: Mutex::default(),
         patience: Mutex::default(),
     });
@@ -214,7 +216,7 @@ impl Probes {
     }
 
     async fn check(&self, what: Probe) -> ProbeResult {
-        match obstacle() {
+        match self.obstacle.get() {
             Some(wait) if what != Probe::Live => Err(wait),
             _ => check(what, &self.config).await,
         }

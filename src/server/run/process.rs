@@ -40,6 +40,14 @@ const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The variable with which systemd names the socket for a service of `Type=notify`.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
+/// Whether convene has prepared the command that it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Launch {
+    /// The command gets the variable [`PREPARED`].
+    Prepared,
+    Unchanged,
+}
+
 /// The signals that arrived, in their order.
 #[derive(Debug)]
 pub struct Signals(mpsc::UnboundedReceiver<Signal>);
@@ -84,7 +92,7 @@ impl Signals {
 }
 
 impl Process {
-    /// Starts the command. `prepared`: see [`PREPARED`].
+    /// Starts the command.
     ///
     /// convene first starts itself a second time, under the name [`AGENT`]. That process asks the
     /// kernel to be killed if convene dies, and then becomes the command: see [`become_agent`].
@@ -93,7 +101,8 @@ impl Process {
     ///
     /// The command gets a process group of its own, so that Ctrl-C in a terminal reaches only
     /// convene.
-    pub fn start(words: &[OsString], prepared: bool) -> Result<Self, Failure> {
+    pub fn start(words: &[OsString], launch: Launch) -> Result<Self, Failure> {
+        let prepared = launch == Launch::Prepared;
         let (program, _) = split(words)?;
         let socket =
             variable(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
@@ -174,9 +183,9 @@ fn guard(agent: u32) -> Option<ChildStdin> {
     shell.process_group(0).spawn().ok()?.stdin
 }
 
-/// Replaces convene by the command, and returns only if this fails. `prepared`: see [`PREPARED`].
-pub fn exec(words: &[OsString], prepared: bool) -> Failure {
-    let variable = prepared.then_some((PREPARED, "true"));
+/// Replaces convene by the command, and returns only if this fails.
+pub fn exec(words: &[OsString], launch: Launch) -> Failure {
+    let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
     match split(words) {
         Ok((program, arguments)) => not_started(
             program,
@@ -191,7 +200,7 @@ pub fn exec(words: &[OsString], prepared: bool) -> Failure {
 /// the process that [`Process::start`] creates.
 pub fn become_agent(words: &[OsString]) -> Failure {
     linux::end_with_parent();
-    exec(words, false)
+    exec(words, Launch::Unchanged)
 }
 
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
@@ -213,12 +222,12 @@ pub fn find(words: &[OsString]) -> Result<(), Failure> {
     {
         return Ok(());
     }
-    let kind = if files.is_empty() {
-        ErrorKind::NotFound
+    let error = if files.is_empty() {
+        Errno::ENOENT
     } else {
-        ErrorKind::PermissionDenied
+        Errno::EACCES
     };
-    Err(not_started(program, &kind.into()))
+    Err(not_started(program, &error.into()))
 }
 
 fn split(words: &[OsString]) -> Result<(&OsStr, &[OsString]), Failure> {

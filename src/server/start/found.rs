@@ -30,6 +30,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
+/// All that a starting server knows at one moment.
 pub(super) struct Found {
     /// This server's addresses, also the one at which Consul lists it.
     pub(super) own: BTreeSet<IpAddr>,
@@ -41,6 +42,8 @@ pub(super) struct Found {
     copy_beside: Option<String>,
     /// The UIDs of deleted claims, by the names of the other servers whose latest data they had.
     lost: BTreeMap<String, String>,
+    /// When this server began to look for the others.
+    begun: Instant,
 }
 
 /// What the volume and the Kubernetes API say about this server's data.
@@ -121,6 +124,7 @@ pub(super) async fn find_out(
         damage,
         copy_beside,
         lost,
+        begun,
     }
 }
 
@@ -256,12 +260,7 @@ async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discove
 
 impl Found {
     /// Returns what `decide` needs. `marker` is the result of [`Self::add_losses`].
-    pub(super) fn facts<'a>(
-        &'a self,
-        context: &'a Context,
-        marker: &'a MarkerStatus,
-        begun: Instant,
-    ) -> Facts<'a> {
+    pub(super) fn facts<'a>(&'a self, context: &'a Context, marker: &'a MarkerStatus) -> Facts<'a> {
         let config = &context.config;
         Facts {
             pod_name: &config.pod_name,
@@ -277,7 +276,7 @@ impl Found {
             copy_beside: self.copy_beside.as_deref(),
             marker,
             discovery: &self.discovery,
-            waited: begun.elapsed(),
+            waited: self.begun.elapsed(),
         }
     }
 

@@ -1,11 +1,10 @@
 //! Reports what a start waits for: in the log, in Events, in a metric, and to the probes.
 
 use crate::server::context::Context;
+use crate::settings::Container;
 use crate::volume::START_NOW;
 use convene_report::log::Limit;
-use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -17,22 +16,7 @@ const EVENT_AFTER: Duration = Duration::from_secs(5);
 /// How often the Event is written again. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// What the start waits for now.
-static OBSTACLE: Mutex<Option<Failure>> = Mutex::new(None);
-
-/// Returns what the agent's start waits for. `None` if it does not wait, or if the agent runs.
-pub fn obstacle() -> Option<Failure> {
-    OBSTACLE
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone()
-}
-
-pub fn set_obstacle(obstacle: Option<Failure>) {
-    METRICS.set_waiting(obstacle.as_ref().map(|obstacle| obstacle.reason));
-    *OBSTACLE.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
-}
-
+/// One wait of a start. It ends when this is dropped.
 pub(super) struct Progress<'a> {
     context: &'a Context,
     /// Why the server waits now, and since when.
@@ -71,7 +55,7 @@ impl<'a> Progress<'a> {
         let command = match &config.namespace {
             None => format!("touch {path}"),
             // convene's image has no other program.
-            Some(namespace) if config.in_init_container => format!(
+            Some(namespace) if config.container == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=restricted --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
                 config.pod_name
@@ -92,7 +76,7 @@ impl<'a> Progress<'a> {
             reason,
             Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
         );
-        if is_about_network && self.context.config.in_init_container {
+        if is_about_network && self.context.config.container == Container::Init {
             ". In a service mesh, an init container may have no network. Then exclude port 443 \
              from the mesh, or use `convene run`"
         } else {
@@ -101,7 +85,7 @@ impl<'a> Progress<'a> {
     }
 
     async fn report(&mut self, failure: Failure) {
-        set_obstacle(Some(failure.clone()));
+        self.context.obstacle.set(Some(failure.clone()));
         let Failure { reason, message } = failure;
         let message = message + self.hint(reason) + &self.way_out(reason);
         let now = Instant::now();
@@ -118,5 +102,11 @@ impl<'a> Progress<'a> {
             self.next_event = now + EVENT_INTERVAL;
             self.context.events.publish(reason, &message).await;
         }
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.context.obstacle.set(None);
     }
 }

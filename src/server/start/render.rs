@@ -1,14 +1,24 @@
-//! The settings that convene adds to the agent's configuration, as one JSON object. The object
+//! Writes the settings that convene adds to the agent's configuration, as one JSON object. The object
 //! contains no secret, and is always the same for the same input.
 //!
 //! The agent gets the object as its last flag, `-hcl=…`, so it overrides the user's flags and
 //! files. `docs/how-it-works.md` lists them.
 
 use super::advertise::Address;
+use super::decide::{Rule, Start};
+use super::not_writable;
+use super::overrides::warn_of_overrides;
+use crate::server::context::Context;
+use crate::server::peers::Discovery;
 use crate::settings::{Config, Role};
+use crate::volume::{RENDERED_CONFIG, START_NOW};
 use convene_network::dns::Host;
+use convene_report::{Failure, Reason};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+use tracing::{info, warn};
 
 /// How often the agent tries to join a cluster. With Consul's default of 30 s, new clusters form
 /// slowly.
@@ -16,9 +26,65 @@ const RETRY_INTERVAL: &str = "1s";
 /// How long Consul's catalog keeps a client that has disappeared. Consul's default is 72 h.
 const RECONNECT_TIMEOUT: &str = "1h";
 
+/// The file in which Consul saves when the server last ran.
+const LAST_SEEN: &str = "server_metadata.json";
+
+/// Writes the agent's configuration. Returns the last argument for the agent's command.
+pub(super) fn write_start_files(
+    context: &Context,
+    start: Start,
+    address: &Address,
+    discovery: &Discovery,
+) -> Result<OsString, Failure> {
+    let Context { config, data, .. } = context;
+    // The file counts for one start.
+    data.delete_file(START_NOW)
+        .map(drop)
+        .or_else(|error| not_writable(context, error))?;
+    // Delete the file in which Consul saved when the server last ran. Consul refuses to start if
+    // that was more than a week ago, or if the file is damaged. convene does not need this check:
+    // the cluster marker shows whether the data is old.
+    if config.agent.get("server_rejoin_age_max").is_none() {
+        let _ = fs::remove_file(data.path.join(LAST_SEEN));
+    }
+    if start.rule == Rule::Bootstrap && start.bootstrap_expect.is_none() {
+        warn!(
+            reason = %Reason::ExpectUnknown,
+            "no cluster exists yet, and this server cannot form one without bootstrap_expect. It \
+             will join when another server has formed the cluster. Set bootstrap_expect or \
+             --expect=N on at least one server"
+        );
+    }
+    for failure in &discovery.failures {
+        warn!(
+            reason = %Reason::DiscoveryFailed, failure,
+            "the agent starts, but may not know all servers"
+        );
+    }
+    // A server that is meant to be alone finds nobody either, and so may the first one.
+    if config.role == Role::Server && config.expect != Some(1) {
+        for hint in discovery.hints(config) {
+            info!(reason = %Reason::NoServerFound, "{hint}");
+        }
+    }
+    let join = discovery.join_list(config);
+    info!(
+        rule = ?start.rule,
+        bootstrap_expect = start.bootstrap_expect,
+        advertise = address.ip.map(tracing::field::display),
+        join = join.join(" "),
+        "the agent can start now"
+    );
+    let rendered = render(config, start.bootstrap_expect, address, &join);
+    warn_of_overrides(&config.overrides, &rendered);
+    data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
+        .or_else(|error| not_writable(context, error))?;
+    Ok(format!("-hcl={rendered}").into())
+}
+
 /// Without `bootstrap_expect`, a server joins an existing cluster. Without an IP address in
 /// `address`, Consul chooses one.
-pub fn render(
+fn render(
     config: &Config,
     bootstrap_expect: Option<u32>,
     address: &Address,

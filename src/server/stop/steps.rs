@@ -1,10 +1,9 @@
 //! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
 //! and transfer leadership.
 
-use super::leaderless::Leaderless;
 use super::leadership::{self, Successor};
 use super::preconditions::{OtherVoters, other_voters};
-use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
+use super::{KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
 use crate::server::cluster::restart_lock;
 use convene_kubernetes as kubernetes;
 use convene_report::{Reason, chain};
@@ -40,7 +39,7 @@ impl Shutdown<'_> {
         let begun = Instant::now();
         let mut holder: Option<Holder> = None;
         let mut api_answered = begun;
-        let mut leaderless = Leaderless::start();
+        let mut last_leader = begun;
         loop {
             let overdue = holder
                 .as_ref()
@@ -64,7 +63,7 @@ impl Shutdown<'_> {
                             since: api_answered,
                         });
                     }
-                    if leaderless.is_too_long(self.sees_leader().await) {
+                    if self.is_leaderless_too_long(&mut last_leader).await {
                         let text = "continued without the restart lock, since there is no leader";
                         self.step("lock", text, begun);
                         return Lock::Skipped;
@@ -106,9 +105,9 @@ impl Shutdown<'_> {
         enough: impl Fn(&OtherVoters) -> bool,
     ) -> OtherVoters {
         let begun = Instant::now();
-        let mut leaderless = Leaderless::start();
+        let mut last_leader = begun;
         loop {
-            let is_lost = leaderless.is_too_long(self.sees_leader().await);
+            let is_lost = self.is_leaderless_too_long(&mut last_leader).await;
             let others = other_voters(&self.agent, &self.own).await;
             let is_enough = enough(&others);
             if is_enough || is_lost || Instant::now() >= until || self.is_uninstalled().await {
@@ -121,8 +120,12 @@ impl Shutdown<'_> {
         }
     }
 
-    async fn sees_leader(&self) -> bool {
-        matches!(self.agent.leader().await, Ok(Some(_)))
+    /// Looks for a leader once. `last_leader` is when the wait began, or last saw one.
+    async fn is_leaderless_too_long(&self, last_leader: &mut Instant) -> bool {
+        if let Ok(Some(_)) = self.agent.leader().await {
+            *last_leader = Instant::now();
+        }
+        last_leader.elapsed() >= LEADERLESS_TIMEOUT
     }
 
     /// Transfers leadership if that is quick. The other servers may be stopping too.

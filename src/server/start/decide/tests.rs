@@ -3,6 +3,7 @@ mod without_marker;
 use super::*;
 use crate::server::cluster::marker::Marker;
 use crate::server::peers::{Peer, View};
+use crate::settings::Container;
 use crate::settings::args::StartArgs;
 use crate::volume::Recovery;
 use convene_consul::RaftServer;
@@ -348,7 +349,12 @@ fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
     };
     let keeps = |_: &mut Marker| ();
     let of_an_earlier_cluster = |state: &mut State| state.marker_id = Some("earlier".to_owned());
-    let prepared = |state: &mut State| state.recovery = Some(Recovery::new("next".to_owned()));
+    let prepared = |state: &mut State| {
+        state.recovery = Some(Recovery {
+            id: "next".to_owned(),
+            unrecorded: false,
+        })
+    };
     let olds: [Change; 6] = [
         // The server has begun again with an empty volume.
         (
@@ -361,9 +367,12 @@ fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
         (of_an_earlier_cluster, keeps),
         // A recovery on this volume was followed by one on another server.
         (prepared, |marker| marker.record_recovery("later", None)),
-        // An earlier version of convene has written this.
-        (|state| state.left = true, keeps),
-        (|_| (), |marker| _ = marker.left_out.insert("id".to_owned())),
+        // The volume or the marker says it outright.
+        (|state| state.is_outdated = true, keeps),
+        (
+            |_| (),
+            |marker| _ = marker.outdated_ids.insert("id".to_owned()),
+        ),
     ];
     for (state, marker) in olds {
         let world = || with(state, present(marker));
@@ -765,7 +774,7 @@ fn rule_8_the_number_of_servers_makes_two_clusters_impossible() {
     let expect = |user, replicas, has_outsider, failures: &[&str]| {
         let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
         let command = AgentCommand::read(words).unwrap();
-        let mut config = Config::read(&StartArgs::default(), &command);
+        let mut config = Config::read(&StartArgs::default(), &command, Container::OfAgent);
         config.expect = user;
         config.ordinal = Ordinal::of_pod(THIS);
         let discovery = Discovery {

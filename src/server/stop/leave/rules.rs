@@ -31,7 +31,7 @@ use super::removal::REMOVED_AFTER;
 use crate::server::stop::leadership::Successor;
 use crate::server::stop::preconditions::OtherVoters;
 pub use crate::server::stop::steps::Lock;
-use crate::server::stop::{LEAVE_RESERVE, STOP_RESERVE, leaderless};
+use crate::server::stop::{LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE};
 use convene_consul::quorum::is_majority;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -236,7 +236,7 @@ impl Facts {
     fn may_wait(&self) -> bool {
         !self.is_late()
             && !self.seen.is_uninstalled
-            && self.since(self.last_leader) < leaderless::TIMEOUT
+            && self.since(self.last_leader) < LEADERLESS_TIMEOUT
     }
 
     fn must_offer(&self) -> bool {
@@ -355,7 +355,7 @@ fn by_successors(facts: &Facts, begun: Duration) -> Option<Step> {
         return None;
     }
     let have_left = !successors.is_subset(&others.voters);
-    if have_left || facts.is_late() || facts.since(begun) >= leaderless::TIMEOUT {
+    if have_left || facts.is_late() || facts.since(begun) >= LEADERLESS_TIMEOUT {
         return Some(Step::Stay(WhyStay::SuccessorsStop));
     }
     Some(Step::Wait)

@@ -7,8 +7,7 @@
 
 mod log;
 
-use crate::volume::if_exists;
-use convene_consul::RaftPeer;
+use crate::{RaftPeer, if_exists};
 use log::Entry;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

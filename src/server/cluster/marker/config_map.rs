@@ -1,0 +1,130 @@
+//! Reads the marker from its ConfigMap, and writes it there.
+
+use super::{ClaimId, Latest, Marker};
+use crate::formats;
+use convene_kubernetes::stateful_set::marker_name;
+use convene_kubernetes::{Error, Kube};
+use k8s_openapi::api::core::v1::ConfigMap;
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::str::FromStr;
+
+const FORMED: &str = "formed";
+const ID: &str = "id";
+const NODE_IDS: &str = "node_ids";
+const CLAIMS: &str = "claims";
+const ADDRESSES: &str = "addresses";
+const OUTDATED_IDS: &str = "outdated_ids";
+const LEAVING: &str = "leaving";
+/// What the ConfigMap has instead of the claim of a server whose data is lost permanently.
+const LOST: &str = "lost";
+/// What follows the claim of a server that started without data to vote, until it is ready.
+const VOTES: &str = "/votes";
+
+impl Marker {
+    /// Reads a StatefulSet's marker. Returns `None` if there is no marker. After an error, it is
+    /// unknown whether a cluster exists.
+    pub async fn read(kube: &Kube, stateful_set: &str) -> Result<Option<Self>, Error> {
+        Ok(kube
+            .get::<ConfigMap>(&marker_name(stateful_set))
+            .await?
+            .map(Self::from))
+    }
+
+    /// Writes the marker. Returns false if another server has changed it since it was read.
+    pub(in crate::server::cluster) async fn write(
+        &self,
+        kube: &Kube,
+        stateful_set: &str,
+    ) -> Result<bool, Error> {
+        let mut object = (*self.object).clone();
+        let data = object.data.get_or_insert_default();
+        formats::write_marker(data);
+        for (key, value) in [
+            (FORMED, self.formed.to_string()),
+            (ID, Vec::from_iter(self.ids.clone()).join(" ")),
+            (NODE_IDS, write_pairs(&self.node_ids)),
+            (CLAIMS, write_pairs(&self.claims)),
+            (ADDRESSES, write_pairs(&self.addresses)),
+            (LEAVING, write_pairs(&self.leaving)),
+        ] {
+            data.insert(key.to_owned(), value);
+        }
+        object.metadata.name = Some(marker_name(stateful_set));
+        object.metadata.namespace = Some(kube.namespace.clone());
+        object.metadata.owner_references = Some(self.owners.clone());
+        kube.write(&object).await
+    }
+}
+
+impl Display for Latest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
+            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES}"),
+            Self::Lost => f.write_str(LOST),
+        }
+    }
+}
+
+impl FromStr for Latest {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if text == LOST {
+            return Ok(Self::Lost);
+        }
+        let (path, votes) = match text.strip_suffix(VOTES) {
+            Some(path) => (path, true),
+            None => (text, false),
+        };
+        let (name, uid) = path.split_once('/').ok_or(())?;
+        let claim = ClaimId {
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        };
+        Ok(if votes {
+            Self::Votes(claim)
+        } else {
+            Self::On(claim)
+        })
+    }
+}
+
+impl From<ConfigMap> for Marker {
+    fn from(object: ConfigMap) -> Self {
+        let data = formats::read_marker(object.data.clone().unwrap_or_default());
+        let text = |key: &str| data.get(key).map_or("", String::as_str);
+        let words = |key: &str| text(key).split_whitespace().map(str::to_owned).collect();
+        Self {
+            // Only the exact text "false" allows a new cluster to form. Treat any other text as a
+            // sign that a cluster exists.
+            formed: text(FORMED) != "false",
+            ids: words(ID),
+            node_ids: read_pairs(text(NODE_IDS)),
+            claims: read_pairs(text(CLAIMS)),
+            addresses: read_pairs(text(ADDRESSES)),
+            outdated_ids: words(OUTDATED_IDS),
+            leaving: read_pairs(text(LEAVING)),
+            owners: object.metadata.owner_references.clone().unwrap_or_default(),
+            object: Box::new(object),
+        }
+    }
+}
+
+/// Writes `NAME=VALUE NAME=VALUE …`.
+fn write_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
+    let pairs: Vec<_> = map
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    pairs.join(" ")
+}
+
+/// Reads what [`write_pairs`] writes. Skips a pair that cannot be read.
+fn read_pairs<V: FromStr>(text: &str) -> BTreeMap<String, V> {
+    text.split_whitespace()
+        .filter_map(|word| word.split_once('='))
+        .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+        .collect()
+}

@@ -1,0 +1,143 @@
+//! Records a start before the agent runs: in the cluster marker, and on the volume.
+
+use super::advertise::Address;
+use super::decide::{Decision, Rule, Start, decide, inherited_node_id, wait};
+use super::found::Found;
+use super::not_writable;
+use crate::server::cluster::ledger::{NodeId, Starting};
+use crate::server::cluster::marker::{MarkerStatus, new_id};
+use crate::server::cluster::record::{self, Recorded, Records, archive};
+use crate::server::context::Context;
+use crate::server::peers::Discovery;
+use crate::settings::{Container, Role};
+use crate::volume::State;
+use convene_report::{Failure, Reason};
+use tracing::warn;
+
+/// Records a start, in the marker and on the volume. Returns an obstacle in its place if the start
+/// needs the marker, and the marker has changed so that the start is not right any more.
+pub(super) async fn record_start(
+    context: &Context,
+    start: Start,
+    found: &Found,
+    address: &Address,
+) -> Result<Decision, Failure> {
+    // An earlier agent may have left snapshots without a log.
+    if !found.volume.has_data && context.data.path.join("raft").exists() {
+        archive(&context.data)?;
+    }
+    let starting = Starting {
+        archive: start.archive,
+        votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
+        node_id: node_id(context, start, &found.discovery),
+        cluster_id: new_id(),
+        settings: settings(context, address, start.bootstrap_expect),
+    };
+    let was_read = !matches!(found.marker, MarkerStatus::Unreadable(_));
+    match try_record_start(context, start, &starting, found).await {
+        Ok(decision) => return Ok(decision),
+        Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
+        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, found) && was_read) => {
+            warn!(
+                reason = %Reason::ClusterMarkerUnreadable,
+                %failure,
+                "could not write the cluster marker"
+            );
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Decision::Start(start))
+}
+
+/// Tries again while other servers change the marker, as long as the start stays right.
+async fn try_record_start(
+    context: &Context,
+    start: Start,
+    starting: &Starting,
+    found: &Found,
+) -> Result<Decision, record::Error> {
+    let mut records = Records::read(context, found.marker.clone()).await?;
+    let mut decision = Decision::Start(start);
+    while decision == Decision::Start(start)
+        && let Recorded::Changed(marker) =
+            records.try_record(|ledger| ledger.start(starting)).await?
+    {
+        if needs_marker(start, found) {
+            decision = recheck(context, start, found, &marker);
+        }
+    }
+    Ok(decision)
+}
+
+/// A server with data starts even if the marker cannot be written, and so does one that a person
+/// starts.
+fn needs_marker(start: Start, found: &Found) -> bool {
+    (start.archive || !found.volume.has_data) && start.rule != Rule::StartNow
+}
+
+/// Checks that a start is still right with a marker that has changed since the decision. Any other
+/// start needs new answers from the other servers, so it counts as an obstacle.
+fn recheck(context: &Context, start: Start, found: &Found, marker: &MarkerStatus) -> Decision {
+    match marker {
+        MarkerStatus::Present(_) => {
+            let marker = found.add_losses(marker);
+            match decide(&found.facts(context, &marker)) {
+                Decision::Start(other) if other != start => wait(
+                    Reason::ClusterMarkerExists,
+                    "a cluster has formed in the meantime",
+                ),
+                decision => decision,
+            }
+        }
+        MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
+        MarkerStatus::Unused => wait(
+            Reason::ClusterMarkerExists,
+            "convene may not write the cluster marker",
+        ),
+    }
+}
+
+/// Returns where this server's node ID comes from if it starts empty.
+fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
+    let agent = &context.config.agent;
+    if let Some(id) = agent.node_id() {
+        NodeId::Configured(id)
+    } else if agent.boolean("disable_host_node_id") == Some(false) {
+        NodeId::OfHost
+    } else {
+        NodeId::Chosen {
+            new: new_id(),
+            inherited: inherited_node_id(start, discovery, &context.config.node_name),
+        }
+    }
+}
+
+/// Returns what the state file says about the agent.
+pub(super) fn settings(
+    context: &Context,
+    address: &Address,
+    bootstrap_expect: Option<u32>,
+) -> State {
+    let config = &context.config;
+    let ordinal = config.ordinal.as_ref();
+    // A file that convene cannot read may change any default.
+    let knows_all = !config.has_unread_files;
+    let knows_port = knows_all || config.agent.get("ports.server").is_some();
+    State {
+        node_name: Some(config.node_name.clone()),
+        namespace: config.namespace.clone(),
+        stateful_set: ordinal.map(|ordinal| ordinal.stateful_set.clone()),
+        server: config.role == Role::Server,
+        advertise: address.ip,
+        outlives_pod: address.outlives_pod,
+        keeps_dead_servers: config.keeps_dead_servers(address.outlives_pod),
+        bootstrap_expect,
+        restarting: config.role == Role::Server,
+        by_init: config.container == Container::Init,
+        server_port: knows_port.then_some(config.server_port),
+        access: knows_all.then(|| config.access.clone()),
+        agent: config.saved_agent(),
+        discovery: Some(config.saved_discovery()),
+        ..State::default()
+    }
+}

@@ -1,0 +1,129 @@
+//! The settings of an agent that another process has started: for probes, hooks and tools.
+
+use super::Config;
+use super::access::{http_addr, is_on_this_host, with_variables};
+use super::args::DiscoveryArgs;
+use crate::volume::State;
+use convene_consul::access::Tls;
+use convene_consul::agent_command::AgentCommand;
+use convene_consul::agent_config::AgentConfig;
+use convene_network::dns::Dns;
+use std::path::Path;
+
+/// What is known of the user's settings of an agent.
+enum Known {
+    All(AgentConfig),
+    /// The agent may have more settings.
+    Part(AgentConfig),
+}
+
+impl Config {
+    /// The settings of an agent that another process started, for its probes and its preStop hook.
+    /// They are those with which convene last started the agent. If the state file does not have
+    /// them, they come from the command of the `running` agent, whose files may have changed since
+    /// it started. So do they after `convene init`, unless those files have changed.
+    pub fn of_started(
+        running: Option<AgentCommand>,
+        state: Option<&State>,
+        data_dir: &Path,
+    ) -> Self {
+        Self::started(&DiscoveryArgs::default(), running, state, data_dir)
+    }
+
+    fn started(
+        args: &DiscoveryArgs,
+        running: Option<AgentCommand>,
+        state: Option<&State>,
+        data_dir: &Path,
+    ) -> Self {
+        // `convene init` does not see the agent's container, so a command that is fully known counts
+        // more.
+        let is_command_known = running
+            .as_ref()
+            .is_some_and(|running| running.is_in_force && running.unclear.is_empty());
+        let saved = state.filter(|state| !(state.by_init && is_command_known));
+        // Only a server has a state file that convene did not write at a start.
+        let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
+        let (agent, has_unread_files) = match known_settings(saved, running, is_server) {
+            Known::All(agent) => (agent, false),
+            Known::Part(agent) => (agent, true),
+        };
+        let mut config = Self::new(args, agent);
+        config.has_unread_files = has_unread_files;
+        config.data_dir = data_dir.to_owned();
+        let Some(state) = state else { return config };
+        config.node_name = state.node_name.clone().unwrap_or(config.node_name);
+        config.namespace = state.namespace.clone().or(config.namespace);
+        if let Some(port) = saved.and_then(|state| state.server_port) {
+            config.server_port = port;
+        }
+        if let Some(discovery) = &state.discovery {
+            config.expect = discovery.expect;
+            if args.discover.is_empty() {
+                let sources = discovery.sources.iter();
+                config.sources = sources.filter_map(|source| source.parse().ok()).collect();
+            }
+            if args.nameserver.is_empty() {
+                config.nameservers.clone_from(&discovery.nameservers);
+                config.dns = Dns::new(&discovery.nameservers);
+            }
+        }
+        let Some(mut access) = saved.and_then(|state| state.access.clone()) else {
+            return config;
+        };
+        // The state file may have the address of an earlier Pod. Another agent may use that address
+        // by now.
+        if !is_on_this_host(&access.local) {
+            access.local = config.access.local;
+            access.listener_of = config.access.listener_of;
+        }
+        config.access = with_variables(access);
+        config
+    }
+
+    /// The settings of `convene sync`. If the node's agent runs in another Pod, `CONSUL_HTTP_ADDR`
+    /// must have the agent's address.
+    pub fn for_sync(state: Option<&State>, data_dir: &Path) -> Result<Self, String> {
+        let mut config = Self::of_started(None, state, data_dir);
+        let given = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
+        if let Some(given) = given {
+            config.access.local = given;
+            config.access.listener_of = None;
+        }
+        config.access.is_remote = !is_on_this_host(&config.access.local);
+        Ok(config)
+    }
+
+    /// The settings of `convene discover`. On another machine, there is neither an agent nor a
+    /// state file.
+    pub fn for_discovery(
+        args: &DiscoveryArgs,
+        running: Option<AgentCommand>,
+        state: Option<&State>,
+        data_dir: &Path,
+    ) -> Self {
+        let knows_access = running.is_some() || state.is_some_and(|state| state.access.is_some());
+        let mut config = Self::started(args, running, state, data_dir);
+        // Use the certificates of Consul's CLI, such as `CONSUL_CACERT`.
+        if !knows_access && config.access.tls != Tls::default() {
+            config.access.servers_tls = Some(config.access.tls.clone());
+        }
+        config
+    }
+}
+
+/// Prefers the settings that were saved at the start, since the agent's files may have changed.
+fn known_settings(saved: Option<&State>, running: Option<AgentCommand>, is_server: bool) -> Known {
+    if let Some(agent) = saved.and_then(|state| state.agent.clone()) {
+        return Known::All(agent.into());
+    }
+    match running {
+        Some(running) if running.unclear.is_empty() => Known::All(running.config),
+        Some(running) => Known::Part(running.config),
+        None => {
+            let mut role = AgentConfig::default();
+            role.put("server", is_server.into());
+            Known::Part(role)
+        }
+    }
+}

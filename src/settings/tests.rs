@@ -1,0 +1,166 @@
+use super::address::host_ips;
+use super::*;
+use crate::volume::State;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+pub(super) fn agent(words: &str) -> AgentConfig {
+    let words = ["consul", "agent"]
+        .into_iter()
+        .chain(words.split_whitespace())
+        .map(OsString::from)
+        .collect();
+    AgentCommand::read(words).unwrap().config
+}
+
+#[test]
+fn a_server_with_its_own_address_does_not_count_others_of_its_host() {
+    let own = |words: &str| Config::new(&DiscoveryArgs::default(), agent(words)).own_addresses();
+    let (first, second) = ("127.0.0.1", "127.0.0.2");
+    assert_eq!(
+        own("-server -bind=127.0.0.1"),
+        BTreeSet::from([first.parse().unwrap()])
+    );
+    assert_eq!(
+        own("-server -bind=127.0.0.1 -advertise=127.0.0.2"),
+        BTreeSet::from([first, second].map(|ip| ip.parse().unwrap()))
+    );
+    assert_eq!(
+        own("-server -bind=0.0.0.0"),
+        host_ips().into_iter().collect()
+    );
+}
+
+#[test]
+fn an_address_of_the_pod_counts_as_not_given() {
+    let pod_ips = ["10.0.0.1".parse().unwrap()];
+    for (words, expected) in [
+        ("-advertise=10.0.0.1 -bind=0.0.0.0", Advertise::Auto),
+        ("-bind=[::]", Advertise::Auto),
+        (
+            "-advertise=192.168.0.1",
+            Advertise::Given("192.168.0.1".parse().ok()),
+        ),
+        (
+            "-bind=127.0.0.2",
+            Advertise::Given("127.0.0.2".parse().ok()),
+        ),
+    ] {
+        let mut warnings = Vec::new();
+        assert_eq!(
+            advertise(&agent(words), &pod_ips, &mut warnings),
+            expected,
+            "{words}"
+        );
+        assert!(warnings.is_empty());
+    }
+}
+
+#[test]
+fn dead_servers_are_kept_unless_the_user_may_have_decided() {
+    for (words, expected) in [
+        ("-server -data-dir=/tmp", true),
+        (
+            "-server -data-dir=/tmp -hcl=autopilot{cleanup_dead_servers=true}",
+            false,
+        ),
+        // `convene init` may lack files that only the agent's container has.
+        ("-server -data-dir=/tmp -config-file=/missing.hcl", false),
+        ("-data-dir=/tmp", false),
+    ] {
+        let words = ["consul", "agent"]
+            .into_iter()
+            .chain(words.split_whitespace());
+        let command = AgentCommand::read(words.map(OsString::from).collect()).unwrap();
+        let mut config = Config::read(&StartArgs::default(), &command, Container::OfAgent);
+        config.ordinal = Ordinal::of_pod("consul-server-0");
+        assert_eq!(
+            config.keeps_dead_servers(true),
+            expected,
+            "{:?}",
+            command.words
+        );
+        assert!(!config.keeps_dead_servers(false));
+    }
+}
+
+#[test]
+fn another_server_may_share_the_address() {
+    let config = Config::new(
+        &DiscoveryArgs::default(),
+        agent("-bind=127.0.0.2 -server-port=8310"),
+    );
+    let own = config.own_server_ports(None);
+    assert!(own.contains(&SocketAddr::from(([127, 0, 0, 2], 8310))));
+    assert!(!own.contains(&SocketAddr::from(([127, 0, 0, 2], 8300))));
+}
+
+#[test]
+fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
+    let saved = |words: &str| State {
+        agent: Some(agent(words).without_secrets()),
+        ..State::default()
+    };
+    for (state, expected) in [
+        (saved("-server"), false),
+        (saved("-server -hcl=acl{enabled=true}"), true),
+        // The settings are not known.
+        (State::default(), true),
+    ] {
+        let mut config = Config::of_started(None, Some(&state), Path::new("/missing"));
+        config.ordinal = Ordinal::of_pod("consul-server-0");
+        assert_eq!(config.chart_secret().is_some(), expected, "{state:?}");
+    }
+}
+
+/// `convene recover` beside plain Consul writes a state file with nothing about the agent.
+#[test]
+fn a_state_file_without_a_start_says_nothing_about_the_agent() {
+    let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
+    let state = State::parse(file.as_bytes()).unwrap();
+    let running = || {
+        let words = ["consul", "agent", "-server", "-node=a", "-server-port=8310"];
+        AgentCommand::read(words.map(OsString::from).to_vec()).ok()
+    };
+    let config = Config::of_started(running(), Some(&state), Path::new("/tmp"));
+    assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
+    let config = Config::of_started(None, Some(&state), Path::new("/tmp"));
+    assert_eq!((config.role, config.server_port), (Role::Server, 8300));
+    // What is unknown is stored as it was.
+    let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
+    assert_eq!(
+        (&written["server_port"], &written["raft_peers"]),
+        (&Value::from(0), &Value::Array(Vec::new()))
+    );
+}
+
+#[test]
+fn settings_that_changed_after_the_start_do_not_count() {
+    let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
+    let running = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
+    let started = State {
+        agent: Some(agent("-bind=127.0.0.2").without_secrets()),
+        ..State::default()
+    };
+    for (state, expected) in [(started, "127.0.0.2"), (State::default(), "127.0.0.3")] {
+        let config = Config::of_started(running(), Some(&state), Path::new("/tmp"));
+        assert_eq!(config.agent.text("bind_addr"), Some(expected));
+    }
+}
+
+#[test]
+fn an_earlier_pods_address_is_not_asked() {
+    let directory = tempfile::tempdir().unwrap();
+    for (client, expected) in [
+        ("203.0.113.1", "http://127.0.0.1:8500"),
+        ("127.0.0.9", "http://127.0.0.9:8500"),
+    ] {
+        let access = access::access(&agent(&format!("-client={client}")));
+        let state = State {
+            access: Some(access),
+            ..State::default()
+        };
+        let config = Config::of_started(None, Some(&state), directory.path());
+        assert_eq!(config.access.local.to_string(), expected);
+    }
+}
