@@ -3,10 +3,10 @@
 //! server's volume.
 
 mod adopt;
+mod end_agent;
 mod facts;
 mod others;
 mod preconditions;
-mod restart;
 mod space;
 mod this_server;
 
@@ -18,9 +18,9 @@ use crate::server::context::Context;
 use convene_consul as consul;
 use convene_consul::rpc::LogEnd;
 use convene_report::{Failure, chain};
+use end_agent::{end_agent, survives_restart};
 use facts::{RecoveryFacts, ask};
 use preconditions::{all_hold, preconditions, tell_all};
-use restart::{end_agent, survives_restart};
 use space::Space;
 use std::error::Error;
 use std::fs::File;
@@ -169,7 +169,11 @@ async fn save_snapshot(context: &Context, (term, index): LogEnd) -> String {
         .path
         .join(format!("recovery-{term}-{index}.snap"));
     let saved = async {
-        let snapshot = context.config.access.snapshot(SNAPSHOT_TIMEOUT).await?;
+        let snapshot = context
+            .config
+            .agent_client
+            .snapshot(SNAPSHOT_TIMEOUT)
+            .await?;
         // Let only the owner read the file, since a snapshot contains secrets.
         let mut file = File::options()
             .create(true)

@@ -11,10 +11,10 @@ mod started;
 pub use address::Advertise;
 
 use crate::volume::SavedDiscovery;
-use access::{access, http_addr};
+use access::{agent_client, http_addr};
 use address::{advertise, bound_ips, pod_ips, route_ips};
 use args::{AdoptVolume, DiscoveryArgs, StartArgs};
-use convene_consul::access::Access;
+use convene_consul::access::AgentClient;
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, SERF_PORT, SERVER_PORT};
 use convene_consul::source::{Selector, Source};
@@ -90,7 +90,7 @@ pub struct Config {
     pub left_to_consul: bool,
     /// How many servers form a new cluster: `--expect`, else the agent's `bootstrap_expect`.
     pub expect: Option<u32>,
-    pub access: Access,
+    pub agent_client: AgentClient,
     pub server_port: u16,
     pub serf_port: u16,
     /// The nameservers of `--nameserver`, which `dns` uses.
@@ -195,7 +195,7 @@ impl Config {
             sources,
             left_to_consul,
             expect: expect(&agent),
-            access: access(&agent),
+            agent_client: agent_client(&agent),
             pod_ips,
             second_ip,
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
@@ -232,7 +232,7 @@ impl Config {
 
     /// Whether Consul refuses the requests of convene, as far as the configuration shows.
     pub fn lacks_token(&self) -> bool {
-        self.access.token.is_none()
+        self.agent_client.token.is_none()
             && self.agent.boolean("acl.enabled") == Some(true)
             && self.agent.text("acl.default_policy") == Some("deny")
             // Consul uses this token for requests without one.
@@ -261,7 +261,8 @@ impl Config {
     /// `<release>-server`.
     pub fn chart_secret(&self) -> Option<String> {
         let has_acls = self.agent.boolean("acl.enabled");
-        let may_need = self.access.token.is_none() && has_acls.unwrap_or(self.has_unread_files);
+        let may_need =
+            self.agent_client.token.is_none() && has_acls.unwrap_or(self.has_unread_files);
         let stateful_set = &self.ordinal.as_ref().filter(|_| may_need)?.stateful_set;
         let release = stateful_set.strip_suffix("-server")?;
         Some(format!("{release}-bootstrap-acl-token"))
@@ -287,7 +288,7 @@ impl Config {
         if self.namespace.is_none() || is_set("node_id") || is_set("disable_host_node_id") {
             return None;
         }
-        let name = format!("{}/{}", self.access.datacenter(), self.node_name);
+        let name = format!("{}/{}", self.agent_client.datacenter(), self.node_name);
         let hash = digest(&SHA256, name.as_bytes());
         Some(Uuid::from_bytes(*hash.as_ref().first_chunk()?).to_string())
     }

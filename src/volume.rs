@@ -7,7 +7,7 @@
 mod state;
 
 pub use convene_consul::RaftPeer;
-pub use state::{Recovery, SavedDiscovery, State};
+pub use state::{PendingRecovery, SavedDiscovery, State};
 
 use convene_consul::{agent_command, if_exists};
 use convene_report::{Failure, Reason};

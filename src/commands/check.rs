@@ -2,13 +2,13 @@
 //! line. Exit code 0 for yes, 1 for no.
 //!
 //! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock,
-//! and records that the server is ready (`server::cluster::ready`). It does that after each start,
+//! and records that the server is ready (`server::cluster::confirm`). It does that after each start,
 //! and then every five minutes. If a server sees no leader, `check ready` makes it join the others
 //! (`server::rejoin`).
 
 use super::started;
 use crate::cli::CheckArgs;
-use crate::server::cluster::ready::confirm_ready;
+use crate::server::cluster::confirm::confirm_ready;
 use crate::server::context::Context;
 use crate::server::ready::{self, Probe};
 use crate::server::rejoin::join_running_servers;
@@ -37,7 +37,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         && config.chart_secret().is_some()
         && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
     {
-        config.access = context.config.access;
+        config.agent_client = context.config.agent_client;
     }
     match ready::check(args.what, &config).await {
         Ok(line) => {

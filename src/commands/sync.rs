@@ -41,7 +41,7 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     // Read the agent's settings again in each round, since the agent's container may start later
     // than this one.
     let sync = Sync::new(kube, pod, || {
-        read_config(data_dir).map_or_else(|_| config.access.clone(), |now| now.access)
+        read_config(data_dir).map_or_else(|_| config.agent_client.clone(), |now| now.agent_client)
     });
     match sync.run().await {}
 }

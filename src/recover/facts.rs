@@ -8,7 +8,7 @@ use crate::server::peers::{Discovery, discover};
 use convene_consul::rpc::Connection;
 use convene_consul::source::{Host, Source};
 use convene_consul::survivors::{MEMBERS_FILE, remembered};
-use convene_consul::{Access, RaftPeer};
+use convene_consul::{AgentClient, RaftPeer};
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_report::Failure;
 use std::net::SocketAddr;
@@ -44,7 +44,7 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
     let Some(this) = this_server(context).await? else {
         return Ok(RecoveryFacts::default());
     };
-    let agent = &context.config.access;
+    let agent = &context.config.agent_client;
     let listed: Vec<&RaftPeer> = this
         .raft_peers
         .iter()
@@ -96,7 +96,7 @@ pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
 
 /// Returns the leader that this server's agent names, unless the agent is a candidate. Asks for its
 /// state last, since it may have won an election a moment ago.
-async fn own_leader(agent: &Access) -> Option<SocketAddr> {
+async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
     let leader = agent.leader().await.ok().flatten()?;
     let described = agent.describe().await;
     let is_candidate = described.is_ok_and(|described| described.is_candidate());
@@ -107,7 +107,7 @@ async fn other_leader(context: &Context, this: &ThisServer, discovery: &Discover
     let mut confirmed = OtherLeader::Unconfirmed;
     for (_, view) in discovery.in_cluster() {
         let Some(leader) = view.leader else { continue };
-        let Ok(mut server) = Connection::connect(&context.config.access, leader).await else {
+        let Ok(mut server) = Connection::connect(&context.config.agent_client, leader).await else {
             continue;
         };
         if !matches!(server.leader().await, Ok(Some(_))) {

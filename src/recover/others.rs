@@ -188,8 +188,8 @@ impl Others<'_> {
         let is_stopped = self.is_stopped(name, listed, peer);
         let claim = claim(context, name).await;
         let place = match claim {
-            ClaimId::Deleted => Place::Gone,
-            ClaimId::Exists(_) | ClaimId::Unknown => Place::Doubtful,
+            ClaimStatus::Deleted => Place::Gone,
+            ClaimStatus::Exists(_) | ClaimStatus::Unknown => Place::Doubtful,
         };
         let is_empty =
             peer.is_some_and(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty));
@@ -222,7 +222,7 @@ impl Others<'_> {
                          cluster"
                             .to_owned()
                     }
-                    (_, ClaimId::Exists(claim)) => return Fate::GivenUp { claim },
+                    (_, ClaimStatus::Exists(claim)) => return Fate::GivenUp { claim },
                     _ => return Fate::Gone,
                 },
             },
@@ -244,7 +244,8 @@ impl Others<'_> {
 
     /// The fate of a server that answers, and has data.
     async fn with_data(&self, view: &View, address: SocketAddr) -> Fate {
-        let Ok(mut server) = Connection::connect(&self.context.config.access, address).await else {
+        let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
+        else {
             return Fate::Remains(None);
         };
         let log_end = server.log_end().await.ok();
@@ -277,7 +278,7 @@ async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
 }
 
 /// A server's PersistentVolumeClaim.
-enum ClaimId {
+enum ClaimStatus {
     Exists(String),
     Deleted,
     Unknown,
@@ -285,20 +286,20 @@ enum ClaimId {
 
 /// Returns whether a server's claim was deleted. A Pod that waits for its volume is no proof of
 /// that.
-async fn claim(context: &Context, server: &str) -> ClaimId {
+async fn claim(context: &Context, server: &str) -> ClaimStatus {
     let (Some((kube, stateful_set)), Some(prefix)) =
         (context.stateful_set_api(), claim_prefix(context).await)
     else {
-        return ClaimId::Unknown;
+        return ClaimStatus::Unknown;
     };
     if !server.starts_with(stateful_set) {
-        return ClaimId::Unknown;
+        return ClaimStatus::Unknown;
     }
     let name = format!("{prefix}{server}");
     match kube.get::<PersistentVolumeClaim>(&name).await {
-        Ok(Some(_)) => ClaimId::Exists(name),
-        Ok(None) => ClaimId::Deleted,
-        Err(_) => ClaimId::Unknown,
+        Ok(Some(_)) => ClaimStatus::Exists(name),
+        Ok(None) => ClaimStatus::Deleted,
+        Err(_) => ClaimStatus::Unknown,
     }
 }
 

@@ -2,9 +2,9 @@ use super::others::{Fate, Other};
 use super::preconditions::Answer;
 use super::this_server::ThisServer;
 use super::*;
-use crate::server::cluster::recovery::why_void;
+use crate::server::cluster::pending_recovery::why_void;
 use crate::server::peers::{Discovery, Peer, Status, View};
-use crate::volume::{Recovery, State};
+use crate::volume::{PendingRecovery, State};
 use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -138,7 +138,7 @@ fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
 #[test]
 fn a_server_that_has_left_is_no_majority_against_its_own_recovery() {
     let state = State {
-        recovery: Some(Recovery {
+        recovery: Some(PendingRecovery {
             id: "new".to_owned(),
             unrecorded: false,
         }),

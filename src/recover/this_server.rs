@@ -6,7 +6,7 @@ use crate::server::ready::check_name;
 use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::Membership;
-use convene_consul::{Access, AgentSelf, Error, RaftPeer};
+use convene_consul::{AgentClient, AgentSelf, Error, RaftPeer};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
@@ -46,7 +46,7 @@ impl ThisServer {
 /// Returns what this server's agent says, or else its data. `None` if there is no data.
 pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let Context { config, data, .. } = context;
-    let (described, runs) = match describe(&config.access).await {
+    let (described, runs) = match describe(&config.agent_client).await {
         Ok(described) => (Some(described), true),
         Err(error) if error.is_refused() => (None, false),
         // Without a token, the data says the same.
@@ -92,7 +92,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     }))
 }
 
-async fn describe(agent: &Access) -> Result<AgentSelf, Error> {
+async fn describe(agent: &AgentClient) -> Result<AgentSelf, Error> {
     for _ in 1..TRIES {
         match agent.describe().await {
             Err(error) if error.is_silent() => {}
@@ -106,7 +106,7 @@ async fn describe(agent: &Access) -> Result<AgentSelf, Error> {
 async fn own_log_end(context: &Context) -> Option<LogEnd> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port);
-        if let Ok(mut server) = Connection::connect(&context.config.access, address).await {
+        if let Ok(mut server) = Connection::connect(&context.config.agent_client, address).await {
             return server.log_end().await.ok();
         }
     }

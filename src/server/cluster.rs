@@ -6,17 +6,17 @@
 //!
 //! [`ledger`] has each event that changes the marker or what a volume says about its data, and
 //! [`record`] writes both. The other modules find out what has happened: whether a server is ready
-//! ([`ready`]), was removed ([`remove`]) or has lost its claim ([`claims`]), and whether a recovery
-//! is still needed ([`recovery`]).
+//! ([`confirm`]), was removed ([`remove`]) or has lost its claim ([`claims`]), and whether a recovery
+//! is still needed ([`pending_recovery`]).
 
 pub mod claims;
 pub mod ledger;
 pub mod marker;
 pub mod peers_json;
 
-pub mod ready;
+pub mod confirm;
+pub mod pending_recovery;
 pub mod record;
-pub mod recovery;
 pub mod remove;
 
 use crate::server::context::Context;

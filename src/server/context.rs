@@ -5,7 +5,7 @@
 
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State, create};
-use convene_consul::access::{self, Access, Token};
+use convene_consul::access::{self, AgentClient, Token};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::Limit;
@@ -102,7 +102,7 @@ impl Context {
             in_service: OnceCell::new(),
             log: Arc::default(),
         };
-        this.config.access = this.access().await;
+        this.config.agent_client = this.agent_client().await;
         Ok(this)
     }
 
@@ -202,8 +202,8 @@ impl Context {
 
     /// How to reach Consul's APIs. If the user configured no token, uses that of HashiCorp's Helm
     /// chart.
-    pub async fn access(&self) -> Access {
-        let mut access = self.config.access.clone();
+    pub async fn agent_client(&self) -> AgentClient {
+        let mut agent_client = self.config.agent_client.clone();
         if let Some(name) = self.config.chart_secret()
             && let Some(kube) = &self.kube
             && let Ok(Some(secret)) = kube.get::<Secret>(&name).await
@@ -211,8 +211,8 @@ impl Context {
             let token = secret
                 .data
                 .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-            access.token = token.map(|token| Token::Given(access::Secret(token)));
+            agent_client.token = token.map(|token| Token::Given(access::Secret(token)));
         }
-        access
+        agent_client
     }
 }

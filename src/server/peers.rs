@@ -5,10 +5,10 @@
 //! has not answered stays in the result.
 
 mod candidates;
-mod probe;
+mod query;
 
 pub use candidates::{OwnService, service_addresses, service_by_api};
-pub use probe::{EMPTY_GREETING, GREETING, Status, View, greeting};
+pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
 use crate::settings::Config;
 use convene_consul::quorum::is_majority;
@@ -289,7 +289,7 @@ impl Peer {
     async fn ask_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
-            let answer = probe::ask(config, *ip, serf_port).await;
+            let answer = query::ask(config, *ip, serf_port).await;
             (self.status, self.node_name) = (answer.status, answer.node_name);
             if !matches!(self.status, Status::NotRunning(_) | Status::Unknown(_)) {
                 break;

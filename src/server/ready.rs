@@ -1,13 +1,13 @@
 //! Checks whether this server's agent is ready, live or joined. Also notices if the agent that
 //! answers belongs to another server.
 
-mod log;
+mod catch_up;
 pub mod patience;
 
 use crate::settings::Config;
 use crate::volume::{DataDir, State};
 use clap::ValueEnum;
-use convene_consul::{Access, AgentSelf, Error, RaftServer};
+use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason, chain};
 use std::net::{IpAddr, SocketAddr};
 
@@ -40,7 +40,7 @@ pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failur
 
 /// Does one check on this server's agent. Returns the result as one line for people.
 pub async fn check(what: Probe, config: &Config) -> Result<String, Failure> {
-    let agent = &config.access;
+    let agent = &config.agent_client;
     match what {
         Probe::Live => live(agent).await,
         Probe::Joined => joined(agent).await,
@@ -61,7 +61,7 @@ pub async fn ready(
     state: Option<&State>,
     data: Option<&DataDir>,
 ) -> Result<String, Failure> {
-    let agent = &config.access;
+    let agent = &config.agent_client;
     let leader = leader(agent).await?;
     let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
     let described = match described {
@@ -97,9 +97,9 @@ pub async fn ready(
     let line = membership(agent, state, described.as_ref(), configuration).await?;
     if let Some(data) = data {
         if let Some(described) = &described {
-            log::check_applied(agent, described, leader, data).await?;
+            catch_up::check_applied(agent, described, leader, data).await?;
         } else if let Some(advertise) = state.and_then(|state| state.advertise) {
-            log::check_received(config, advertise, leader, data).await?;
+            catch_up::check_received(config, advertise, leader, data).await?;
         }
     }
     Ok(format!("ready: {line}, leader {leader}"))
@@ -115,7 +115,7 @@ fn is_token_known<T>(answer: &Result<T, Error>) -> bool {
 
 /// Checks whether this server votes, as far as the token may see that. Returns what the server is.
 async fn membership(
-    agent: &Access,
+    agent: &AgentClient,
     state: Option<&State>,
     described: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
@@ -175,7 +175,7 @@ fn votes(server: Option<&RaftServer>, own: Option<IpAddr>) -> Result<(), Failure
 /// Checks whether the agent hangs, which means that it accepts a connection and does not answer. An
 /// agent that refuses the connection does not hang, since it is starting or stopping. A missing
 /// leader is never a reason to restart the agent.
-async fn live(agent: &Access) -> Result<String, Failure> {
+async fn live(agent: &AgentClient) -> Result<String, Failure> {
     match agent.answers().await {
         Ok(()) => Ok("live: the agent answers".to_owned()),
         Err(error @ (Error::Timeout { .. } | Error::Closed { .. })) => {
@@ -197,7 +197,7 @@ async fn live(agent: &Access) -> Result<String, Failure> {
 /// Does not check whether the servers list the agent as alive. Each probe would then be a request
 /// to the leader. And after a snapshot was restored, that list is wrong for up to a minute, so all
 /// clients would fail at once. `convene run` asks rarely, and repairs the agent itself.
-pub async fn joined(agent: &Access) -> Result<String, Failure> {
+pub async fn joined(agent: &AgentClient) -> Result<String, Failure> {
     let leader = leader(agent).await?;
     // If the token lacks node:read, the list is empty. That is not a failure.
     let servers = agent.servers().await.unwrap_or_default();
@@ -210,7 +210,7 @@ pub async fn joined(agent: &Access) -> Result<String, Failure> {
     Ok(format!("joined: leader {leader}"))
 }
 
-async fn leader(agent: &Access) -> Result<SocketAddr, Failure> {
+async fn leader(agent: &AgentClient) -> Result<SocketAddr, Failure> {
     match agent.leader().await {
         Ok(Some(leader)) => Ok(leader),
         Ok(None) => Err(Failure::new(Reason::NoLeader, "no leader is known")),

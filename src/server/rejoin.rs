@@ -6,7 +6,7 @@
 
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover_within};
-use convene_consul::Access;
+use convene_consul::AgentClient;
 use convene_report::chain;
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -25,11 +25,11 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
     let addresses: Vec<String> = running
         .filter_map(|peer| peer.join_address(config.serf_port))
         .collect();
-    if addresses.is_empty() || is_leaving(&config.access).await {
+    if addresses.is_empty() || is_leaving(&config.agent_client).await {
         return discovery;
     }
     let joins = addresses.iter().map(async |address| {
-        if let Err(error) = config.access.join(address).await {
+        if let Err(error) = config.agent_client.join(address).await {
             info!(address, error = chain(&error), "could not join a server");
         }
     });
@@ -39,7 +39,7 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
 
 /// Whether the agent leaves, for example after `consul leave`. Such an agent sees no leader either.
 /// To join again would make it a failed server.
-pub async fn is_leaving(agent: &Access) -> bool {
+pub async fn is_leaving(agent: &AgentClient) -> bool {
     let member = agent.describe().await.ok().and_then(|agent| agent.member);
     member.is_some_and(|member| !member.is_alive())
 }

@@ -4,7 +4,7 @@
 mod failover;
 pub mod probes;
 pub mod process;
-mod restart;
+mod restart_cause;
 mod stuck;
 mod watch;
 
@@ -13,13 +13,13 @@ use crate::server::start::prepare;
 use crate::server::stop::{KILL_AFTER, Outcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
-use convene_consul::Access;
+use convene_consul::AgentClient;
 use convene_consul::agent_command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use process::{Launch, Process, Signals, exit_code_of};
-use restart::Restart;
+use restart_cause::RestartCause;
 use std::ffi::OsString;
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -59,7 +59,7 @@ enum End<T> {
 /// What follows one run of the agent.
 enum Next {
     Exit(ExitCode),
-    Restart(Restart),
+    Restart(RestartCause),
 }
 
 /// Runs `work` until it is done, or until a signal such as SIGTERM arrives: then the error is the
@@ -95,15 +95,15 @@ pub async fn run(
     loop {
         match run_once(&mut signals, &context, command, args, min_run).await? {
             Next::Exit(code) => return Ok(code),
-            Next::Restart(Restart::AddressChanged(_)) => {}
+            Next::Restart(RestartCause::AddressChanged(_)) => {}
             Next::Restart(
-                Restart::NoLeader { .. }
-                | Restart::GossipEnded
-                | Restart::Stuck { .. }
-                | Restart::VolumeHasSpace,
+                RestartCause::NoLeader { .. }
+                | RestartCause::GossipEnded
+                | RestartCause::Stuck { .. }
+                | RestartCause::VolumeHasSpace,
             ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
             // convene exits, and the container restarts.
-            Next::Restart(restart @ Restart::ExpectChanged { .. }) => {
+            Next::Restart(restart @ RestartCause::ExpectChanged { .. }) => {
                 return Err(Failure::new(restart.reason(), restart.to_string()));
             }
         }
@@ -136,7 +136,7 @@ async fn run_once(
     info!("started the agent");
     METRICS.enter("running");
     let restart = match agent
-        .run_beside(pin!(attend(context, begun, min_run)))
+        .run_beside(pin!(monitor(context, begun, min_run)))
         .await
     {
         End::Done(restart) => restart,
@@ -150,22 +150,24 @@ async fn run_once(
     };
     let message = restart.to_string();
     match restart {
-        Restart::Stuck { .. } | Restart::VolumeHasSpace => {
+        RestartCause::Stuck { .. } | RestartCause::VolumeHasSpace => {
             context.events.warn(restart.reason(), &message).await;
         }
         _ => warn!(reason = %restart.reason(), "{message}"),
     }
     match restart {
-        Restart::AddressChanged(_) => {
+        RestartCause::AddressChanged(_) => {
             let trigger = Trigger::AddressChanged;
             agent
                 .shut_down(context, args, Instant::now(), trigger)
                 .await;
         }
-        Restart::NoLeader { .. } | Restart::GossipEnded => {
+        RestartCause::NoLeader { .. } | RestartCause::GossipEnded => {
             agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
         }
-        Restart::ExpectChanged { .. } | Restart::Stuck { .. } | Restart::VolumeHasSpace => {
+        RestartCause::ExpectChanged { .. }
+        | RestartCause::Stuck { .. }
+        | RestartCause::VolumeHasSpace => {
             agent.stop_without_leave(context).await;
         }
     }
@@ -176,7 +178,7 @@ async fn run_once(
 }
 
 /// Does what convene does while the agent runs. Returns why the agent must be restarted.
-async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Restart {
+async fn monitor(context: &Context, begun: Instant, min_run: Duration) -> RestartCause {
     tokio::select! {
         restart = watch::watch(context, begun, min_run) => restart,
         restart = stuck::until_stuck(context, begun + min_run) => restart,
@@ -185,7 +187,7 @@ async fn attend(context: &Context, begun: Instant, min_run: Duration) -> Restart
 }
 
 /// Waits until the API of an agent that was just started answers.
-async fn until_answering(agent: &Access) {
+async fn until_answering(agent: &AgentClient) {
     while agent.answers().await.is_err() {
         sleep(START_POLL_INTERVAL).await;
     }
@@ -244,7 +246,7 @@ impl Supervisor<'_> {
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
             self.process = Process::start(words, Launch::Prepared)?;
-            let answers = timeout_at(until, until_answering(&context.config.access));
+            let answers = timeout_at(until, until_answering(&context.config.agent_client));
             if self.finish(pin!(answers)).await.is_err() {
                 break;
             }

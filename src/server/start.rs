@@ -4,10 +4,10 @@
 //! `prepare_server` has the steps:
 //!
 //! 1. `advertise` chooses the server's address.
-//! 2. `found` reads the volume and the cluster marker, and asks the other servers.
+//! 2. `observed` reads the volume and the cluster marker, and asks the other servers.
 //! 3. [`decide`] has the rules. If the server must wait, step 2 follows again.
 //! 4. `commit` records the start, before the agent can act on it.
-//! 5. `moved` makes the others' gossip accept a new address.
+//! 5. `old_address` makes the others' gossip accept a new address.
 //! 6. `render` writes the agent's configuration.
 //!
 //! A second run in the same situation writes the same files.
@@ -15,8 +15,8 @@
 mod advertise;
 mod commit;
 pub mod decide;
-mod found;
-mod moved;
+mod observation;
+mod old_address;
 pub mod overrides;
 mod progress;
 mod render;
@@ -24,18 +24,18 @@ mod state_file;
 
 use crate::server::cluster::claims::deleted_claim;
 use crate::server::cluster::marker::MarkerStatus;
+use crate::server::cluster::pending_recovery;
 use crate::server::cluster::record::{record_on, remember};
-use crate::server::cluster::recovery;
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
 use crate::server::peers::find_for_client;
 use crate::settings::{Config, Container, Role};
 use crate::volume::START_NOW;
-use advertise::Address;
+use advertise::Advertised;
 use commit::{record_start, settings};
 use convene_report::{Failure, Reason};
 use decide::{Decision, Rule, Start, decide, servers_with_data, start_now};
-use found::{Found, Stored, find_out, read_stored};
+use observation::{Observation, VolumeAndMarker, observe, read_volume_and_marker};
 use progress::Progress;
 use render::write_start_files;
 use std::collections::BTreeSet;
@@ -96,40 +96,40 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let address = wait_for_address(context).await?;
     let mut own = context.config.own_addresses();
     own.extend(address.ip.iter().chain(&address.service));
-    let (start, found) = wait_for_start(context, &address, &own).await?;
+    let (start, observed) = wait_for_start(context, &address, &own).await?;
     if start.rule == Rule::Vote {
-        report_loss(context, &found).await;
+        report_loss(context, &observed).await;
     }
     if let Some(advertise) = address.ip
         && start.rule != Rule::Bootstrap
     {
-        let keeps_data = found.volume.has_data && !start.archive;
-        let node_id = found.volume.node_id.as_deref().filter(|_| keeps_data);
-        moved::announce(context, &found, node_id, advertise, &own).await;
+        let keeps_data = observed.volume.has_data && !start.archive;
+        let node_id = observed.volume.node_id.as_deref().filter(|_| keeps_data);
+        old_address::announce(context, &observed, node_id, advertise, &own).await;
     }
-    write_start_files(context, start, &address, &found.discovery)
+    write_start_files(context, start, &address, &observed.discovery)
 }
 
 /// Observes and decides, until the rules allow a start and that start is recorded. `own` has this
 /// server's addresses.
 async fn wait_for_start(
     context: &Context,
-    address: &Address,
+    address: &Advertised,
     own: &BTreeSet<IpAddr>,
-) -> Result<(Start, Found), Failure> {
+) -> Result<(Start, Observation), Failure> {
     let (mut progress, begun) = (Progress::new(context), Instant::now());
     loop {
-        let mut stored = read_stored(context).await?;
+        let mut stored = read_volume_and_marker(context).await?;
         record_own_loss(context, &mut stored).await;
-        let mut found = find_out(context, stored, own, begun).await;
-        state_file::replace_if_safe(context, &mut found).await?;
-        cancel_void_recovery(context, &mut found)?;
-        let mut decision = decide_start(context, &found).await?;
+        let mut observed = observe(context, stored, own, begun).await;
+        state_file::replace_if_safe(context, &mut observed).await?;
+        cancel_void_recovery(context, &mut observed)?;
+        let mut decision = decide_start(context, &observed).await?;
         if let Decision::Start(start) = decision {
-            decision = record_start(context, start, &found, address).await?;
+            decision = record_start(context, start, &observed, address).await?;
         }
         match decision {
-            Decision::Start(start) => return Ok((start, found)),
+            Decision::Start(start) => return Ok((start, observed)),
             Decision::Wait(obstacle) => progress.wait(obstacle.into()).await,
             Decision::Refuse(obstacle) => return Err(obstacle.into()),
         }
@@ -157,14 +157,14 @@ fn warn_of_missing_token(config: &Config) {
 
 /// Finds the address that this server advertises. Waits while its load balancer has no address,
 /// unless a person ends the wait.
-async fn wait_for_address(context: &Context) -> Result<Address, Failure> {
+async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let Context { config, data, .. } = context;
     let mut progress = Progress::new(context);
     loop {
         let state = data.state()?;
         let pending = match advertise::find(config, context.kube.as_ref(), state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
-            found => return found,
+            observed => return observed,
         };
         if data.read(START_NOW)?.is_some() {
             override_wait(context, pending.reason, &pending.message).await;
@@ -176,7 +176,7 @@ async fn wait_for_address(context: &Context) -> Result<Address, Failure> {
 
 /// Records in the marker if this server's data is lost permanently. A failure does no harm: the
 /// marker then still says that the data can return.
-async fn record_own_loss(context: &Context, stored: &mut Stored) {
+async fn record_own_loss(context: &Context, stored: &mut VolumeAndMarker) {
     let Some(cluster) = context.cluster().await else {
         return;
     };
@@ -199,23 +199,27 @@ async fn record_own_loss(context: &Context, stored: &mut Stored) {
 }
 
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
-fn cancel_void_recovery(context: &Context, found: &mut Found) -> Result<(), Failure> {
-    let state = found.volume.state.as_ref();
-    let node_id = found.volume.node_id.as_deref();
-    if found.volume.has_peers_json
-        && let Some(why) =
-            recovery::why_void(state, node_id, found.marker.content(), &found.discovery)
+fn cancel_void_recovery(context: &Context, observed: &mut Observation) -> Result<(), Failure> {
+    let state = observed.volume.state.as_ref();
+    let node_id = observed.volume.node_id.as_deref();
+    if observed.volume.has_peers_json
+        && let Some(why) = pending_recovery::why_void(
+            state,
+            node_id,
+            observed.marker.content(),
+            &observed.discovery,
+        )
     {
-        recovery::cancel(context, &why)?;
-        found.volume.has_peers_json = false;
+        pending_recovery::cancel(context, &why)?;
+        observed.volume.has_peers_json = false;
     }
     Ok(())
 }
 
 /// Decides how to start. If the server has to wait for its own removal, asks the leader for it.
-async fn decide_start(context: &Context, found: &Found) -> Result<Decision, Failure> {
-    let marker = found.add_losses(&found.marker);
-    let facts = found.facts(context, &marker);
+async fn decide_start(context: &Context, observed: &Observation) -> Result<Decision, Failure> {
+    let marker = observed.add_losses(&observed.marker);
+    let facts = observed.facts(context, &marker);
     let obstacle = match decide(&facts) {
         Decision::Wait(obstacle) => obstacle,
         decision => return Ok(decision),
@@ -227,7 +231,7 @@ async fn decide_start(context: &Context, found: &Found) -> Result<Decision, Fail
         return Ok(Decision::Start(start));
     }
     if let Some(leader) = obstacle.remove_predecessor_at {
-        remove_predecessor(context, &found.own, leader).await;
+        remove_predecessor(context, &observed.own, leader).await;
     }
     Ok(Decision::Wait(obstacle))
 }
@@ -239,14 +243,14 @@ async fn override_wait(context: &Context, reason: Reason, message: &str) {
 }
 
 /// Says that the cluster continues with the data of a minority.
-async fn report_loss(context: &Context, found: &Found) {
-    let (with_data, why) = match found.marker.content() {
+async fn report_loss(context: &Context, observed: &Observation) {
+    let (with_data, why) = match observed.marker.content() {
         Some(marker) => (
-            servers_with_data(marker, &found.discovery),
+            servers_with_data(marker, &observed.discovery),
             "its PersistentVolumeClaim was deleted",
         ),
         None => (
-            found.discovery.in_cluster().collect(),
+            observed.discovery.in_cluster().collect(),
             "its volume is empty, and all other voters have answered",
         ),
     };

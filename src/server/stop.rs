@@ -6,7 +6,7 @@ pub mod cause;
 pub mod leadership;
 #[doc(hidden)]
 pub mod leave;
-pub mod preconditions;
+pub mod other_voters;
 mod restart;
 mod steps;
 
@@ -17,12 +17,12 @@ use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
 use cause::{Cause, Plan, how_to_leave, plan, why_stay};
-use convene_consul::{Access, Error, RaftServer};
+use convene_consul::{AgentClient, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
-use leave::Left;
+use leave::HasLeft;
 use nix::sys::signal::Signal;
-use preconditions::other_voters;
+use other_voters::other_voters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -85,14 +85,14 @@ pub struct Outcome {
 struct Shutdown<'a> {
     context: &'a Context,
     cause: Cause,
-    agent: Access,
+    agent: AgentClient,
     state: State,
     own: BTreeSet<SocketAddr>,
     /// The voters elsewhere for which this server leaves, since its whole StatefulSet stops.
-    successors: BTreeSet<SocketAddr>,
+    elsewhere: BTreeSet<SocketAddr>,
     begun: Instant,
     grace_period: Duration,
-    left: Left,
+    left: HasLeft,
     /// Whether ACLs have refused a transfer of leadership. Then no other one is tried.
     is_transfer_denied: bool,
     /// What each step did. The last Event reports these texts.
@@ -130,11 +130,11 @@ pub async fn shut_down(
             cause::find_cause(context, begun + KUBERNETES_TIMEOUT).await
         }
     };
-    let agent = context.access().await;
+    let agent = context.agent_client().await;
     let state = context.state();
     let own = context.config.own_server_ports(state.advertise);
-    let successors = successors(context, &agent, &own, stop.cause, &state).await;
-    if !successors.is_empty() {
+    let elsewhere = voters_that_go_on(context, &agent, &own, stop.cause, &state).await;
+    if !elsewhere.is_empty() {
         stop.cause = Cause::Replaced;
     }
     let leave = stop.leave_override.unwrap_or(args.leave);
@@ -150,13 +150,13 @@ pub async fn shut_down(
     let mut shutdown = Shutdown {
         agent,
         own,
-        successors,
+        elsewhere,
         context,
         cause: stop.cause,
         state,
         begun,
         grace_period: stop.grace_period.unwrap_or(args.grace_period),
-        left: Left::No,
+        left: HasLeft::No,
         is_transfer_denied: false,
         steps: Vec::new(),
         durations: BTreeMap::new(),
@@ -190,7 +190,7 @@ pub async fn shut_down(
             why_stay(stop.cause, leave, plan)
         );
     }
-    let is_broken_off = shutdown.left == Left::BrokenOff;
+    let is_broken_off = shutdown.left == HasLeft::BrokenOff;
     Outcome {
         // SIGINT could make the agent leave.
         signal: Signal::SIGTERM,
@@ -202,9 +202,9 @@ pub async fn shut_down(
 
 /// Returns the voters elsewhere that continue the cluster, if this whole StatefulSet stops. Empty
 /// if there are none, or if they do not need its servers to leave.
-async fn successors(
+async fn voters_that_go_on(
     context: &Context,
-    agent: &Access,
+    agent: &AgentClient,
     own: &BTreeSet<SocketAddr>,
     cause: Cause,
     state: &State,
@@ -232,7 +232,7 @@ impl Shutdown<'_> {
     async fn ask_agent<T>(
         &self,
         until: Instant,
-        ask: impl AsyncFn(&Access) -> Result<T, Error>,
+        ask: impl AsyncFn(&AgentClient) -> Result<T, Error>,
     ) -> Result<T, Error> {
         loop {
             match ask(&self.agent).await {

@@ -2,7 +2,7 @@
 //! of Consul's CLI, which override it.
 
 use super::address::{address, interfaces};
-use convene_consul::access::{Access, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
+use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
 use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, parse_bool};
 use convene_consul::variable;
 use convene_network::dns::Host;
@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 /// Reads the agent's configuration, then the variables.
-pub(super) fn access(agent: &AgentConfig) -> Access {
+pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
     let (protocol, default_port) = if has_http {
         ("http", HTTP_PORT)
@@ -36,7 +36,7 @@ pub(super) fn access(agent: &AgentConfig) -> Access {
             Endpoint::tcp(!has_http, Host { name, port }, "")
         }
     };
-    let access = Access {
+    let agent_client = AgentClient {
         local,
         listener_of,
         is_remote: false,
@@ -46,7 +46,7 @@ pub(super) fn access(agent: &AgentConfig) -> Access {
         servers_name: agent.servers_name(),
         servers_tls: agent.servers_tls(),
     };
-    with_variables(access)
+    with_variables(agent_client)
 }
 
 pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {
@@ -69,31 +69,31 @@ pub(super) fn is_on_this_host(endpoint: &Endpoint) -> bool {
 }
 
 /// Applies Consul's own `CONSUL_HTTP_*` variables.
-pub(super) fn with_variables(mut access: Access) -> Access {
+pub(super) fn with_variables(mut agent_client: AgentClient) -> AgentClient {
     // Ignore the address of a Service, which may be set for applications: each call to it can reach
     // another server.
     if let Some(endpoint) = http_addr().ok().flatten().filter(is_on_this_host) {
-        access.local = endpoint;
-        access.listener_of = None;
+        agent_client.local = endpoint;
+        agent_client.listener_of = None;
     }
     let path = |name: &str, value: &mut Option<PathBuf>| {
         *value = variable(name).map(PathBuf::from).or(value.take());
     };
-    path("CONSUL_CACERT", &mut access.tls.ca_file);
-    path("CONSUL_CAPATH", &mut access.tls.ca_path);
-    path("CONSUL_CLIENT_CERT", &mut access.tls.cert_file);
-    path("CONSUL_CLIENT_KEY", &mut access.tls.key_file);
-    access.tls.unverified =
-        flag("CONSUL_HTTP_SSL_VERIFY").map_or(access.tls.unverified, |verify| !verify);
-    access.token = match (
+    path("CONSUL_CACERT", &mut agent_client.tls.ca_file);
+    path("CONSUL_CAPATH", &mut agent_client.tls.ca_path);
+    path("CONSUL_CLIENT_CERT", &mut agent_client.tls.cert_file);
+    path("CONSUL_CLIENT_KEY", &mut agent_client.tls.key_file);
+    agent_client.tls.unverified =
+        flag("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
+    agent_client.token = match (
         variable("CONSUL_HTTP_TOKEN_FILE"),
         variable("CONSUL_HTTP_TOKEN"),
     ) {
         (Some(file), _) => Some(Token::File(file.into())),
         (None, token) => token.map(|token| Token::Given(Secret(token))),
     };
-    access.basic_auth = variable("CONSUL_HTTP_AUTH").map(Secret);
-    access
+    agent_client.basic_auth = variable("CONSUL_HTTP_AUTH").map(Secret);
+    agent_client
 }
 
 fn is_own_address(ip: IpAddr) -> bool {
@@ -119,7 +119,11 @@ mod tests {
                 "https://127.0.0.1:9",
             ),
         ] {
-            assert_eq!(access(&agent(words)).local.to_string(), local, "{words}");
+            assert_eq!(
+                agent_client(&agent(words)).local.to_string(),
+                local,
+                "{words}"
+            );
         }
         let interfaces = super::super::address::interfaces();
         for (name, ip) in interfaces.iter().filter(|(_, ip)| ip.is_ipv4()) {
@@ -129,9 +133,9 @@ mod tests {
                 .iter()
                 .find(|(other, _)| other == name)
                 .map(|(_, ip)| *ip);
-            let access = access(&AgentCommand::read(command).unwrap().config);
+            let agent_client = agent_client(&AgentCommand::read(command).unwrap().config);
             assert_eq!(
-                access.local,
+                agent_client.local,
                 Endpoint::tcp(
                     false,
                     Host {

@@ -68,16 +68,16 @@ impl Config {
                 config.dns = Dns::new(&discovery.nameservers);
             }
         }
-        let Some(mut access) = saved.and_then(|state| state.access.clone()) else {
+        let Some(mut agent_client) = saved.and_then(|state| state.agent_client.clone()) else {
             return config;
         };
         // The state file may have the address of an earlier Pod. Another agent may use that address
         // by now.
-        if !is_on_this_host(&access.local) {
-            access.local = config.access.local;
-            access.listener_of = config.access.listener_of;
+        if !is_on_this_host(&agent_client.local) {
+            agent_client.local = config.agent_client.local;
+            agent_client.listener_of = config.agent_client.listener_of;
         }
-        config.access = with_variables(access);
+        config.agent_client = with_variables(agent_client);
         config
     }
 
@@ -87,10 +87,10 @@ impl Config {
         let mut config = Self::of_started(None, state, data_dir);
         let given = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
         if let Some(given) = given {
-            config.access.local = given;
-            config.access.listener_of = None;
+            config.agent_client.local = given;
+            config.agent_client.listener_of = None;
         }
-        config.access.is_remote = !is_on_this_host(&config.access.local);
+        config.agent_client.is_remote = !is_on_this_host(&config.agent_client.local);
         Ok(config)
     }
 
@@ -102,11 +102,12 @@ impl Config {
         state: Option<&State>,
         data_dir: &Path,
     ) -> Self {
-        let knows_access = running.is_some() || state.is_some_and(|state| state.access.is_some());
+        let knows_access =
+            running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::started(args, running, state, data_dir);
         // Use the certificates of Consul's CLI, such as `CONSUL_CACERT`.
-        if !knows_access && config.access.tls != Tls::default() {
-            config.access.servers_tls = Some(config.access.tls.clone());
+        if !knows_access && config.agent_client.tls != Tls::default() {
+            config.agent_client.servers_tls = Some(config.agent_client.tls.clone());
         }
         config
     }

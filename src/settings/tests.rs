@@ -155,12 +155,12 @@ fn an_earlier_pods_address_is_not_asked() {
         ("203.0.113.1", "http://127.0.0.1:8500"),
         ("127.0.0.9", "http://127.0.0.9:8500"),
     ] {
-        let access = access::access(&agent(&format!("-client={client}")));
+        let agent_client = access::agent_client(&agent(&format!("-client={client}")));
         let state = State {
-            access: Some(access),
+            agent_client: Some(agent_client),
             ..State::default()
         };
         let config = Config::of_started(None, Some(&state), directory.path());
-        assert_eq!(config.access.local.to_string(), expected);
+        assert_eq!(config.agent_client.local.to_string(), expected);
     }
 }

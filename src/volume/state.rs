@@ -1,7 +1,7 @@
 //! The content of the state file.
 
 use crate::formats;
-use convene_consul::{Access, RaftPeer};
+use convene_consul::{AgentClient, RaftPeer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, from_slice, from_value, to_value};
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub struct State {
     /// Whether the volume itself says that its data is old.
     pub is_outdated: bool,
     /// The last `convene recover` on this volume, until the server has started.
-    pub recovery: Option<Recovery>,
+    pub recovery: Option<PendingRecovery>,
     /// Whether this volume is a copy of another server's volume that was adopted with `convene
     /// recover --adopt`. The agent then starts only with the `peers.json` that this command wrote.
     pub adopted: bool,
@@ -63,7 +63,7 @@ pub struct State {
     /// How to reach the agent's API and the other servers. `None` if convene could not read all
     /// files.
     #[serde(rename = "access")]
-    pub access: Option<Access>,
+    pub agent_client: Option<AgentClient>,
     /// The user's settings of the agent that `convene check`, `leave` and `recover` need. `None` if
     /// they are not all known.
     pub agent: Option<Map<String, Value>>,
@@ -85,7 +85,7 @@ pub struct SavedDiscovery {
 /// A `convene recover` that has not ended yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Recovery {
+pub struct PendingRecovery {
     /// The cluster's new ID. The recovery counts as soon as the cluster marker has this ID too.
     pub id: String,
     /// Whether the server has started with its `peers.json`, but the marker could not be written.

@@ -6,7 +6,7 @@ use crate::world::name;
 use convene::server::cluster::ledger::Volume;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
-use convene::server::start::decide::{Decision, Expect, Facts, Identity, Rule, Start, decide};
+use convene::server::start::decide::{Decision, Expect, Identity, Rule, Start, StartFacts, decide};
 use convene_consul::RaftServer;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -221,7 +221,7 @@ fn decide_for(
         MarkerStatus::Unreadable(_) => 0,
         _ => 3600,
     };
-    let decision = decide(&Facts {
+    let decision = decide(&StartFacts {
         pod_name: &name(number),
         node_name: &name(number),
         identity: Identity::default(),

@@ -8,7 +8,7 @@ mod records;
 use crate::raft::{Disk, Entry, Peers, Role, Server};
 use crate::rules::{Rules, status};
 use convene::server::cluster::ledger::Volume;
-use convene::server::cluster::marker::{Latest, Marker};
+use convene::server::cluster::marker::{LatestData, Marker};
 use convene::server::peers::Status;
 use convene::volume::State;
 pub use records::name;
@@ -157,7 +157,12 @@ impl World {
                 .map(|server| (name(server), node_id(server)))
                 .collect(),
             claims: (0..size)
-                .map(|server| (name(server), Latest::On((&owner(server, server)).into())))
+                .map(|server| {
+                    (
+                        name(server),
+                        LatestData::On((&owner(server, server)).into()),
+                    )
+                })
                 .collect(),
             owners,
             ..Marker::default()

@@ -54,7 +54,7 @@ pub enum Endpoint {
 /// How to reach this server's agent and other servers. The state file has all of these fields
 /// except the secrets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AgentClient {
     pub local: Endpoint,
     /// The agent's data directory, if the configuration does not say at which address the agent
     /// listens. Then only the port in `local` is known, and convene looks up the address at each
@@ -79,7 +79,7 @@ pub struct Access {
     pub servers_tls: Option<Tls>,
 }
 
-impl Access {
+impl AgentClient {
     pub fn datacenter(&self) -> &str {
         self.servers_name.split('.').nth(1).unwrap_or_default()
     }

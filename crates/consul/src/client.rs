@@ -1,4 +1,4 @@
-//! The HTTP client that [`super::Access`] uses: TLS, host names, and the reasons why a request
+//! The HTTP client that [`super::AgentClient`] uses: TLS, host names, and the reasons why a request
 //! failed.
 
 use crate::Error;

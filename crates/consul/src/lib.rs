@@ -1,6 +1,6 @@
 //! What convene knows of Consul: its HTTP API, RPC and gossip, its flags and files, and its quorum.
 //!
-//! [`Access`] makes the few calls to the HTTP API that convene needs, with typed answers.
+//! [`AgentClient`] makes the few calls to the HTTP API that convene needs, with typed answers.
 //! Every call has a deadline. The token is sent to this server's own agent, and to other servers
 //! only over verified TLS.
 
@@ -24,7 +24,7 @@ pub mod sockets;
 pub mod source;
 pub mod survivors;
 
-pub use access::Access;
+pub use access::AgentClient;
 pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
 pub use answers::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
@@ -125,7 +125,7 @@ impl Error {
 
     /// Whether the agent could not be asked. That says nothing about the cluster. An agent that is
     /// silent was asked: it may wait for servers that are gone.
-    pub fn is_unasked(&self) -> bool {
+    pub fn says_nothing_of_cluster(&self) -> bool {
         self.is_denied()
             || matches!(
                 self,
@@ -151,7 +151,7 @@ impl Error {
     }
 }
 
-impl Access {
+impl AgentClient {
     /// The leader's address. `None` if the agent knows no leader. Needs no token.
     pub async fn leader(&self) -> Result<Option<SocketAddr>, Error> {
         let leader: String = self.get("/v1/status/leader", TIMEOUT).await?;

@@ -5,7 +5,7 @@
 //! header and the arguments. The answer consists of a header and the result (1.22.6). Most calls
 //! need no token.
 
-use crate::access::{Access, Secret};
+use crate::access::{AgentClient, Secret};
 use crate::server_tls::{Verifier, client_config, tls_config, tls_error};
 use crate::{CaRoots, Error, RaftConfiguration, RaftServer, client};
 use rustls::ClientConfig;
@@ -160,7 +160,7 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
 
 impl Connection {
     /// Connects to the server port at `address`, over TLS if this agent's configuration says so.
-    pub async fn connect(access: &Access, address: SocketAddr) -> Result<Self, Error> {
+    pub async fn connect(access: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
         let mut this = Self::open(address, ANSWER_TIMEOUT).await?;
         this.datacenter = access.datacenter().to_owned();
         if let Some(tls) = &access.servers_tls {
@@ -238,7 +238,7 @@ impl Connection {
         }
     }
 
-    /// Returns the Raft peers of the server at the other end, like [`super::Access::raft_peers`].
+    /// Returns the Raft peers of the server at the other end, like [`super::AgentClient::raft_peers`].
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Option<Vec<String>> = self.call("Status.Peers", &Arguments::default()).await?;
         peers

@@ -1,7 +1,7 @@
 //! The services of an agent: <https://developer.hashicorp.com/consul/api-docs/agent/service>.
 
 use crate::access::Secret;
-use crate::{Access, Error, client, percent_encoded};
+use crate::{AgentClient, Error, client, percent_encoded};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -86,7 +86,7 @@ impl Registered {
     }
 }
 
-impl Access {
+impl AgentClient {
     /// The agent's services by their IDs, without those that the token cannot read.
     pub async fn services(&self) -> Result<BTreeMap<String, Registered>, Error> {
         self.get("/v1/agent/services", TIMEOUT).await

@@ -10,7 +10,7 @@ pub mod changes;
 use annotations::{Annotated, closed_gates, is_synced, read};
 use changes::{Change, Refusal, Refused, Sent, changes};
 use convene_consul::access::Secret;
-use convene_consul::{Access, Error, Health, Registered, Service};
+use convene_consul::{AgentClient, Error, Health, Registered, Service};
 use convene_kubernetes::Kube;
 use convene_kubernetes::events::Events;
 use convene_report::log::Limit;
@@ -56,7 +56,7 @@ pub struct Sync<A> {
     logged: BTreeMap<Reason, Limit>,
 }
 
-impl<A: Fn() -> Access> Sync<A> {
+impl<A: Fn() -> AgentClient> Sync<A> {
     pub fn new(kube: Kube, own: Pod, agent: A) -> Self {
         Self {
             kube,
@@ -153,7 +153,11 @@ impl<A: Fn() -> Access> Sync<A> {
 
     /// Makes the agent's services match those that the Pods want. A refused service becomes an
     /// Event, and does not stop the others.
-    async fn apply(&mut self, agent: &Access, pods: &[(&Pod, Annotated)]) -> Result<(), Error> {
+    async fn apply(
+        &mut self,
+        agent: &AgentClient,
+        pods: &[(&Pod, Annotated)],
+    ) -> Result<(), Error> {
         let services = pods.iter().flat_map(|(_, annotated)| &annotated.services);
         let wanted: BTreeMap<String, Service> =
             services.map(|one| (one.id.clone(), one.clone())).collect();
@@ -222,7 +226,7 @@ impl<A: Fn() -> Access> Sync<A> {
     /// some Pods still wait.
     async fn open_gates(
         &mut self,
-        agent: &Access,
+        agent: &AgentClient,
         pods: &[(&Pod, Annotated)],
     ) -> Result<bool, Error> {
         let waiting: Vec<_> = pods.iter().filter(waits).collect();
@@ -276,7 +280,7 @@ impl<A: Fn() -> Access> Sync<A> {
 
     /// Returns why Consul's catalog shows nothing of this node, unless that is only a matter of
     /// time.
-    async fn why_unlisted(&self, agent: &Access) -> Result<Option<(Reason, String)>, Error> {
+    async fn why_unlisted(&self, agent: &AgentClient) -> Result<Option<(Reason, String)>, Error> {
         let node = agent.describe().await?.config.node_name;
         Ok(match agent.lists_as_alive(&node).await? {
             None => Some((
@@ -356,7 +360,7 @@ fn reason(error: &Error) -> Reason {
     }
 }
 
-async fn tell(agent: &Access, change: Change<'_>) -> Result<(), Error> {
+async fn tell(agent: &AgentClient, change: Change<'_>) -> Result<(), Error> {
     match change {
         Change::Register(service) => {
             agent.register(service).await?;

@@ -320,7 +320,7 @@ reasons! {
 impl Reason {
     /// Whether a person can end this wait with the file `convene/start-now`. Data that is old or in
     /// use never starts.
-    pub const fn yields_to_a_person(self) -> bool {
+    pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,
             Self::ClusterMarkerExists

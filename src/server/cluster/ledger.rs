@@ -5,7 +5,7 @@
 //! server.
 //!
 //! Nothing is recorded as done before it is known to be done. A server can be killed between its
-//! two writes, so their order matters ([`First`]):
+//! two writes, so their order matters ([`WriteFirst`]):
 //!
 //! | what happens | first written | if the server is killed then |
 //! |---|---|---|
@@ -16,11 +16,11 @@
 //! | `convene recover` gives up the other servers | volume | Their data still counts, and the recovery goes on at the next start. |
 //!
 //! Each method of [`Ledger`] is one event. The code that sees the event passes the method to
-//! [`super::record`]: a start `find_empty` and `start`, [`super::ready`] `ready`, and a stop
+//! [`super::record`]: a start `find_empty` and `start`, [`super::confirm`] `ready`, and a stop
 //! `leave` and `left`.
 
 use super::marker::{Marker, MarkerStatus};
-use crate::volume::{Recovery, State};
+use crate::volume::{PendingRecovery, State};
 use convene_consul::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -49,7 +49,7 @@ pub struct Volume {
 
 /// What to write first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum First {
+pub enum WriteFirst {
     Marker,
     Volume,
 }
@@ -71,7 +71,7 @@ pub enum NodeId {
 
 /// The start of an agent, as the decision allows it: what must be recorded before the agent runs.
 #[derive(Debug, Clone)]
-pub struct Starting {
+pub struct AgentStart {
     /// Whether the server archives old data first, and so starts empty.
     pub archive: bool,
     /// Whether an empty server takes part in the next election: it votes for the only server with
@@ -86,7 +86,7 @@ pub struct Starting {
 
 /// What a ready server knows of its cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Ready {
+pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
     /// Whether a majority of the voters has these Raft peers. If not, a removal may still be
     /// undone.
@@ -100,7 +100,7 @@ pub struct Ready {
 impl Ledger<'_> {
     /// This server has found its volume empty. `deleted` is the UID of the claim that had its data,
     /// if that claim was deleted. Then the data is lost permanently.
-    pub fn find_empty(&mut self, deleted: Option<&str>) -> First {
+    pub fn find_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
             && !self.volume.has_data
@@ -108,15 +108,15 @@ impl Ledger<'_> {
         {
             marker.record_loss(self.server);
         }
-        First::Marker
+        WriteFirst::Marker
     }
 
     /// This server is about to start its agent.
-    pub fn start(&mut self, starting: &Starting) -> First {
+    pub fn start(&mut self, starting: &AgentStart) -> WriteFirst {
         let first = if self.volume.has_data {
-            First::Marker
+            WriteFirst::Marker
         } else {
-            First::Volume
+            WriteFirst::Volume
         };
         if starting.archive || !self.volume.has_data {
             self.begin_anew(starting);
@@ -145,7 +145,7 @@ impl Ledger<'_> {
     /// Gives up the earlier data. With a new node ID, every earlier volume of this server is old. A
     /// server that starts to vote keeps its ID, since the voters list that ID. This is safe too: the
     /// claim of its data was deleted, so an earlier volume on a new claim counts as a copy.
-    fn begin_anew(&mut self, starting: &Starting) {
+    fn begin_anew(&mut self, starting: &AgentStart) {
         let votes = starting.votes;
         let node_id = match (&starting.node_id, &self.marker) {
             (NodeId::Configured(id), _) => Some(id.clone()),
@@ -192,14 +192,14 @@ impl Ledger<'_> {
     }
 
     /// The leader lists this server as a voter.
-    pub fn ready(&mut self, ready: &Ready) -> First {
+    pub fn ready(&mut self, ready: &ReadyView) -> WriteFirst {
         let state = self.volume.state.get_or_insert_default();
         if let Some(peers) = &ready.raft_peers {
             state.raft_peers = Some(peers.clone());
         }
         // convene tries again later.
         if let MarkerStatus::Unreadable(_) = self.marker {
-            return First::Marker;
+            return WriteFirst::Marker;
         }
         (state.in_cluster, state.restarting) = (true, false);
         let recovery = state.recovery.take();
@@ -222,24 +222,24 @@ impl Ledger<'_> {
         {
             state.claims = marker.owner_uids();
         }
-        First::Marker
+        WriteFirst::Marker
     }
 
     /// This server is about to ask to leave. From now on, nobody knows whether it has left. First
     /// it records whether others have left, since perhaps no other server remains that could.
-    pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> First {
+    pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
         self.settle(raft_peers);
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
             marker.record_leaving(self.server, id);
         }
-        First::Marker
+        WriteFirst::Marker
     }
 
     /// This server has left the cluster, and its own log says so. Unless it `returns`, its claim
     /// no longer owns the marker. A server that could not leave may have the latest data, so its
     /// claim stays an owner.
-    pub fn left(&mut self, returns: bool) -> First {
+    pub fn left(&mut self, returns: bool) -> WriteFirst {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
             marker.record_departure(self.server, id);
@@ -247,7 +247,7 @@ impl Ledger<'_> {
                 marker.release_claim(self.server);
             }
         }
-        First::Marker
+        WriteFirst::Marker
     }
 
     /// Records which of the servers that may have left are no Raft peers any more. If not even this
@@ -266,11 +266,11 @@ impl Ledger<'_> {
 
     /// The leader is about to remove a server that does not run. `id` is the node ID of its Raft
     /// peer.
-    pub fn remove(&mut self, server: &str, id: &str) -> First {
+    pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.record_leaving(server, id);
         }
-        First::Marker
+        WriteFirst::Marker
     }
 
     /// `convene recover` makes this volume the start of the cluster. If the agent `runs`, the
@@ -281,11 +281,11 @@ impl Ledger<'_> {
         node_id: &str,
         raft_peers: &[RaftPeer],
         runs: bool,
-    ) -> First {
+    ) -> WriteFirst {
         self.volume.has_peers_json = true;
         self.volume.node_id = Some(node_id.to_owned());
         let state = self.volume.state.get_or_insert_default();
-        state.recovery = Some(Recovery {
+        state.recovery = Some(PendingRecovery {
             id: id.to_owned(),
             unrecorded: false,
         });
@@ -296,12 +296,12 @@ impl Ledger<'_> {
         {
             marker.record_recovery(id, self.claim);
         }
-        First::Volume
+        WriteFirst::Volume
     }
 
     /// `convene recover --adopt` makes this copy of another server's volume the start of a new
     /// cluster.
-    pub fn adopt(&mut self, id: &str) -> First {
+    pub fn adopt(&mut self, id: &str) -> WriteFirst {
         self.volume.has_peers_json = true;
         // Drop what belongs to the original cluster and not to the new one.
         let (raft_peers, marker_id, claims, recovery) = Default::default();
@@ -318,7 +318,7 @@ impl Ledger<'_> {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.record_recovery(id, self.claim);
         }
-        First::Marker
+        WriteFirst::Marker
     }
 }
 

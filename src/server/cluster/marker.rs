@@ -34,7 +34,7 @@ pub enum MarkerStatus {
 
 /// Where a server's latest data is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Latest {
+pub enum LatestData {
     On(ClaimId),
     /// The server started without data, to take part in the next election, and was not ready since.
     /// Whatever it has by now comes from the others.
@@ -59,7 +59,7 @@ pub struct Marker {
     /// For each server's name, the node ID on the volume with the server's latest data.
     pub node_ids: BTreeMap<String, String>,
     /// For each server's name, where its latest data is.
-    pub claims: BTreeMap<String, Latest>,
+    pub claims: BTreeMap<String, LatestData>,
     /// For each server's name, the address at which Consul listed the server when it was last
     /// ready, if the server keeps its address when its Pod is replaced.
     pub addresses: BTreeMap<String, IpAddr>,
@@ -103,9 +103,9 @@ impl Marker {
             None => self.node_ids.remove(server),
         };
         let latest = if self.started_to_vote(server) {
-            Latest::Votes
+            LatestData::Votes
         } else {
-            Latest::On
+            LatestData::On
         };
         match claim.map(ClaimId::from) {
             Some(claim) => self.claims.insert(server.to_owned(), latest(claim)),
@@ -123,7 +123,7 @@ impl Marker {
     /// Records that a server starts without data, to vote for the only server that has data.
     pub fn record_vote(&mut self, server: &str, claim: Option<&OwnerReference>) {
         if let Some(claim) = claim {
-            let votes = Latest::Votes(claim.into());
+            let votes = LatestData::Votes(claim.into());
             self.claims.insert(server.to_owned(), votes);
             self.add_owner(Some(claim));
         }
@@ -131,7 +131,7 @@ impl Marker {
 
     /// Whether a server has started without data to vote, and was not ready since.
     pub fn started_to_vote(&self, server: &str) -> bool {
-        matches!(self.claims.get(server), Some(Latest::Votes(_)))
+        matches!(self.claims.get(server), Some(LatestData::Votes(_)))
     }
 
     /// Adds where the data of the other servers is, as this server's volume remembers it. Without
@@ -159,7 +159,7 @@ impl Marker {
                 uid: uid.clone(),
                 ..claim.clone()
             };
-            let latest = Latest::On(ClaimId::from(&claim));
+            let latest = LatestData::On(ClaimId::from(&claim));
             self.claims.insert(other.to_owned(), latest);
             self.add_owner(Some(&claim));
         }
@@ -209,22 +209,22 @@ impl Marker {
     /// Records that a server's data is lost permanently. Its new, empty volume does not keep the
     /// marker.
     pub fn record_loss(&mut self, server: &str) {
-        self.claims.insert(server.to_owned(), Latest::Lost);
+        self.claims.insert(server.to_owned(), LatestData::Lost);
         self.release_claim(server);
     }
 
     /// Whether a server's data is recorded as lost permanently. If not, the data can return: an
     /// empty directory may only be a volume that is not mounted yet.
     pub fn has_lost(&self, server: &str) -> bool {
-        self.claims.get(server) == Some(&Latest::Lost)
+        self.claims.get(server) == Some(&LatestData::Lost)
     }
 
     /// Returns the PersistentVolumeClaim with a server's latest data. `None` if the data is lost,
     /// or if the claim is unknown.
     pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
         match self.claims.get(server)? {
-            Latest::On(claim) | Latest::Votes(claim) => Some(claim),
-            Latest::Lost => None,
+            LatestData::On(claim) | LatestData::Votes(claim) => Some(claim),
+            LatestData::Lost => None,
         }
     }
 

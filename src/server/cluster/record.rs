@@ -1,7 +1,7 @@
 //! Reads what is recorded, and writes what has changed. Nothing else writes the cluster marker or
 //! the state file.
 
-use super::ledger::{First, Ledger, Volume};
+use super::ledger::{Ledger, Volume, WriteFirst};
 use super::marker::MarkerStatus;
 use super::{if_allowed, peers_json};
 use crate::server::context::Context;
@@ -41,7 +41,7 @@ impl From<Error> for Failure {
 /// records what concerns only the volume, and fails.
 pub async fn record(
     context: &Context,
-    change: impl Fn(&mut Ledger<'_>) -> First,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<MarkerStatus, Error> {
     let marker = match context.config.role {
         Role::Server => read_marker(context).await,
@@ -55,7 +55,7 @@ pub async fn record(
 pub async fn record_on(
     context: &Context,
     marker: MarkerStatus,
-    change: impl Fn(&mut Ledger<'_>) -> First,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<MarkerStatus, Error> {
     let mut records = Records::read(context, marker).await?;
     loop {
@@ -100,7 +100,7 @@ impl<'a> Records<'a> {
     /// concerns only the volume, and fails.
     pub async fn try_record(
         &mut self,
-        change: impl Fn(&mut Ledger<'_>) -> First,
+        change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
     ) -> Result<Recorded, Error> {
         let context = self.context;
         loop {
@@ -111,7 +111,7 @@ impl<'a> Records<'a> {
                 volume: self.volume.clone(),
             };
             let first = change(&mut ledger);
-            if first == First::Volume {
+            if first == WriteFirst::Volume {
                 write_volume(context, &self.volume, &ledger.volume)?;
                 self.volume.clone_from(&ledger.volume);
             }
@@ -119,7 +119,7 @@ impl<'a> Records<'a> {
                 self.marker.clone_from(&now);
                 return Ok(Recorded::Changed(now));
             }
-            if first == First::Marker {
+            if first == WriteFirst::Marker {
                 // Another process, such as `convene recover`, may have changed the volume
                 // meanwhile.
                 let now = read_volume(&context.data)?;

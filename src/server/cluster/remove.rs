@@ -11,7 +11,7 @@ use super::record::record;
 use crate::server::context::Context;
 use convene_consul::quorum::needed;
 use convene_consul::rpc::Connection;
-use convene_consul::{Access, AgentSelf, Error, RaftServer};
+use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_kubernetes as kubernetes;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_report::{Failure, Reason};
@@ -29,9 +29,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether convene can remove a Raft peer at the leader, as [`remove_predecessor`] does. With ACLs,
 /// that needs a token, which convene sends to other servers only over verified TLS.
-pub fn can_remove_peers(access: &Access, agent: Option<&AgentSelf>) -> bool {
-    let sends_token = access.token.is_some()
-        && access
+pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -> bool {
+    let sends_token = agent_client.token.is_some()
+        && agent_client
             .servers_tls
             .as_ref()
             .is_some_and(|tls| !tls.unverified);
@@ -64,7 +64,7 @@ async fn try_remove_predecessor(
     let unavailable = |error| Failure::from_error(Reason::AgentUnavailable, &error);
     let name = &context.config.node_name;
     let address = SocketAddr::new(leader, context.config.server_port);
-    let connected = Connection::connect(&context.config.access, address).await;
+    let connected = Connection::connect(&context.config.agent_client, address).await;
     let mut leader = connected.map_err(unavailable)?;
     // First wait until the other servers have noticed, by gossip, that the old server is gone. If
     // this server joined earlier, the leader could take up to 60 s to notice the new server, and
@@ -86,7 +86,7 @@ async fn try_remove_predecessor(
         return Ok(false);
     };
     // Consul can give this name to a server that has got the old peer's address.
-    if !is_here(predecessor) && answers(&context.config.access, predecessor).await {
+    if !is_here(predecessor) && answers(&context.config.agent_client, predecessor).await {
         return Ok(false);
     }
     let (name, id) = (&context.config.pod_name, &predecessor.id);
@@ -96,7 +96,7 @@ async fn try_remove_predecessor(
 }
 
 /// The Raft peers, divided into the servers of this StatefulSet and all others.
-struct Peers {
+struct DividedPeers {
     siblings: Vec<Sibling>,
     others: Vec<RaftServer>,
 }
@@ -109,7 +109,7 @@ pub struct Sibling {
     peer: RaftServer,
 }
 
-impl Peers {
+impl DividedPeers {
     /// The cluster marker tells the peers apart. Without one, their names do.
     fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
         let pod = |peer: &RaftServer| {
@@ -162,7 +162,7 @@ async fn marker(context: &Context) -> Result<Option<Marker>, kubernetes::Error> 
 /// Returns the Raft peers that are no longer in the StatefulSet, since it was scaled down. Returns
 /// an empty list if convene has no right to find out, and `None` if Kubernetes or the leader does
 /// not answer.
-pub async fn scaled_away(context: &Context, agent: &Access) -> Option<Vec<Sibling>> {
+pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
     let Some((kube, stateful_set)) = context.stateful_set_api() else {
         return Some(Vec::new());
     };
@@ -179,13 +179,13 @@ pub async fn scaled_away(context: &Context, agent: &Access) -> Option<Vec<Siblin
     let (Some(found), marker, servers) = (found.ok()?, marker.ok()?, servers.ok()?) else {
         return Some(Vec::new());
     };
-    let peers = Peers::new(stateful_set, marker.as_ref(), servers);
+    let peers = DividedPeers::new(stateful_set, marker.as_ref(), servers);
     Some(peers.scaled_away(ordinals(&found)))
 }
 
 /// Returns the voters that are not servers of this StatefulSet, if they need its servers to leave.
 /// Returns an empty list otherwise, and if this is unknown.
-pub async fn voters_elsewhere(context: &Context, agent: &Access) -> Vec<RaftServer> {
+pub async fn voters_elsewhere(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
     let (Some((_, stateful_set)), Some(ordinal)) =
         (context.stateful_set_api(), &context.config.ordinal)
     else {
@@ -194,7 +194,7 @@ pub async fn voters_elsewhere(context: &Context, agent: &Access) -> Vec<RaftServ
     let (marker, servers) = tokio::join!(marker(context), agent.stale_raft_configuration());
     // While the servers are uninstalled, the marker cannot be read any more.
     let marker = marker.ok().flatten();
-    let peers = Peers::new(stateful_set, marker.as_ref(), servers.unwrap_or_default());
+    let peers = DividedPeers::new(stateful_set, marker.as_ref(), servers.unwrap_or_default());
     let mut siblings = peers.siblings.iter();
     // If even this server is not found, neither are the others of its StatefulSet.
     if !siblings.any(|server| server.pod.number == ordinal.number)
@@ -208,7 +208,7 @@ pub async fn voters_elsewhere(context: &Context, agent: &Access) -> Vec<RaftServ
 /// Makes the leader remove servers that were scaled down and do not answer. Such servers cannot
 /// leave by themselves, and would still count for the quorum. If a server is alive after all, it
 /// contradicts its removal by gossip, and stays.
-pub async fn remove_scaled_away(context: &Context, agent: &Access) {
+pub async fn remove_scaled_away(context: &Context, agent: &AgentClient) {
     let servers = scaled_away(context, agent).await.unwrap_or_default();
     for Sibling { pod, peer } in servers {
         let pod = format!("{}-{}", pod.stateful_set, pod.number);
@@ -241,7 +241,7 @@ pub async fn remove_scaled_away(context: &Context, agent: &Access) {
 }
 
 /// Waits until the leader does not list a Raft peer any more.
-async fn until_removed(agent: &Access, id: &str) {
+async fn until_removed(agent: &AgentClient, id: &str) {
     while let Ok(servers) = agent.raft_configuration().await
         && servers.iter().any(|server| server.id == id)
     {
@@ -249,7 +249,7 @@ async fn until_removed(agent: &Access, id: &str) {
     }
 }
 
-async fn answers(agent: &Access, server: &RaftServer) -> bool {
+async fn answers(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
@@ -272,7 +272,7 @@ mod tests {
     }
 
     fn scaled_away(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
-        let peers = Peers::new("consul-server", marker, peers.to_vec());
+        let peers = DividedPeers::new("consul-server", marker, peers.to_vec());
         let gone = peers.scaled_away((0, replicas)).into_iter();
         gone.map(|server| server.peer.node).collect()
     }

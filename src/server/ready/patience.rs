@@ -8,7 +8,7 @@ use crate::settings::Config;
 use crate::volume::DataDir;
 use convene_consul::quorum::is_majority;
 use convene_consul::rpc::Connection;
-use convene_consul::{Access, Error};
+use convene_consul::{AgentClient, Error};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What one check has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum CheckResult {
     Ready,
     /// This server knows no leader, and nothing shows that a majority has one.
     Election,
@@ -50,9 +50,9 @@ pub enum Patience {
 
 impl Patience {
     /// Takes the result of one check.
-    pub fn note(&mut self, seen: Seen, now: Instant) {
+    pub fn note(&mut self, result: CheckResult, now: Instant) {
         let (since, cut_off_since) = match *self {
-            _ if seen == Seen::Ready => return *self = Self::Ready,
+            _ if result == CheckResult::Ready => return *self = Self::Ready,
             Self::Ended => return,
             Self::Ready => (now, None),
             Self::Failing {
@@ -60,29 +60,29 @@ impl Patience {
                 cut_off_since,
             } => (since, cut_off_since),
         };
-        let is_confirmed =
-            seen == Seen::CutOff && cut_off_since.is_some_and(|first| now - first >= CONFIRM_AFTER);
+        let is_confirmed = result == CheckResult::CutOff
+            && cut_off_since.is_some_and(|first| now - first >= CONFIRM_AFTER);
         if is_confirmed || now - since >= PATIENCE {
             *self = Self::Ended;
             return;
         }
         *self = Self::Failing {
             since,
-            cut_off_since: match seen {
-                Seen::CutOff => cut_off_since.or(Some(now)),
-                Seen::Ready | Seen::Election => None,
+            cut_off_since: match result {
+                CheckResult::CutOff => cut_off_since.or(Some(now)),
+                CheckResult::Ready | CheckResult::Election => None,
                 // This may be an earlier check, which has waited for the lost leader.
-                Seen::NotReady => cut_off_since,
+                CheckResult::NotReady => cut_off_since,
             },
         };
     }
 }
 
 /// Finds out why this server knows no leader.
-pub async fn ask_others(config: &Config) -> Seen {
-    let access = &config.access;
-    let Ok(peers) = access.raft_peers().await else {
-        return Seen::Election;
+pub async fn ask_others(config: &Config) -> CheckResult {
+    let agent_client = &config.agent_client;
+    let Ok(peers) = agent_client.raft_peers().await else {
+        return CheckResult::Election;
     };
     let data = DataDir::open(&config.data_dir).ok();
     let advertise = data.and_then(|data| data.state().ok()??.advertise);
@@ -91,21 +91,24 @@ pub async fn ask_others(config: &Config) -> Seen {
         .iter()
         .filter(|peer| !own.contains(peer))
         .map(async |peer| {
-            let leader = timeout(ANSWER_TIMEOUT, heard_leader(access, *peer)).await;
+            let leader = timeout(ANSWER_TIMEOUT, heard_leader(agent_client, *peer)).await;
             leader.ok()?.ok()?
         });
     let leaders: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
     if has_other_leader(&leaders, &own, peers.len()) {
-        Seen::CutOff
+        CheckResult::CutOff
     } else {
-        Seen::Election
+        CheckResult::Election
     }
 }
 
 /// Returns the leader that a follower has heard within the last second. Both questions are needed:
 /// a follower names a dead leader for some seconds, and counts a vote as a contact too.
-async fn heard_leader(access: &Access, peer: SocketAddr) -> Result<Option<SocketAddr>, Error> {
-    let mut server = Connection::connect(access, peer).await?;
+async fn heard_leader(
+    agent_client: &AgentClient,
+    peer: SocketAddr,
+) -> Result<Option<SocketAddr>, Error> {
+    let mut server = Connection::connect(agent_client, peer).await?;
     if !server.has_fresh_contact().await? {
         return Ok(None);
     }
@@ -127,13 +130,13 @@ fn has_other_leader(leaders: &[SocketAddr], own: &BTreeSet<SocketAddr>, peers: u
 
 #[cfg(test)]
 mod tests {
-    use super::Seen::{CutOff, Election, NotReady, Ready};
+    use super::CheckResult::{CutOff, Election, NotReady, Ready};
     use super::*;
 
     #[test]
     fn the_patience_ends_after_30_s_or_when_the_server_is_cut_off_twice() {
         // Each check has its time in tenths of a second, and whether the server then serves.
-        type Check = (u32, Seen, bool);
+        type Check = (u32, CheckResult, bool);
         let cases: [(&str, &[Check]); 8] = [
             ("a start", &[(0, Election, false), (9, NotReady, false)]),
             (
@@ -203,8 +206,8 @@ mod tests {
         ];
         for (case, checks) in cases {
             let (mut patience, begun) = (Patience::default(), Instant::now());
-            for (tenths, seen, serves) in checks {
-                patience.note(*seen, begun + Duration::from_millis(100) * *tenths);
+            for (tenths, result, serves) in checks {
+                patience.note(*result, begun + Duration::from_millis(100) * *tenths);
                 assert_eq!(patience != Patience::Ended, *serves, "{case}: {tenths}");
             }
         }

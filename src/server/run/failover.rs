@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::server::cluster::ready::leads;
+use crate::server::cluster::confirm::leads;
 use crate::server::context::Context;
 use crate::settings::Role;
 use convene_consul::quorum::is_majority;
@@ -105,7 +105,7 @@ async fn must_mark<'a>(
     silent: &SilentAddresses,
 ) -> Option<(&'a Pod, IpAddr)> {
     let found = servers.to_mark(silent)?;
-    leads(context, &context.config.access)
+    leads(context, &context.config.agent_client)
         .await
         .then_some(found)
 }

@@ -7,7 +7,7 @@
 //! for this probe.
 
 use crate::server::context::CurrentObstacle;
-use crate::server::ready::patience::{Patience, Seen, ask_others};
+use crate::server::ready::patience::{CheckResult, Patience, ask_others};
 use crate::server::ready::{Probe, check};
 use crate::settings::Config;
 use clap::ValueEnum;
@@ -143,7 +143,7 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<String>, Infallible> {
     let path = request.uri().path().trim_start_matches('/');
-    let access = &probes.config.access;
+    let agent_client = &probes.config.agent_client;
     let (kind, answer) = match (path, Probe::from_str(path, false)) {
         (_, Ok(check)) => (TEXT, probes.answer(Question::Check(check)).await),
         ("serving", _) => (TEXT, probes.answer(Question::Serving).await),
@@ -151,10 +151,10 @@ async fn respond(
         (LEADER, _) => {
             // Without a leader, Consul answers with an empty text.
             let text = |leader: Option<SocketAddr>| leader.map(|leader| leader.to_string());
-            let leader = access.leader().await.map(text);
+            let leader = agent_client.leader().await.map(text);
             (JSON, as_json(leader.map(Option::unwrap_or_default)))
         }
-        (RAFT_PEERS, _) => (JSON, as_json(access.raft_peers().await)),
+        (RAFT_PEERS, _) => (JSON, as_json(agent_client.raft_peers().await)),
         _ => {
             let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
             return Ok(response(StatusCode::NOT_FOUND, TEXT, text));
@@ -225,15 +225,15 @@ impl Probes {
     async fn check_serving(&self) -> ProbeResult {
         let answer = self.check(Probe::Ready).await;
         let has_ended = *self.patience.lock().await == Patience::Ended;
-        let seen = match &answer {
-            Ok(_) => Seen::Ready,
+        let result = match &answer {
+            Ok(_) => CheckResult::Ready,
             Err(failure) if failure.reason == Reason::NoLeader && !has_ended => {
                 ask_others(&self.config).await
             }
-            Err(_) => Seen::NotReady,
+            Err(_) => CheckResult::NotReady,
         };
         let mut patience = self.patience.lock().await;
-        patience.note(seen, Instant::now());
+        patience.note(result, Instant::now());
         match answer {
             Err(failure) if *patience != Patience::Ended => {
                 Ok(format!("still serving: {}: {failure}", failure.reason))

@@ -4,7 +4,7 @@
 //!   address (hashicorp/consul#23533). The agent then answers each request with an error.
 //! - Consul could not begin a new file of its log, since the volume was full. It never tries again.
 
-use super::restart::Restart;
+use super::restart_cause::RestartCause;
 use crate::server::context::Context;
 use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
@@ -24,7 +24,7 @@ const VOLUME_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_FILE_SIZE: u64 = 64 << 20;
 
 /// Waits until a server's agent must be restarted, which is never before `earliest`.
-pub(super) async fn until_stuck(context: &Context, earliest: Instant) -> Restart {
+pub(super) async fn until_stuck(context: &Context, earliest: Instant) -> RestartCause {
     if context.config.role == Role::Client {
         return pending().await;
     }
@@ -34,7 +34,7 @@ pub(super) async fn until_stuck(context: &Context, earliest: Instant) -> Restart
     }
 }
 
-async fn until_left_behind(context: &Context, earliest: Instant) -> Restart {
+async fn until_left_behind(context: &Context, earliest: Instant) -> RestartCause {
     let mut since = None;
     loop {
         sleep(REQUEST_INTERVAL).await;
@@ -45,7 +45,7 @@ async fn until_left_behind(context: &Context, earliest: Instant) -> Restart {
         let waited = since.get_or_insert_with(Instant::now).elapsed();
         if waited >= STUCK_AFTER && Instant::now() >= earliest {
             let waited_s = waited.as_secs();
-            return Restart::Stuck { waited_s };
+            return RestartCause::Stuck { waited_s };
         }
     }
 }
@@ -54,14 +54,14 @@ async fn until_left_behind(context: &Context, earliest: Instant) -> Restart {
 /// server that waits for its vote, receives a snapshot or applies its log does reach the leader.
 async fn is_left_behind(context: &Context) -> bool {
     let Context { config, kube, .. } = context;
-    config.access.misses_leader().await
-        && !is_leaving(&config.access).await
+    config.agent_client.misses_leader().await
+        && !is_leaving(&config.agent_client).await
         && discover(config, kube.as_ref(), &context.own_addresses())
             .await
             .has_quorum()
 }
 
-async fn until_space_returns(context: &Context, earliest: Instant) -> Restart {
+async fn until_space_returns(context: &Context, earliest: Instant) -> RestartCause {
     let mut was_full = false;
     loop {
         match context.data.free_bytes() {
@@ -75,8 +75,8 @@ async fn until_space_returns(context: &Context, earliest: Instant) -> Restart {
                 was_full = true;
             }
             Some(_) if was_full && Instant::now() >= earliest => {
-                if matches!(context.config.access.leader().await, Ok(None)) {
-                    return Restart::VolumeHasSpace;
+                if matches!(context.config.agent_client.leader().await, Ok(None)) {
+                    return RestartCause::VolumeHasSpace;
                 }
             }
             Some(_) | None => {}

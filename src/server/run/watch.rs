@@ -11,13 +11,13 @@
 
 mod search;
 
-use crate::server::cluster::ready::{confirm_ready, save_cluster};
+use crate::server::cluster::confirm::{confirm_ready, save_cluster};
 use crate::server::cluster::record;
 use crate::server::context::Context;
 use crate::server::peers::service_by_api;
 use crate::server::ready::{joined, ready};
 use crate::server::rejoin::join_running_servers;
-use crate::server::run::restart::Restart;
+use crate::server::run::restart_cause::RestartCause;
 use crate::settings::{Advertise, Config, Role};
 use crate::volume::{START_NOW, State};
 use convene_report::metrics::METRICS;
@@ -58,8 +58,8 @@ struct Watch<'a> {
     begun: Instant,
     /// Whether the agent has joined a cluster with a leader.
     has_joined: bool,
-    listed: Listed,
-    unasked: Unasked,
+    alive_check: AliveCheck,
+    failed_calls: FailedCalls,
     /// The search for servers, while the agent has lost the cluster.
     search: Option<Search>,
     /// Whether it is recorded that the server is ready.
@@ -83,14 +83,14 @@ enum Readiness {
 }
 
 /// The last answer to the question whether the servers list this client as alive.
-struct Listed {
+struct AliveCheck {
     asked: Instant,
     answer: Result<(), Failure>,
 }
 
 /// Why convene cannot ask the agent. An agent that refuses connections may still be starting, and
 /// then fail in another way, for example since it demands a certificate.
-struct Unasked {
+struct FailedCalls {
     is_refused: bool,
     since: Instant,
     is_told: bool,
@@ -99,7 +99,7 @@ struct Unasked {
 /// Watches the agent until it must be restarted, and returns why. `begun` is the time at which
 /// convene began to prepare the agent's start. A client that has lost the cluster is restarted only
 /// if it has run for `min_run`.
-pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> Restart {
+pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> RestartCause {
     let mut watch = Watch::new(context, begun);
     for (step, seconds) in &watch.state.last_restart {
         METRICS.set_restart_step(step, *seconds);
@@ -137,8 +137,8 @@ impl<'a> Watch<'a> {
             state: context.state(),
             begun,
             has_joined: false,
-            listed: Listed::new(),
-            unasked: Unasked::new(true),
+            alive_check: AliveCheck::new(),
+            failed_calls: FailedCalls::new(true),
             search: None,
             is_confirmed: false,
             introduced: now,
@@ -162,7 +162,7 @@ impl<'a> Watch<'a> {
 
     /// Asks for a restart if this server's own Service was created again with another address. One
     /// answer is not enough: somebody may just be creating it.
-    async fn look_for_new_address(&mut self) -> Option<Restart> {
+    async fn look_for_new_address(&mut self) -> Option<RestartCause> {
         if self.address_asked.elapsed() < ADDRESS_INTERVAL {
             return None;
         }
@@ -171,30 +171,30 @@ impl<'a> Watch<'a> {
         self.new_address = new_address(self.context, &self.state).await;
         self.new_address
             .filter(|ip| before == Some(*ip))
-            .map(Restart::AddressChanged)
+            .map(RestartCause::AddressChanged)
     }
 
     /// Fails if the agent sees no leader, or if the servers do not list this client.
     async fn check_joined(&mut self) -> Result<(), Failure> {
-        let joined = joined(&self.context.config.access).await;
+        let joined = joined(&self.context.config.agent_client).await;
         self.has_joined = joined.is_ok();
         joined?;
         match self.context.config.role {
-            Role::Client => self.listed.check(self.context).await,
+            Role::Client => self.alive_check.check(self.context).await,
             Role::Server => Ok(()),
         }
     }
 
     /// Makes an agent join servers that has lost the cluster. Asks for a restart if nothing else
     /// can help.
-    async fn rejoin(&mut self, obstacle: &Failure) -> Option<Restart> {
+    async fn rejoin(&mut self, obstacle: &Failure) -> Option<RestartCause> {
         // An agent that convene cannot ask may well have joined. It could not be told to join
         // either.
         if obstacle.reason == Reason::AgentUnavailable
-            && let Err(error) = self.context.config.access.leader().await
-            && error.is_unasked()
+            && let Err(error) = self.context.config.agent_client.leader().await
+            && error.says_nothing_of_cluster()
         {
-            if self.unasked.must_tell(error.is_refused()) {
+            if self.failed_calls.must_tell(error.is_refused()) {
                 warn!(
                     reason = %obstacle.reason,
                     "cannot see whether the agent has joined: {obstacle}"
@@ -283,11 +283,14 @@ async fn confirm(context: &Context, state: &State) -> Readiness {
 
 /// Whether to restart an agent that has run for the time `ran`. If the restarts of a client do not
 /// help, they become rare.
-fn may_restart(restart: Restart, ran: Duration, min_run: Duration) -> bool {
-    !matches!(restart, Restart::NoLeader { .. } | Restart::GossipEnded) || ran >= min_run
+fn may_restart(restart: RestartCause, ran: Duration, min_run: Duration) -> bool {
+    !matches!(
+        restart,
+        RestartCause::NoLeader { .. } | RestartCause::GossipEnded
+    ) || ran >= min_run
 }
 
-impl Unasked {
+impl FailedCalls {
     fn new(is_refused: bool) -> Self {
         Self {
             is_refused,
@@ -305,7 +308,7 @@ impl Unasked {
     }
 }
 
-impl Listed {
+impl AliveCheck {
     fn new() -> Self {
         Self {
             asked: Instant::now(),
@@ -324,9 +327,11 @@ impl Listed {
         if self.asked.elapsed() >= interval {
             self.asked = Instant::now();
             let Config {
-                access, node_name, ..
+                agent_client,
+                node_name,
+                ..
             } = &context.config;
-            self.answer = match access.lists_as_alive(node_name).await {
+            self.answer = match agent_client.lists_as_alive(node_name).await {
                 Ok(Some(false)) => Err(Failure::new(
                     Reason::NotAMember,
                     format!(

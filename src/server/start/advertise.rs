@@ -27,7 +27,7 @@ const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Address {
+pub struct Advertised {
     /// `None` if Consul chooses the address.
     pub ip: Option<IpAddr>,
     /// Whether the address stays the same when the Pod is replaced.
@@ -44,7 +44,7 @@ pub async fn find(
     config: &Config,
     kube: Option<&Kube>,
     state: Option<&State>,
-) -> Result<Address, Failure> {
+) -> Result<Advertised, Failure> {
     // Any other Pod than that of a StatefulSet has the name of a Service only by chance.
     if config.ordinal.is_none() || config.advertise != Advertise::Auto {
         return Ok(of_pod(config, Vec::new()));
@@ -107,7 +107,7 @@ pub async fn find(
         UNLIKELY_SERVICE_TIMEOUT
     };
     if before == Some(ip) || reaches_itself(config, ip, limit).await {
-        return Ok(Address {
+        return Ok(Advertised {
             ip: Some(ip),
             outlives_pod: true,
             service,
@@ -125,8 +125,8 @@ pub async fn find(
 
 /// Chooses the address of this Pod. `service` has the addresses of the server's own Service, if
 /// any, since other servers may still list it there.
-pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Address {
-    Address {
+pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
+    Advertised {
         ip: match config.advertise {
             Advertise::Given(ip) => ip,
             Advertise::Auto => config.pod_ips.first().copied(),
@@ -138,11 +138,11 @@ pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Address {
 
 /// Chooses the address of a client. Consul finds an IPv4 address itself, but of IPv6 only a public
 /// one.
-pub fn of_client(config: &Config) -> Address {
+pub fn of_client(config: &Config) -> Advertised {
     let must_tell = config.uses_ipv6() && config.advertise == Advertise::Auto;
-    Address {
+    Advertised {
         ip: config.pod_ips.first().copied().filter(|_| must_tell),
-        ..Address::default()
+        ..Advertised::default()
     }
 }
 

@@ -1,10 +1,10 @@
 //! Records a start before the agent runs: in the cluster marker, and on the volume.
 
-use super::advertise::Address;
+use super::advertise::Advertised;
 use super::decide::{Decision, Rule, Start, decide, inherited_node_id, wait};
-use super::found::Found;
 use super::not_writable;
-use crate::server::cluster::ledger::{NodeId, Starting};
+use super::observation::Observation;
+use crate::server::cluster::ledger::{AgentStart, NodeId};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{self, Recorded, Records, archive};
 use crate::server::context::Context;
@@ -19,25 +19,25 @@ use tracing::warn;
 pub(super) async fn record_start(
     context: &Context,
     start: Start,
-    found: &Found,
-    address: &Address,
+    observed: &Observation,
+    address: &Advertised,
 ) -> Result<Decision, Failure> {
     // An earlier agent may have left snapshots without a log.
-    if !found.volume.has_data && context.data.path.join("raft").exists() {
+    if !observed.volume.has_data && context.data.path.join("raft").exists() {
         archive(&context.data)?;
     }
-    let starting = Starting {
+    let starting = AgentStart {
         archive: start.archive,
         votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-        node_id: node_id(context, start, &found.discovery),
+        node_id: node_id(context, start, &observed.discovery),
         cluster_id: new_id(),
         settings: settings(context, address, start.bootstrap_expect),
     };
-    let was_read = !matches!(found.marker, MarkerStatus::Unreadable(_));
-    match try_record_start(context, start, &starting, found).await {
+    let was_read = !matches!(observed.marker, MarkerStatus::Unreadable(_));
+    match try_record_start(context, start, &starting, observed).await {
         Ok(decision) => return Ok(decision),
         Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
-        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, found) && was_read) => {
+        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, observed) && was_read) => {
             warn!(
                 reason = %Reason::ClusterMarkerUnreadable,
                 %failure,
@@ -53,17 +53,17 @@ pub(super) async fn record_start(
 async fn try_record_start(
     context: &Context,
     start: Start,
-    starting: &Starting,
-    found: &Found,
+    starting: &AgentStart,
+    observed: &Observation,
 ) -> Result<Decision, record::Error> {
-    let mut records = Records::read(context, found.marker.clone()).await?;
+    let mut records = Records::read(context, observed.marker.clone()).await?;
     let mut decision = Decision::Start(start);
     while decision == Decision::Start(start)
         && let Recorded::Changed(marker) =
             records.try_record(|ledger| ledger.start(starting)).await?
     {
-        if needs_marker(start, found) {
-            decision = recheck(context, start, found, &marker);
+        if needs_marker(start, observed) {
+            decision = recheck(context, start, observed, &marker);
         }
     }
     Ok(decision)
@@ -71,17 +71,22 @@ async fn try_record_start(
 
 /// A server with data starts even if the marker cannot be written, and so does one that a person
 /// starts.
-fn needs_marker(start: Start, found: &Found) -> bool {
-    (start.archive || !found.volume.has_data) && start.rule != Rule::StartNow
+fn needs_marker(start: Start, observed: &Observation) -> bool {
+    (start.archive || !observed.volume.has_data) && start.rule != Rule::StartNow
 }
 
 /// Checks that a start is still right with a marker that has changed since the decision. Any other
 /// start needs new answers from the other servers, so it counts as an obstacle.
-fn recheck(context: &Context, start: Start, found: &Found, marker: &MarkerStatus) -> Decision {
+fn recheck(
+    context: &Context,
+    start: Start,
+    observed: &Observation,
+    marker: &MarkerStatus,
+) -> Decision {
     match marker {
         MarkerStatus::Present(_) => {
-            let marker = found.add_losses(marker);
-            match decide(&found.facts(context, &marker)) {
+            let marker = observed.add_losses(marker);
+            match decide(&observed.facts(context, &marker)) {
                 Decision::Start(other) if other != start => wait(
                     Reason::ClusterMarkerExists,
                     "a cluster has formed in the meantime",
@@ -115,7 +120,7 @@ fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
 /// Returns what the state file says about the agent.
 pub(super) fn settings(
     context: &Context,
-    address: &Address,
+    address: &Advertised,
     bootstrap_expect: Option<u32>,
 ) -> State {
     let config = &context.config;
@@ -135,7 +140,7 @@ pub(super) fn settings(
         restarting: config.role == Role::Server,
         by_init: config.container == Container::Init,
         server_port: knows_port.then_some(config.server_port),
-        access: knows_all.then(|| config.access.clone()),
+        agent_client: knows_all.then(|| config.agent_client.clone()),
         agent: config.saved_agent(),
         discovery: Some(config.saved_discovery()),
         ..State::default()

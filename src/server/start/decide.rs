@@ -64,7 +64,7 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The situation of a server that wants to start.
 #[derive(Debug, Clone)]
-pub struct Facts<'a> {
+pub struct StartFacts<'a> {
     /// The cluster marker lists the server by this name.
     pub pod_name: &'a str,
     /// Consul lists the server by this name.
@@ -189,7 +189,7 @@ impl Rule {
 }
 
 /// Returns what a starting server does next.
-pub fn decide(facts: &Facts<'_>) -> Decision {
+pub fn decide(facts: &StartFacts<'_>) -> Decision {
     let decision = by_rules(facts);
     if let Decision::Start(start) = decision
         && would_lead_second_cluster(facts, start)
@@ -206,12 +206,12 @@ pub fn decide(facts: &Facts<'_>) -> Decision {
 }
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
-fn would_lead_second_cluster(facts: &Facts<'_>, start: Start) -> bool {
+fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
     let is_empty = !facts.volume.has_data || start.archive;
     facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
 }
 
-fn by_rules(facts: &Facts<'_>) -> Decision {
+fn by_rules(facts: &StartFacts<'_>) -> Decision {
     if let Some(damage) = facts.damage {
         return unknown_volume(facts, damage);
     }
@@ -247,7 +247,7 @@ fn by_rules(facts: &Facts<'_>) -> Decision {
 }
 
 /// Waits for a marker that cannot be read, unless it is certain that no cluster exists.
-fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
+fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
         return Decision::Start(Start {
             bootstrap_expect: facts.user_expect.filter(|_| !is_later_pod_of_one(facts)),
@@ -288,7 +288,7 @@ fn without_marker(facts: &Facts<'_>, reason: &str) -> Decision {
 
 /// Whether this server has waited long enough for a marker that cannot be read. A server without
 /// data waits for ever.
-fn gives_up_marker(facts: &Facts<'_>) -> bool {
+fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
     let has_leader = facts
         .discovery
         .in_cluster()
@@ -303,11 +303,11 @@ fn gives_up_marker(facts: &Facts<'_>) -> bool {
 
 /// `StartNow`: returns how the server starts if a person ends this wait. An empty server only
 /// joins. Old data and another server's volume never start.
-pub fn start_now(facts: &Facts<'_>, obstacle: &StartObstacle) -> Option<Start> {
+pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Start> {
     let may_start = if facts.volume.has_data {
         obstacle.reason == Reason::ClusterMarkerUnreadable
     } else {
-        obstacle.reason.yields_to_a_person()
+        obstacle.reason.can_be_overridden()
     };
     let start = Rule::StartNow.start();
     let is_safe = facts.damage.is_none() && !would_lead_second_cluster(facts, start);
@@ -324,7 +324,7 @@ pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -
 /// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no
 /// cluster. But that number may be older than the other servers, and volumes may be mounted late.
 /// So wait for the marker as long as for a silent server.
-fn all_are_empty(facts: &Facts<'_>) -> bool {
+fn all_are_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= PATIENCE
         && finds_all(facts)
         && facts
@@ -335,7 +335,7 @@ fn all_are_empty(facts: &Facts<'_>) -> bool {
 }
 
 /// Whether convene knows the addresses of as many servers as the user's `bootstrap_expect`.
-fn finds_all(facts: &Facts<'_>) -> bool {
+fn finds_all(facts: &StartFacts<'_>) -> bool {
     let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
     facts.user_expect.is_some() && facts.user_expect <= count
 }
@@ -355,7 +355,7 @@ pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
 /// `OtherVolume`: the volume belongs to another server, or is a copy that `convene recover --adopt`
 /// chose. Such a copy starts only with the `peers.json` of that recovery. Without this file, the
 /// agent would contact the servers of the original cluster.
-fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
+fn other_volume(facts: &StartFacts<'_>, previous: &State) -> Decision {
     if previous.adopted && facts.volume.has_peers_json {
         return Decision::Start(Rule::OtherVolume.start());
     }
@@ -384,7 +384,7 @@ fn other_volume(facts: &Facts<'_>, previous: &State) -> Decision {
 }
 
 /// The state file is damaged, and nothing else shows that this volume is this server's own.
-fn unknown_volume(facts: &Facts<'_>, damage: &str) -> Decision {
+fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
@@ -407,7 +407,7 @@ fn unknown_volume(facts: &Facts<'_>, damage: &str) -> Decision {
 }
 
 /// `--adopt-volume=fresh`: archives the data, and joins as an empty server.
-fn adopt_fresh(facts: &Facts<'_>) -> Decision {
+fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
     if facts.discovery.in_cluster().next().is_none() {
         return wait(
             Reason::NoLeader,
@@ -427,7 +427,7 @@ fn adopt_fresh(facts: &Facts<'_>) -> Decision {
 
 /// Whether the cluster went on without this volume. Only the cluster marker can show that. Data
 /// that a person chose with `convene recover` is never old.
-fn is_old(facts: &Facts<'_>) -> bool {
+fn is_old(facts: &StartFacts<'_>) -> bool {
     let Volume { state, node_id, .. } = facts.volume;
     let went_on = facts.marker.content().is_some_and(|marker| {
         marker.went_on_without(facts.pod_name, node_id.as_deref(), state.as_ref())
@@ -437,7 +437,7 @@ fn is_old(facts: &Facts<'_>) -> bool {
 
 /// `OldData`: join the cluster as an empty server. This needs a leader, since this volume's data
 /// could still be the only copy.
-fn with_old_data(facts: &Facts<'_>) -> Decision {
+fn with_old_data(facts: &StartFacts<'_>) -> Decision {
     if let (None, Some(other)) = (facts.discovery.leader(), facts.copy_beside) {
         let this = facts.pod_name;
         return wait(
@@ -473,7 +473,7 @@ fn with_old_data(facts: &Facts<'_>) -> Decision {
 /// `Data`: start. Consul writes a Raft log at its first start, even if no cluster forms. So a
 /// server with a log may still have to bootstrap a cluster. If the log has entries, the setting
 /// does no harm: Consul then ignores `bootstrap_expect`.
-fn with_data(facts: &Facts<'_>, sees_cluster: bool) -> Start {
+fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
     let state = facts.volume.state.as_ref();
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
     let bootstrap_expect = if was_in_cluster || sees_cluster || facts.marker.has_cluster() {
@@ -496,7 +496,7 @@ fn with_data(facts: &Facts<'_>, sees_cluster: bool) -> Start {
 /// Without a marker, only a running agent shows that a cluster exists. If this server's agent
 /// started before the others, they could ask it for the vote of whoever had its address. So it
 /// gives them time to start.
-fn wait_for_starting_servers(facts: &Facts<'_>) -> Option<Decision> {
+fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     if *facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
         return None;
     }
@@ -521,7 +521,7 @@ fn wait_for_starting_servers(facts: &Facts<'_>) -> Option<Decision> {
 
 /// `Bootstrap`: bootstraps a cluster, unless another server may be in one. `Data` uses this for
 /// servers that were never in a cluster.
-fn bootstrap(facts: &Facts<'_>) -> Decision {
+fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     let Discovery {
         peers, failures, ..
     } = facts.discovery;
@@ -571,7 +571,7 @@ fn bootstrap(facts: &Facts<'_>) -> Decision {
 
 /// Whether one server is enough for a new cluster, but this Pod's number shows that there are more.
 /// Then only the first Pod bootstraps. If the replicas are known, [`bootstrap_expect`] does better.
-fn is_later_pod_of_one(facts: &Facts<'_>) -> bool {
+fn is_later_pod_of_one(facts: &StartFacts<'_>) -> bool {
     facts.expect == Expect::Servers(1)
         && facts.discovery.replicas.is_none()
         && facts.identity.stateful_set.is_some()

@@ -46,7 +46,7 @@ impl<'a> Progress<'a> {
 
     /// Says how a person can end the wait. Empty if nobody can.
     fn way_out(&self, reason: Reason) -> String {
-        if !reason.yields_to_a_person() {
+        if !reason.can_be_overridden() {
             return String::new();
         }
         let Context { config, data, .. } = self.context;

@@ -4,7 +4,7 @@
 //! The agent gets the object as its last flag, `-hcl=…`, so it overrides the user's flags and
 //! files. `docs/how-it-works.md` lists them.
 
-use super::advertise::Address;
+use super::advertise::Advertised;
 use super::decide::{Rule, Start};
 use super::not_writable;
 use super::overrides::warn_of_overrides;
@@ -33,7 +33,7 @@ const LAST_SEEN: &str = "server_metadata.json";
 pub(super) fn write_start_files(
     context: &Context,
     start: Start,
-    address: &Address,
+    address: &Advertised,
     discovery: &Discovery,
 ) -> Result<OsString, Failure> {
     let Context { config, data, .. } = context;
@@ -87,7 +87,7 @@ pub(super) fn write_start_files(
 fn render(
     config: &Config,
     bootstrap_expect: Option<u32>,
-    address: &Address,
+    address: &Advertised,
     join: &[String],
 ) -> Value {
     let mut all = Map::new();

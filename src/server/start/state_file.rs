@@ -3,7 +3,7 @@
 //! That file says whose volume this is, and whether its data is old. So a server starts without it
 //! only if something else shows that the volume is its own.
 
-use super::found::Found;
+use super::observation::Observation;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::context::Context;
 use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
@@ -11,13 +11,16 @@ use convene_report::{Failure, Reason};
 use serde_json::Value;
 
 /// Moves a damaged state file aside, if that is safe. The start then writes a new one.
-pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Result<(), Failure> {
-    let Some(damage) = &found.damage else {
+pub(super) async fn replace_if_safe(
+    context: &Context,
+    observed: &mut Observation,
+) -> Result<(), Failure> {
+    let Some(damage) = &observed.damage else {
         return Ok(());
     };
     // Outside of Kubernetes, convene never compares a volume with its server.
-    let needs_proof = found.volume.has_data && context.config.namespace.is_some();
-    if needs_proof && !is_own_volume(context, found).await {
+    let needs_proof = observed.volume.has_data && context.config.namespace.is_some();
+    if needs_proof && !is_own_volume(context, observed).await {
         return Ok(());
     }
     let message = format!(
@@ -31,16 +34,16 @@ pub(super) async fn replace_if_safe(context: &Context, found: &mut Found) -> Res
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
         super::not_writable(context, error)?;
     }
-    found.damage = None;
+    observed.damage = None;
     Ok(())
 }
 
 /// Whether this volume has this server's latest data.
-async fn is_own_volume(context: &Context, found: &Found) -> bool {
+async fn is_own_volume(context: &Context, observed: &Observation) -> bool {
     let Context { config, .. } = context;
-    let listed = found.discovery.listed_id(&config.node_name);
-    let is_listed = listed.is_some() && listed == found.volume.node_id.as_ref();
-    match &found.marker {
+    let listed = observed.discovery.listed_id(&config.node_name);
+    let is_listed = listed.is_some() && listed == observed.volume.node_id.as_ref();
+    match &observed.marker {
         // On another claim, the volume is a copy.
         MarkerStatus::Present(marker) => {
             let recorded = marker.claim_of(&config.pod_name).map(|claim| &claim.uid);

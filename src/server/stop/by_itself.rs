@@ -40,7 +40,7 @@ pub(super) async fn leave_before_signal(context: &Context, signal: Signal, until
 
 /// Returns false if the agent would not leave on `signal`, so it must not leave now.
 async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Result<bool, Failure> {
-    let agent = context.access().await;
+    let agent = context.agent_client().await;
     let limit = until.min(Instant::now() + API_TIMEOUT);
     let described = loop {
         match agent.describe().await {

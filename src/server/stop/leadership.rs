@@ -1,9 +1,9 @@
 //! Transfers leadership before the leader's agent stops, so that the cluster is not without a
 //! leader until an election.
 
-use super::preconditions::other_voters;
+use super::other_voters::other_voters;
 use convene_consul::rpc::{Connection, DataEnd, LogEnd};
-use convene_consul::{Access, Error, RaftServer};
+use convene_consul::{AgentClient, Error, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Kube, pod};
 use futures_util::future::join_all;
@@ -43,12 +43,12 @@ pub struct Followers {
 
 /// Which server takes over leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Successor {
+pub enum NextLeader {
     /// The one that will not restart soon. A rollout restarts the server with the highest number
     /// first. So the servers with higher numbers than the leader have already restarted, the highest
     /// one longest ago. The others will still restart, the lowest one last. In this order, a rollout
     /// moves leadership once, or twice if the first server leads.
-    Restarted,
+    RestartsLast,
     /// The one with the lowest number, which a scale-down keeps.
     Lowest,
     /// The same, but only if its number is lower than the leader's. So servers that stop together
@@ -61,7 +61,7 @@ pub enum Successor {
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
     followers: &Followers,
-    successor: Successor,
+    choice: NextLeader,
 ) -> Vec<&'a RaftServer> {
     let own = servers.iter().find(|server| server.leader).map(rank);
     let mut next_leaders: Vec<&RaftServer> = servers
@@ -70,13 +70,13 @@ pub fn next_leaders<'a>(
         .collect();
     next_leaders.sort_by_key(|server| rank(server));
     let lower = next_leaders.partition_point(|server| Some(rank(server)) < own);
-    match successor {
-        Successor::Restarted => {
+    match choice {
+        NextLeader::RestartsLast => {
             let higher = next_leaders.split_off(lower);
             next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
         }
-        Successor::Lowest => {}
-        Successor::Lower => next_leaders.truncate(lower),
+        NextLeader::Lowest => {}
+        NextLeader::Lower => next_leaders.truncate(lower),
     }
     next_leaders.sort_by_key(|server| {
         (
@@ -100,13 +100,13 @@ fn is_in(servers: &BTreeSet<SocketAddr>, server: &RaftServer) -> bool {
 
 /// How far a server's log reaches, and how far the server has applied it. The second is `None` if
 /// the server does not tell.
-struct Reach {
+struct LogPosition {
     log: LogEnd,
     data: Option<DataEnd>,
 }
 
-impl Reach {
-    async fn of(agent: &Access, server: SocketAddr) -> Option<Self> {
+impl LogPosition {
+    async fn of(agent: &AgentClient, server: SocketAddr) -> Option<Self> {
         let asked = async {
             let mut server = Connection::connect(agent, server).await?;
             let log = server.log_end().await?;
@@ -126,11 +126,11 @@ impl Reach {
 /// apply them, as after a restart. Such a server accepts no write until it has applied its whole
 /// log.
 async fn servers_behind(
-    agent: &Access,
+    agent: &AgentClient,
     leader: SocketAddr,
     servers: &BTreeSet<SocketAddr>,
 ) -> BTreeSet<SocketAddr> {
-    let Some(leader) = &Reach::of(agent, leader).await else {
+    let Some(leader) = &LogPosition::of(agent, leader).await else {
         return BTreeSet::new();
     };
     let answers = servers
@@ -139,17 +139,17 @@ async fn servers_behind(
     join_all(answers).await.into_iter().flatten().collect()
 }
 
-async fn is_behind(agent: &Access, server: SocketAddr, leader: &Reach) -> bool {
-    let mut reach = Reach::of(agent, server).await;
+async fn is_behind(agent: &AgentClient, server: SocketAddr, leader: &LogPosition) -> bool {
+    let mut position = LogPosition::of(agent, server).await;
     // A server hears of the latest writes a moment later than the leader.
-    if reach
+    if position
         .as_ref()
-        .is_some_and(|reach| !reach.has_data_of(leader))
+        .is_some_and(|position| !position.has_data_of(leader))
     {
         sleep(COMMIT_PAUSE).await;
-        reach = Reach::of(agent, server).await;
+        position = LogPosition::of(agent, server).await;
     }
-    reach.is_none_or(|reach| reach.log < leader.log || !reach.has_data_of(leader))
+    position.is_none_or(|position| position.log < leader.log || !position.has_data_of(leader))
 }
 
 /// Returns the servers whose Pods have started a container within [`RETURN_TIME`], as far as the
@@ -172,9 +172,9 @@ async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> BTreeSet<
 /// could take over. With `kube`, avoids servers that have just returned.
 pub async fn transfer(
     kube: Option<&Kube>,
-    agent: &Access,
+    agent: &AgentClient,
     own: &BTreeSet<SocketAddr>,
-    successor: Successor,
+    choice: NextLeader,
 ) -> Result<Option<String>, Error> {
     let leader = agent.leader().await?;
     let Some(leader) = leader.filter(|leader| own.contains(leader)) else {
@@ -195,7 +195,7 @@ pub async fn transfer(
     let mut last_error = None;
     // A server whose log is behind can lose the election, and this server then leads again. So try
     // the next one. Give up after a while, since all other servers may be stopping too.
-    let next_leaders = next_leaders(&servers, &followers, successor);
+    let next_leaders = next_leaders(&servers, &followers, choice);
     for next_leader in next_leaders.iter().chain(&next_leaders) {
         if begun.elapsed() >= TRANSFER_TIMEOUT || last_error.as_ref().is_some_and(Error::is_denied)
         {
@@ -246,14 +246,14 @@ mod tests {
     }
 
     /// Of six servers, 1 does not vote, and 4 sees no leader.
-    fn order(leader: u8, behind: &[u8], just_returned: &[u8], successor: Successor) -> Vec<u8> {
+    fn order(leader: u8, behind: &[u8], just_returned: &[u8], choice: NextLeader) -> Vec<u8> {
         let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
         let followers = Followers {
             behind: at(behind),
             just_returned: at(just_returned),
             ..healthy(&[0, 1, 2, 3, 10])
         };
-        next_leaders(&servers, &followers, successor)
+        next_leaders(&servers, &followers, choice)
             .iter()
             .map(|server| server.id.parse().unwrap())
             .collect()
@@ -268,7 +268,7 @@ mod tests {
             (10, &[], [0, 2, 3]),
         ] {
             assert_eq!(
-                order(leader, behind, &[], Successor::Restarted),
+                order(leader, behind, &[], NextLeader::RestartsLast),
                 expected,
                 "{leader} {behind:?}"
             );
@@ -277,22 +277,22 @@ mod tests {
 
     #[test]
     fn a_server_that_has_just_returned_comes_only_before_one_that_is_behind() {
-        assert_eq!(order(3, &[], &[10], Successor::Restarted), [0, 2, 10]);
-        assert_eq!(order(3, &[0], &[10], Successor::Restarted), [2, 10, 0]);
+        assert_eq!(order(3, &[], &[10], NextLeader::RestartsLast), [0, 2, 10]);
+        assert_eq!(order(3, &[0], &[10], NextLeader::RestartsLast), [2, 10, 0]);
     }
 
     #[test]
     fn a_server_that_a_scale_down_keeps_takes_over_from_one_that_leaves() {
-        for (leader, successor, expected) in [
-            (10, Successor::Lower, &[0, 2, 3][..]),
-            (3, Successor::Lower, &[0, 2]),
-            (0, Successor::Lower, &[]),
-            (0, Successor::Lowest, &[2, 3, 10]),
+        for (leader, choice, expected) in [
+            (10, NextLeader::Lower, &[0, 2, 3][..]),
+            (3, NextLeader::Lower, &[0, 2]),
+            (0, NextLeader::Lower, &[]),
+            (0, NextLeader::Lowest, &[2, 3, 10]),
         ] {
             assert_eq!(
-                order(leader, &[], &[], successor),
+                order(leader, &[], &[], choice),
                 expected,
-                "{leader} {successor:?}"
+                "{leader} {choice:?}"
             );
         }
     }
@@ -305,7 +305,7 @@ mod tests {
                 if stops == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
                     let followers = healthy(&[10, 11, 12, 13, 14]);
-                    let next_leaders = next_leaders(&servers, &followers, Successor::Restarted);
+                    let next_leaders = next_leaders(&servers, &followers, NextLeader::RestartsLast);
                     leader = next_leaders[0].id.parse().unwrap();
                     moves += 1;
                 }

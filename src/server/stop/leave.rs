@@ -1,25 +1,25 @@
-//! Leaves the cluster before the server stops: looks at the cluster ([`observe`]), asks the
-//! [`rules`] for the next step, and does it. [`removal`] has the last step.
+//! Leaves the cluster before the server stops: looks at the cluster (`observer`), asks the
+//! [`rules`] for the next step, and does it. `removal` has the last step.
 
-mod observe;
+mod observer;
 mod removal;
 pub mod rules;
 
-pub(super) use removal::Left;
+pub(super) use removal::HasLeft;
 
-use super::leadership::Successor;
-use super::preconditions::OtherVoters;
+use super::leadership::NextLeader;
+use super::other_voters::OtherVoters;
 use super::{LEAVE_RESERVE, POLL_INTERVAL, STOP_RESERVE, Shutdown};
-use crate::server::cluster::ready::has_committed_peers;
+use crate::server::cluster::confirm::has_committed_peers;
 use crate::server::cluster::record::record;
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
 use crate::server::ready::check_name;
 use crate::settings::args::Leave;
-use convene_consul::Access;
+use convene_consul::AgentClient;
 use convene_report::{Failure, Reason};
-use observe::Observer;
-use rules::{Facts, Setting, Step, WhyRestart, WhyStay, next_step};
+use observer::Observer;
+use rules::{LeaveFacts, LeaveRequest, LeaveStep, WhyRestart, WhyStay, next_step};
 use tokio::time::sleep;
 use tracing::info;
 
@@ -41,53 +41,53 @@ impl Shutdown<'_> {
     async fn try_leave(&mut self, leave: Leave) -> Result<Reason, Failure> {
         self.check_agent().await?;
         let until = self.last_moment(LEAVE_RESERVE + STOP_RESERVE);
-        let peers = self.ask_agent(until, Access::raft_peers).await;
+        let peers = self.ask_agent(until, AgentClient::raft_peers).await;
         let peers = peers.map_err(|error| Failure::from_error(Reason::AgentUnavailable, &error))?;
         if peers.len() < 2 {
             let why = "no other server is in the cluster, so there is nothing to leave";
             self.steps.push(why.to_owned());
             return Ok(Reason::Stopping);
         }
-        let setting = Setting {
+        let request = LeaveRequest {
             grace_period: self.grace_period,
             is_in_pod: self.context.config.namespace.is_some(),
             may_stay: !self.cause.is_final() && leave == Leave::Auto,
-            successors: self.successors.clone(),
+            elsewhere: self.elsewhere.clone(),
         };
-        let observer = Observer::new(self, &setting, &peers).await;
-        let mut facts = Facts::new(setting, self.begun.elapsed());
+        let observer = Observer::new(self, &request, &peers).await;
+        let mut facts = LeaveFacts::new(request, self.begun.elapsed());
         loop {
             facts.note(observer.look(self).await, self.begun.elapsed());
             match next_step(&facts) {
-                Step::Wait => sleep(POLL_INTERVAL).await,
-                Step::OfferLeadership(successor) => {
-                    facts.note_offer(self.transfer_leadership(successor).await);
+                LeaveStep::Wait => sleep(POLL_INTERVAL).await,
+                LeaveStep::OfferLeadership(choice) => {
+                    facts.note_offer(self.transfer_leadership(choice).await);
                 }
-                Step::TakeLock => {
+                LeaveStep::TakeLock => {
                     // Servers that were scaled down and do not run would count for the quorum.
                     if self.cause.is_final() {
                         remove_scaled_away(self.context, &self.agent).await;
                     }
                     facts.note_lock(self.take_lock(until).await, self.begun.elapsed());
                 }
-                Step::LetOthersLeave => {
+                LeaveStep::LetOthersLeave => {
                     facts.note_others_first();
                     sleep(POLL_INTERVAL).await;
                 }
-                Step::Leave => return self.leave_at_last(&facts).await,
-                Step::Restart(why) => return self.restart_instead(why).await,
-                Step::Stay(why) => return Ok(self.stay(why).await),
-                Step::GiveUp => return Err(no_quorum(&facts.seen.others)),
+                LeaveStep::Leave => return self.leave_at_last(&facts).await,
+                LeaveStep::Restart(why) => return self.restart_instead(why).await,
+                LeaveStep::Stay(why) => return Ok(self.stay(why).await),
+                LeaveStep::GiveUp => return Err(no_quorum(&facts.seen.others)),
             }
         }
     }
 
-    async fn leave_at_last(&mut self, facts: &Facts) -> Result<Reason, Failure> {
+    async fn leave_at_last(&mut self, facts: &LeaveFacts) -> Result<Reason, Failure> {
         if let Some(since) = facts.others_first() {
             let text = "let other servers leave first";
             self.step("others", text, self.begun + since);
         }
-        self.transfer_leadership(Successor::Lowest).await;
+        self.transfer_leadership(NextLeader::Lowest).await;
         self.record_leave().await;
         self.leave_now(&facts.seen.others).await
     }
@@ -97,7 +97,7 @@ impl Shutdown<'_> {
         let until = self.last_moment(STOP_RESERVE);
         self.wait_for_others(until, OtherVoters::allow_restart)
             .await;
-        self.transfer_leadership(Successor::Restarted).await;
+        self.transfer_leadership(NextLeader::RestartsLast).await;
         if why == WhyRestart::LockHeld {
             return Err(Failure::new(
                 Reason::NotLeft,
@@ -115,7 +115,7 @@ impl Shutdown<'_> {
         let text = match why {
             WhyStay::Last => "all other servers have left the cluster, so this one keeps its data",
             WhyStay::AllStop => "all other servers stop too, so this one keeps its vote",
-            WhyStay::SuccessorsStop => {
+            WhyStay::VotersElsewhereStop => {
                 "the other servers of the cluster stop too, so this one keeps its vote"
             }
             WhyStay::LeaderStops => {
@@ -151,7 +151,7 @@ impl Shutdown<'_> {
     /// the cluster.
     async fn check_agent(&self) -> Result<(), Failure> {
         let until = self.last_moment(LEAVE_RESERVE + STOP_RESERVE);
-        match self.ask_agent(until, Access::describe).await {
+        match self.ask_agent(until, AgentClient::describe).await {
             Ok(described) => check_name(&described, Some(&self.state)),
             Err(error) if error.is_denied() => Ok(()),
             Err(error) => Err(Failure::from_error(Reason::AgentUnavailable, &error)),
@@ -162,7 +162,7 @@ impl Shutdown<'_> {
     /// does not return.
     async fn record_stop(&self) -> Result<(), Failure> {
         let returns = !self.cause.is_final();
-        if self.left == Left::Yes {
+        if self.left == HasLeft::Yes {
             record(self.context, |ledger| ledger.left(returns)).await?;
         }
         if !returns && let Some(lock) = restart_lock(self.context) {

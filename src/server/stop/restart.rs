@@ -7,13 +7,13 @@
 //! 5. Stop the agent. [`crate::server::run`] does this, or kubelet after `convene leave`.
 
 use super::cause::Cause;
-use super::leadership::Successor;
-use super::preconditions::OtherVoters;
+use super::leadership::NextLeader;
+use super::other_voters::OtherVoters;
 use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, STOP_RESERVE, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
 use crate::server::peers::discover;
-use convene_consul::Access;
+use convene_consul::AgentClient;
 use convene_kubernetes::pod;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -31,19 +31,19 @@ impl Shutdown<'_> {
     /// caller does.
     pub(super) async fn restart(&mut self) {
         let until = self.begun + KUBERNETES_TIMEOUT;
-        let peers = self.ask_agent(until, Access::raft_peers).await;
+        let peers = self.ask_agent(until, AgentClient::raft_peers).await;
         // The agent does not answer, or was never part of a cluster.
         if peers.unwrap_or_default().is_empty() {
             return;
         }
         if self.cause == Cause::AddressChanged {
             // The other servers cannot send requests to a leader at its old address.
-            self.transfer_leadership(Successor::Restarted).await;
+            self.transfer_leadership(NextLeader::RestartsLast).await;
         }
         if self.cause != Cause::AddressChanged || !self.have_others_moved().await {
             self.wait_for_turn().await;
         }
-        self.transfer_leadership(Successor::Restarted).await;
+        self.transfer_leadership(NextLeader::RestartsLast).await;
         if self.cause != Cause::Unknown {
             self.remove_from_service().await;
         }

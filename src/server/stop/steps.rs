@@ -1,8 +1,8 @@
 //! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
 //! and transfer leadership.
 
-use super::leadership::{self, Successor};
-use super::preconditions::{OtherVoters, other_voters};
+use super::leadership::{self, NextLeader};
+use super::other_voters::{OtherVoters, other_voters};
 use super::{KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
 use crate::server::cluster::restart_lock;
 use convene_kubernetes as kubernetes;
@@ -31,7 +31,7 @@ struct Holder {
 impl Shutdown<'_> {
     /// Takes the restart lock. Without a leader, nobody needs the lock, and the server that
     /// holds it may wait for this one. The server releases the lock after its next start: see
-    /// [`crate::server::cluster::ready`].
+    /// [`crate::server::cluster::confirm`].
     pub(super) async fn take_lock(&mut self, until: Instant) -> Lock {
         let Some(lock) = restart_lock(self.context) else {
             return Lock::Skipped;
@@ -130,12 +130,12 @@ impl Shutdown<'_> {
 
     /// Transfers leadership if that is quick. The other servers may be stopping too.
     pub(super) async fn transfer_leadership_quickly(&mut self) {
-        let transfer = self.transfer_leadership(Successor::Restarted);
+        let transfer = self.transfer_leadership(NextLeader::RestartsLast);
         let _ = timeout(QUICK_TIMEOUT, transfer).await;
     }
 
     /// Transfers leadership if this server leads. Returns whether another server has taken over.
-    pub(super) async fn transfer_leadership(&mut self, successor: Successor) -> bool {
+    pub(super) async fn transfer_leadership(&mut self, choice: NextLeader) -> bool {
         if self.is_transfer_denied {
             return false;
         }
@@ -146,7 +146,7 @@ impl Shutdown<'_> {
             .kube
             .as_ref()
             .filter(|_| self.state.outlives_pod);
-        let transferred = leadership::transfer(kube, &self.agent, &self.own, successor).await;
+        let transferred = leadership::transfer(kube, &self.agent, &self.own, choice).await;
         let text = match &transferred {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),

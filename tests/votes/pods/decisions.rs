@@ -5,17 +5,18 @@ use super::consul::{Agent, Peer as RaftPeer};
 use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
 use crate::rules::address;
 use crate::world::name;
-use convene::server::cluster::ledger::{Ledger, NodeId, Starting, Volume};
+use convene::server::cluster::ledger::{AgentStart, Ledger, NodeId, Volume};
 use convene::server::cluster::marker::MarkerStatus;
 use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{
-    self, Decision, Expect, Identity, Rule, Start, decide, inherited_node_id,
+    Decision, Expect, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
-use convene::server::stop::leadership::Successor;
+use convene::server::stop::leadership::NextLeader;
 use convene::server::stop::leave::rules::{
-    Company, Facts, Leader, Leaving, Lock, Seen, Setting, Siblings, Step, WhyStay, next_step,
+    Leader, LeaveFacts, LeaveRequest, LeaveStep, Leaving, Lock, OtherPeers, Seen, Siblings,
+    WhyStay, next_step,
 };
-use convene::server::stop::preconditions::OtherVoters;
+use convene::server::stop::other_voters::OtherVoters;
 use convene::volume::State;
 use convene_consul::RaftServer;
 use std::collections::BTreeSet;
@@ -73,7 +74,7 @@ impl World {
     }
 
     fn decide(&self, server: usize, discovery: &Discovery, waited: u64) -> Decision {
-        decide(&decide::Facts {
+        decide(&StartFacts {
             pod_name: &name(server),
             node_name: &name(server),
             identity: Identity {
@@ -101,7 +102,7 @@ impl World {
             marker: MarkerStatus::Unused,
             volume: self.volume(server),
         };
-        ledger.start(&Starting {
+        ledger.start(&AgentStart {
             archive: start.archive,
             votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
             node_id: NodeId::Chosen {
@@ -203,15 +204,15 @@ impl World {
         if self.rules == Rules::Plain || !pod.answers() || pod.disk.peers().len() < 2 {
             return self.kill(server);
         }
-        let setting = Setting {
+        let request = LeaveRequest {
             grace_period: Duration::from_secs(GRACE_PERIOD),
             is_in_pod: true,
             may_stay: true,
-            successors: BTreeSet::new(),
+            elsewhere: BTreeSet::new(),
         };
         self.pods[server].stop = Some(Stop {
             begun: self.now,
-            stage: Stage::Deciding(Facts::new(setting, Duration::ZERO).into()),
+            stage: Stage::Deciding(LeaveFacts::new(request, Duration::ZERO).into()),
         });
         self.continue_stop(server);
     }
@@ -236,34 +237,39 @@ impl World {
     }
 
     /// Returns `None` if the agent stops.
-    fn follow_rules(&mut self, server: usize, mut facts: Box<Facts>, waited: u64) -> Option<Stage> {
+    fn follow_rules(
+        &mut self,
+        server: usize,
+        mut facts: Box<LeaveFacts>,
+        waited: u64,
+    ) -> Option<Stage> {
         let now = Duration::from_secs(waited);
         loop {
             facts.note(self.look(server), now);
             match next_step(&facts) {
-                Step::Wait => return Some(Stage::Deciding(facts)),
-                Step::OfferLeadership(successor) => {
-                    match successor {
-                        Successor::Lower => self.transfer(server, 0..server),
+                LeaveStep::Wait => return Some(Stage::Deciding(facts)),
+                LeaveStep::OfferLeadership(choice) => {
+                    match choice {
+                        NextLeader::Lower => self.transfer(server, 0..server),
                         _ => self.transfer(server, (0..self.pods.len()).rev()),
                     }
                     facts.note_offer(!self.leads(server));
                 }
-                Step::TakeLock => facts.note_lock(Lock::Skipped, now),
-                Step::LetOthersLeave => {
+                LeaveStep::TakeLock => facts.note_lock(Lock::Skipped, now),
+                LeaveStep::LetOthersLeave => {
                     facts.note_others_first();
                     return Some(Stage::Deciding(facts));
                 }
-                Step::Leave => {
+                LeaveStep::Leave => {
                     self.pods[server].is_lost = true;
                     return self.leave(server, self.now);
                 }
-                Step::Restart(_) => return self.restart(server),
-                Step::Stay(WhyStay::LowestStops) => {
+                LeaveStep::Restart(_) => return self.restart(server),
+                LeaveStep::Stay(WhyStay::LowestStops) => {
                     self.transfer(server, 0..self.pods.len());
                     return None;
                 }
-                Step::Stay(_) | Step::GiveUp => return None,
+                LeaveStep::Stay(_) | LeaveStep::GiveUp => return None,
             }
         }
     }
@@ -287,16 +293,16 @@ impl World {
     }
 
     /// convene transfers leadership, which needs a token.
-    fn transfer(&mut self, server: usize, successors: impl Iterator<Item = usize>) {
+    fn transfer(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
         if !self.has_acls {
-            self.hand_over(server, successors);
+            self.hand_over(server, candidates);
         }
     }
 
-    fn hand_over(&mut self, server: usize, successors: impl Iterator<Item = usize>) {
-        for successor in successors {
+    fn hand_over(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
+        for candidate in candidates {
             if self.leads(server) {
-                self.elect(successor, &self.all());
+                self.elect(candidate, &self.all());
             }
         }
     }
@@ -337,11 +343,11 @@ impl World {
                 Some(leader) if leader == server => Leader::This,
                 Some(_) => Leader::Another,
             },
-            company: match pod.disk.peers() {
-                [only] if only.address != pod.address => Company::Others,
-                [_] if others().any(|other| other.answers()) => Company::Last,
-                [_] => Company::Alone,
-                _ => Company::Others,
+            other_peers: match pod.disk.peers() {
+                [only] if only.address != pod.address => OtherPeers::Listed,
+                [_] if others().any(|other| other.answers()) => OtherPeers::LeftButRun,
+                [_] => OtherPeers::LeftAndStopped,
+                _ => OtherPeers::Listed,
             },
             siblings: self.siblings(server),
             leaving: if self.has_acls {

@@ -1,7 +1,7 @@
 //! The Pods, and what happens to them. An [`Event`] that is impossible at the moment changes nothing.
 
 use super::consul::{Agent, Disk, Entry, Peer};
-use convene::server::stop::leave::rules::Facts;
+use convene::server::stop::leave::rules::LeaveFacts;
 use std::collections::BTreeSet;
 
 /// Kubernetes kills a Pod this many seconds after its deletion.
@@ -64,7 +64,7 @@ pub struct Stop {
 
 #[derive(Debug, Clone)]
 pub enum Stage {
-    Deciding(Box<Facts>),
+    Deciding(Box<LeaveFacts>),
     /// It waits until the others have a quorum without it.
     Restarting,
     /// Its agent has left the WAN since this time.

@@ -4,12 +4,12 @@
 use super::World;
 use crate::raft::{Disk, Role};
 use crate::rules::{Rules, address, peers};
-use convene::server::cluster::ledger::{First, Ledger, NodeId, Ready, Starting, Volume};
+use convene::server::cluster::ledger::{AgentStart, Ledger, NodeId, ReadyView, Volume, WriteFirst};
 use convene::server::cluster::marker::{Marker, MarkerStatus};
-use convene::server::cluster::recovery::why_void;
+use convene::server::cluster::pending_recovery::why_void;
 use convene::server::peers::{Discovery, Status};
 use convene::server::start::decide::{Rule, Start};
-use convene::server::stop::preconditions::OtherVoters;
+use convene::server::stop::other_voters::OtherVoters;
 use convene::volume::{RaftPeer, State};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -53,7 +53,7 @@ impl World {
     pub(super) fn record(
         &mut self,
         number: usize,
-        change: impl Fn(&mut Ledger<'_>) -> First,
+        change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
     ) -> bool {
         let claim = owner(number, self.servers[number].claim);
         let mut ledger = Ledger {
@@ -66,11 +66,11 @@ impl World {
         let Ledger { marker, volume, .. } = ledger;
         let is_killed = std::mem::take(&mut self.interrupts);
         if let MarkerStatus::Present(marker) = marker
-            && (first == First::Marker || !is_killed)
+            && (first == WriteFirst::Marker || !is_killed)
         {
             self.write_marker(number, marker);
         }
-        if first == First::Volume || !is_killed {
+        if first == WriteFirst::Volume || !is_killed {
             let disk = &mut self.servers[number].disk;
             // The old data is archived.
             if disk.volume.has_data && !volume.has_data {
@@ -157,7 +157,7 @@ impl World {
     /// Does what convene does before an agent starts. Returns false if the server was killed meanwhile.
     pub(super) fn record_start(&mut self, number: usize, start: &Start) -> bool {
         let new = self.new_name("id");
-        let starting = Starting {
+        let starting = AgentStart {
             archive: start.archive,
             votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
             node_id: NodeId::Chosen {
@@ -198,7 +198,7 @@ impl World {
 
     /// Records that a server is ready. Returns false if the API fails, or if the server was killed meanwhile.
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
-        let ready = Ready {
+        let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
             is_committed: self.has_committed_peers(server),
             leads: self.leads(server),

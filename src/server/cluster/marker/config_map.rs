@@ -1,6 +1,6 @@
 //! Reads the marker from its ConfigMap, and writes it there.
 
-use super::{ClaimId, Latest, Marker};
+use super::{ClaimId, LatestData, Marker};
 use crate::formats;
 use convene_kubernetes::stateful_set::marker_name;
 use convene_kubernetes::{Error, Kube};
@@ -57,7 +57,7 @@ impl Marker {
     }
 }
 
-impl Display for Latest {
+impl Display for LatestData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
@@ -67,7 +67,7 @@ impl Display for Latest {
     }
 }
 
-impl FromStr for Latest {
+impl FromStr for LatestData {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {

@@ -5,7 +5,7 @@ use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
 use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
-use crate::server::run::restart::Restart;
+use crate::server::run::restart_cause::RestartCause;
 use crate::settings::Role;
 use crate::volume::State;
 use convene_consul::quorum::bootstrap_expect;
@@ -66,7 +66,7 @@ impl Search {
         context: &Context,
         state: &State,
         obstacle: &Failure,
-    ) -> Option<Restart> {
+    ) -> Option<RestartCause> {
         if Instant::now() < self.next {
             return None;
         }
@@ -91,12 +91,13 @@ impl Search {
             .in_cluster()
             .any(|(_, view)| view.leader.is_some());
         // Servers that reject the client's certificate do not tell convene about their leader.
-        let is_led = is_led || self.joined.is_some() && context.config.access.is_rejected().await;
+        let is_led =
+            is_led || self.joined.is_some() && context.config.agent_client.is_rejected().await;
         let joined_for = self.joined.map(|joined| joined.elapsed());
         if must_restart(context.config.role, obstacle.reason, joined_for, is_led) {
-            return Some(Restart::NoLeader { waited_s });
+            return Some(RestartCause::NoLeader { waited_s });
         }
-        if is_leaving(&context.config.access).await {
+        if is_leaving(&context.config.agent_client).await {
             return None;
         }
         let addresses = discovery.join_addresses(&context.config);
@@ -112,9 +113,9 @@ impl Search {
 
     /// Joins all addresses and not only the first: an address may be a Service that leads back to
     /// this server.
-    async fn join(&mut self, context: &Context, addresses: Vec<String>) -> Option<Restart> {
+    async fn join(&mut self, context: &Context, addresses: Vec<String>) -> Option<RestartCause> {
         for address in addresses {
-            match context.config.access.join(&address).await {
+            match context.config.agent_client.join(&address).await {
                 Ok(()) => {
                     info!(address, "joined a server");
                     METRICS.joins.inc();
@@ -123,7 +124,7 @@ impl Search {
                 Err(error)
                     if context.config.role == Role::Client && error.is_about_ended_gossip() =>
                 {
-                    return Some(Restart::GossipEnded);
+                    return Some(RestartCause::GossipEnded);
                 }
                 Err(error) if error.is_about_missing_key() => warn!(
                     reason = %Reason::GossipKeyDiffers, address, error = chain(&error),
@@ -146,7 +147,12 @@ impl Search {
 /// Whether this server is the only one of its cluster.
 async fn is_alone(context: &Context, state: &State) -> bool {
     let own = context.config.own_server_ports(state.advertise);
-    let peers = context.config.access.raft_peers().await.unwrap_or_default();
+    let peers = context
+        .config
+        .agent_client
+        .raft_peers()
+        .await
+        .unwrap_or_default();
     let is_server = context.config.role == Role::Server;
     is_server && !peers.is_empty() && peers.iter().all(|peer| own.contains(peer))
 }
@@ -167,7 +173,7 @@ fn must_restart(
 
 /// Asks for a restart if the StatefulSet was scaled before a cluster had formed: the agent then
 /// needs a new `bootstrap_expect`.
-async fn bootstrap_expect_changed(context: &Context) -> Option<Restart> {
+async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     // The cluster may have formed since the start.
     let state = context.state();
     let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
@@ -184,7 +190,7 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<Restart> {
     };
     let new = bootstrap_expect(context.config.expect, Some(expect?));
     new.filter(|new| *new != old)
-        .map(|new| Restart::ExpectChanged { old, new })
+        .map(|new| RestartCause::ExpectChanged { old, new })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The rule `Join`: when an empty server may join a cluster that exists.
 
 use super::vote::vote;
-use super::{Decision, Facts, Rule, StartObstacle, wait};
+use super::{Decision, Rule, StartFacts, StartObstacle, wait};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::peers::{Peer, View};
@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 /// That is certain when each Raft peer has removed this server. It is certain too when a majority
 /// of the voters has, and sees the same leader: every other majority overlaps with it. No time makes
 /// it certain.
-pub fn join(facts: &Facts<'_>) -> Decision {
+pub fn join(facts: &StartFacts<'_>) -> Decision {
     if has_each_peer_removed_this(facts) {
         return Decision::Start(Rule::Join.start());
     }
@@ -30,7 +30,7 @@ pub fn join(facts: &Facts<'_>) -> Decision {
 
 /// Raft looks for a voter by its node ID, and else at its address. So either makes this server the
 /// voter. The name stands for a node ID that only Consul knows, such as that of the host.
-fn lists_this(facts: &Facts<'_>, view: &View) -> bool {
+fn lists_this(facts: &StartFacts<'_>, view: &View) -> bool {
     // The node ID of old data goes into the archive with that data.
     let Volume {
         node_id, has_data, ..
@@ -43,11 +43,11 @@ fn lists_this(facts: &Facts<'_>, view: &View) -> bool {
             .any(|server| server.node == facts.node_name || Some(&server.id) == node_id)
 }
 
-pub(super) fn is_this(facts: &Facts<'_>, server: &SocketAddr) -> bool {
+pub(super) fn is_this(facts: &StartFacts<'_>, server: &SocketAddr) -> bool {
     facts.own_addresses.contains(&server.ip())
 }
 
-fn has_each_peer_removed_this(facts: &Facts<'_>) -> bool {
+fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
     facts
         .discovery
         .in_cluster()
@@ -55,7 +55,7 @@ fn has_each_peer_removed_this(facts: &Facts<'_>) -> bool {
         .all(|server| has_removed_this(facts, server))
 }
 
-fn has_removed_this(facts: &Facts<'_>, server: &SocketAddr) -> bool {
+fn has_removed_this(facts: &StartFacts<'_>, server: &SocketAddr) -> bool {
     facts
         .discovery
         .in_cluster()
@@ -64,7 +64,7 @@ fn has_removed_this(facts: &Facts<'_>, server: &SocketAddr) -> bool {
 
 /// Whether a majority of the voters has removed this server and sees this leader. `view` is that of
 /// the leader.
-fn has_majority_removed_this(facts: &Facts<'_>, view: &View, leader: SocketAddr) -> bool {
+fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View, leader: SocketAddr) -> bool {
     // Without the right to read who votes, only the agreement of all Raft peers is certain. But
     // without a marker, no convene may be able to remove a dead one, so that could take for ever.
     if view.servers.is_none() && *facts.marker != MarkerStatus::Unused {
@@ -84,7 +84,7 @@ fn has_majority_removed_this(facts: &Facts<'_>, view: &View, leader: SocketAddr)
 }
 
 /// Whether another voter has removed this server and sees this leader.
-fn agrees(facts: &Facts<'_>, voter: &SocketAddr, leader: SocketAddr) -> bool {
+fn agrees(facts: &StartFacts<'_>, voter: &SocketAddr, leader: SocketAddr) -> bool {
     !is_this(facts, voter)
         && facts.discovery.in_cluster().any(|(peer, view)| {
             peer.is_at(voter.ip()) && !lists_this(facts, view) && view.leader == Some(leader)
@@ -93,7 +93,7 @@ fn agrees(facts: &Facts<'_>, voter: &SocketAddr, leader: SocketAddr) -> bool {
 
 /// Returns what this server waits for, before it can join the cluster of this leader.
 fn wait_for_removal(
-    facts: &Facts<'_>,
+    facts: &StartFacts<'_>,
     leading: &Peer,
     view: &View,
     leader: SocketAddr,

@@ -5,7 +5,7 @@ use crate::server::cluster::marker::Marker;
 use crate::server::peers::{Peer, View};
 use crate::settings::Container;
 use crate::settings::args::StartArgs;
-use crate::volume::Recovery;
+use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
 use convene_consul::agent_command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -134,13 +134,13 @@ impl World {
         self.with_facts(decide)
     }
 
-    fn with_facts<T>(self, function: impl Fn(&Facts<'_>) -> T) -> T {
+    fn with_facts<T>(self, function: impl Fn(&StartFacts<'_>) -> T) -> T {
         let discovery = Discovery {
             peers: self.peers,
             failures: self.failures,
             ..Discovery::default()
         };
-        function(&Facts {
+        function(&StartFacts {
             pod_name: THIS,
             node_name: THIS,
             identity: Identity {
@@ -350,7 +350,7 @@ fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
     let keeps = |_: &mut Marker| ();
     let of_an_earlier_cluster = |state: &mut State| state.marker_id = Some("earlier".to_owned());
     let prepared = |state: &mut State| {
-        state.recovery = Some(Recovery {
+        state.recovery = Some(PendingRecovery {
             id: "next".to_owned(),
             unrecorded: false,
         })

@@ -3,7 +3,7 @@
 //! the lost servers had are lost with them.
 
 use super::join::is_this;
-use super::{Decision, Facts, Rule, wait};
+use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::server::peers::{Discovery, Peer, Status, View};
 use convene_consul::quorum::is_majority;
@@ -11,7 +11,7 @@ use convene_report::Reason;
 use std::net::SocketAddr;
 
 /// Starts to vote if that is allowed, and else waits for a leader.
-pub(super) fn vote(facts: &Facts<'_>) -> Decision {
+pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
     let allowed = match facts.marker {
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
         MarkerStatus::Unused => check_by_answers(facts),
@@ -53,7 +53,7 @@ pub fn servers_with_data<'a>(
 ///    do not vote: the only server with data may not know the newest voters.
 ///
 /// A server of another StatefulSet is in another marker, so this one never says that of it.
-fn check_by_marker(facts: &Facts<'_>, marker: &Marker) -> Result<(), String> {
+fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
     let found = servers_with_data(marker, facts.discovery);
     let [(with_data, view)] = found[..] else {
         let names: Vec<&str> = found.iter().map(|(peer, _)| peer.name.as_str()).collect();
@@ -87,7 +87,11 @@ fn check_by_marker(facts: &Facts<'_>, marker: &Marker) -> Result<(), String> {
 }
 
 /// Fails if another voter may have data.
-fn check_other_voter(facts: &Facts<'_>, marker: &Marker, voter: &SocketAddr) -> Result<(), String> {
+fn check_other_voter(
+    facts: &StartFacts<'_>,
+    marker: &Marker,
+    voter: &SocketAddr,
+) -> Result<(), String> {
     let Some(peer) = facts
         .discovery
         .peers
@@ -131,7 +135,7 @@ fn check_loss(marker: &Marker, server: &str) -> Result<(), String> {
 /// 2. This server is one of the voters, and every other voter answers.
 /// 3. Some voters have data, but too few to elect a leader.
 /// 4. Their logs end alike. Otherwise the empty servers could elect the older one.
-fn check_by_answers(facts: &Facts<'_>) -> Result<(), String> {
+fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
     let views = || facts.discovery.in_cluster().map(|(_, view)| view);
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
         return Err("no server has data".to_owned());

@@ -2,12 +2,12 @@
 
 use super::rules::WhyStay;
 use crate::server::gossip;
-use crate::server::stop::leadership::{Successor, transfer};
-use crate::server::stop::preconditions::OtherVoters;
+use crate::server::stop::leadership::{NextLeader, transfer};
+use crate::server::stop::other_voters::OtherVoters;
 use crate::server::stop::{POLL_INTERVAL, STOP_RESERVE, Shutdown};
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::rpc::Connection;
-use convene_consul::{Access, Error};
+use convene_consul::{AgentClient, Error};
 use convene_report::{Failure, Reason, chain};
 use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
@@ -23,7 +23,7 @@ pub(super) const REMOVED_AFTER: Duration = Duration::from_secs(6);
 
 /// Whether a server has left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::server::stop) enum Left {
+pub(in crate::server::stop) enum HasLeft {
     /// It has left, and its own log says so.
     Yes,
     /// It still votes, and may have the latest data.
@@ -36,7 +36,7 @@ pub(in crate::server::stop) enum Left {
 }
 
 /// What the Raft configurations say about a server that has asked to leave.
-enum Membership {
+enum RemovalStatus {
     /// Its own agent or the other servers still list it.
     Listed,
     /// Its own agent lists no other server. Nobody can remove the last server of a cluster. But
@@ -76,16 +76,16 @@ impl Shutdown<'_> {
             left = self.wait_until_removed(others, begun, until) => left,
         };
         match self.left {
-            Left::Yes => {
+            HasLeft::Yes => {
                 self.step("leave", "left the cluster", begun);
                 Ok(Reason::Left)
             }
-            Left::No => Ok(self.stay(WhyStay::Last).await),
-            Left::Unknown => Err(Failure::new(
+            HasLeft::No => Ok(self.stay(WhyStay::Last).await),
+            HasLeft::Unknown => Err(Failure::new(
                 Reason::NotLeft,
                 "this server did not leave the cluster in time: the other servers still list it",
             )),
-            Left::BrokenOff => Err(Failure::new(
+            HasLeft::BrokenOff => Err(Failure::new(
                 Reason::NotLeft,
                 "the leave broke off: the agent has exited, and the other servers still list it",
             )),
@@ -135,28 +135,30 @@ impl Shutdown<'_> {
         others: &OtherVoters,
         begun: Instant,
         until: Instant,
-    ) -> Left {
+    ) -> HasLeft {
         let Ok(described) = timeout_at(until, self.agent.describe()).await else {
-            return Left::Unknown;
+            return HasLeft::Unknown;
         };
         let mut by_force = ByForce::Possible(described.ok().map(|agent| agent.config.node_id));
-        let mut left = Left::Unknown;
+        let mut left = HasLeft::Unknown;
         while Instant::now() < until {
             match timeout_at(until, self.check_removal(others, begun, &mut by_force)).await {
-                Ok(Membership::Gone) => return Left::Yes,
-                Ok(Membership::Alone) => return Left::No,
-                Ok(Membership::BrokenOff) if left == Left::Unknown => return Left::BrokenOff,
-                Ok(Membership::Removed) => left = Left::Yes,
-                Ok(Membership::Listed) => left = Left::Unknown,
-                Ok(Membership::Last) => left = Left::No,
-                Ok(Membership::Unknown) => {}
-                Ok(Membership::AgentExited | Membership::BrokenOff) | Err(_) => break,
+                Ok(RemovalStatus::Gone) => return HasLeft::Yes,
+                Ok(RemovalStatus::Alone) => return HasLeft::No,
+                Ok(RemovalStatus::BrokenOff) if left == HasLeft::Unknown => {
+                    return HasLeft::BrokenOff;
+                }
+                Ok(RemovalStatus::Removed) => left = HasLeft::Yes,
+                Ok(RemovalStatus::Listed) => left = HasLeft::Unknown,
+                Ok(RemovalStatus::Last) => left = HasLeft::No,
+                Ok(RemovalStatus::Unknown) => {}
+                Ok(RemovalStatus::AgentExited | RemovalStatus::BrokenOff) | Err(_) => break,
             }
             // A leader that began to stop later may have chosen this server. But a leader cannot
             // remove itself.
             let _ = timeout_at(
                 until,
-                transfer(None, &self.agent, &self.own, Successor::Lowest),
+                transfer(None, &self.agent, &self.own, NextLeader::Lowest),
             )
             .await;
             sleep_until(until.min(Instant::now() + POLL_INTERVAL / 2)).await;
@@ -171,7 +173,7 @@ impl Shutdown<'_> {
         others: &OtherVoters,
         begun: Instant,
         by_force: &mut ByForce,
-    ) -> Membership {
+    ) -> RemovalStatus {
         let answers = raft_peers_of(&self.agent, &others.know_leader).await;
         let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
         // Gossip can lose the message that this server leaves. If it was one of two voters, the
@@ -189,22 +191,22 @@ impl Shutdown<'_> {
                 // If gossip does not tell: the leader removes by itself only a server that has left.
                 let knows = self.has_left_gossip(others).await;
                 if knows.unwrap_or(!matches!(by_force, ByForce::Done)) {
-                    Membership::Gone
+                    RemovalStatus::Gone
                 } else {
-                    Membership::Removed
+                    RemovalStatus::Removed
                 }
             }
             Ok(peers) if self.is_last_in(&peers) => {
                 if answers.is_empty() {
-                    Membership::Alone
+                    RemovalStatus::Alone
                 } else {
-                    Membership::Last
+                    RemovalStatus::Last
                 }
             }
-            Ok(_) => Membership::Listed,
-            Err(error) if !error.is_refused() => Membership::Unknown,
-            Err(_) if is_removed || answers.is_empty() => Membership::AgentExited,
-            Err(_) => Membership::BrokenOff,
+            Ok(_) => RemovalStatus::Listed,
+            Err(error) if !error.is_refused() => RemovalStatus::Unknown,
+            Err(_) if is_removed || answers.is_empty() => RemovalStatus::AgentExited,
+            Err(_) => RemovalStatus::BrokenOff,
         }
     }
 
@@ -233,7 +235,7 @@ impl Shutdown<'_> {
 
 /// Returns the Raft peers of each of these servers that answers.
 pub(super) async fn raft_peers_of(
-    agent: &Access,
+    agent: &AgentClient,
     servers: &BTreeSet<SocketAddr>,
 ) -> Vec<Vec<SocketAddr>> {
     let answers = servers.iter().map(async |address| {
@@ -244,7 +246,7 @@ pub(super) async fn raft_peers_of(
 }
 
 /// Makes the leader remove a server's Raft peer. Every server passes this on to the leader.
-async fn remove_from(agent: &Access, others: &BTreeSet<SocketAddr>, id: &str) {
+async fn remove_from(agent: &AgentClient, others: &BTreeSet<SocketAddr>, id: &str) {
     for other in others {
         let removed = async {
             let mut server = Connection::connect(agent, *other).await?;

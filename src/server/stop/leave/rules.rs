@@ -28,8 +28,8 @@
 //! number, which a scale-down keeps. If that fails, it leaves last.
 
 use super::removal::REMOVED_AFTER;
-use crate::server::stop::leadership::Successor;
-use crate::server::stop::preconditions::OtherVoters;
+use crate::server::stop::leadership::NextLeader;
+use crate::server::stop::other_voters::OtherVoters;
 pub use crate::server::stop::steps::Lock;
 use crate::server::stop::{LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE};
 use convene_consul::quorum::is_majority;
@@ -43,19 +43,19 @@ const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// at once.
 const STOP_SKEW: Duration = Duration::from_secs(3);
 /// How long a server watches the voters elsewhere before it leaves for them.
-const WATCH_SUCCESSORS: Duration = Duration::from_secs(1);
+const WATCH_ELSEWHERE: Duration = Duration::from_secs(1);
 /// With fewer voters, a restart costs the quorum, so even the lowest number leaves.
 const VOTERS_FOR_RESTART: usize = 3;
 
 /// What is known of a leave from its beginning.
 #[derive(Debug, Clone, Default)]
-pub struct Setting {
+pub struct LeaveRequest {
     pub grace_period: Duration,
     pub is_in_pod: bool,
     /// Whether the server may return, and nobody has ordered it to leave.
     pub may_stay: bool,
     /// The voters elsewhere for which this server leaves, since its whole StatefulSet stops.
-    pub successors: BTreeSet<SocketAddr>,
+    pub elsewhere: BTreeSet<SocketAddr>,
 }
 
 /// What one look at the cluster has shown.
@@ -63,7 +63,7 @@ pub struct Setting {
 pub struct Seen {
     pub others: OtherVoters,
     pub leader: Leader,
-    pub company: Company,
+    pub other_peers: OtherPeers,
     pub siblings: Siblings,
     pub leaving: Leaving,
     /// Whether the servers are being uninstalled, so that no wait for the others can succeed.
@@ -81,13 +81,13 @@ pub enum Leader {
 
 /// Whether this server's agent still lists other Raft peers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Company {
+pub enum OtherPeers {
     #[default]
-    Others,
+    Listed,
     /// All others have left. Some still run, and must learn that from this server.
-    Last,
+    LeftButRun,
     /// All others have left and stopped.
-    Alone,
+    LeftAndStopped,
 }
 
 /// Whether the other servers of this StatefulSet stop too.
@@ -118,8 +118,8 @@ pub enum Leaving {
 
 /// The situation of a server that is meant to leave. All times count from the beginning of its stop.
 #[derive(Debug, Clone, Default)]
-pub struct Facts {
-    pub setting: Setting,
+pub struct LeaveFacts {
+    pub request: LeaveRequest,
     pub seen: Seen,
     now: Duration,
     /// Whether the lowest number was silent at any look. It may have returned since.
@@ -139,10 +139,10 @@ pub struct Facts {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum LeaveStep {
     Wait,
     /// Transfer leadership to such a server, if there is one.
-    OfferLeadership(Successor),
+    OfferLeadership(NextLeader),
     TakeLock,
     /// Wait as the leader, so that others can leave.
     LetOthersLeave,
@@ -168,13 +168,13 @@ pub enum WhyStay {
     LeaderStops,
     LowestStops,
     AllStop,
-    SuccessorsStop,
+    VotersElsewhereStop,
 }
 
-impl Facts {
-    pub fn new(setting: Setting, now: Duration) -> Self {
+impl LeaveFacts {
+    pub fn new(request: LeaveRequest, now: Duration) -> Self {
         Self {
-            setting,
+            request,
             now,
             last_leader: now,
             ..Self::default()
@@ -196,19 +196,19 @@ impl Facts {
         self.seen = seen;
     }
 
-    /// [`Step::OfferLeadership`] was done. If another server has taken over, this one may lead again
+    /// [`LeaveStep::OfferLeadership`] was done. If another server has taken over, this one may lead again
     /// before its next look.
     pub fn note_offer(&mut self, is_accepted: bool) {
         self.has_offered = true;
         self.has_followed |= is_accepted;
     }
 
-    /// [`Step::TakeLock`] was done.
+    /// [`LeaveStep::TakeLock`] was done.
     pub fn note_lock(&mut self, lock: Lock, now: Duration) {
         self.lock = Some((lock, now));
     }
 
-    /// [`Step::LetOthersLeave`] was done.
+    /// [`LeaveStep::LetOthersLeave`] was done.
     pub fn note_others_first(&mut self) {
         self.others_first.get_or_insert(self.now);
     }
@@ -224,7 +224,7 @@ impl Facts {
 
     /// Whether no more than `reserve` is left of the grace period.
     fn has_only(&self, reserve: Duration) -> bool {
-        self.now + reserve >= self.setting.grace_period
+        self.now + reserve >= self.request.grace_period
     }
 
     /// Whether the server must leave now, if it is to leave at all.
@@ -245,37 +245,39 @@ impl Facts {
 
     /// Applications use a Service, which still sends them to this Pod for a moment.
     fn still_serves(&self) -> bool {
-        self.setting.is_in_pod && self.now < SERVICE_DELAY && !self.is_late()
+        self.request.is_in_pod && self.now < SERVICE_DELAY && !self.is_late()
     }
 }
 
 /// Returns what a server that is meant to leave does next.
-pub fn next_step(facts: &Facts) -> Step {
-    let Facts { setting, seen, .. } = facts;
-    match seen.company {
-        Company::Last if may_let_others_leave(facts) => return Step::LetOthersLeave,
-        Company::Last | Company::Alone => return Step::Stay(WhyStay::Last),
-        Company::Others => {}
+pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
+    let LeaveFacts { request, seen, .. } = facts;
+    match seen.other_peers {
+        OtherPeers::LeftButRun if may_let_others_leave(facts) => return LeaveStep::LetOthersLeave,
+        OtherPeers::LeftButRun | OtherPeers::LeftAndStopped => {
+            return LeaveStep::Stay(WhyStay::Last);
+        }
+        OtherPeers::Listed => {}
     }
     if let Some(step) = by_lowest_number(facts) {
         return step;
     }
     if facts.must_offer() {
-        return Step::OfferLeadership(Successor::Lower);
+        return LeaveStep::OfferLeadership(NextLeader::Lower);
     }
     if facts.still_serves() {
-        return Step::Wait;
+        return LeaveStep::Wait;
     }
     let Some((lock, locked_at)) = facts.lock else {
-        if setting.may_stay && seen.siblings == Siblings::AllStop {
-            return Step::Stay(WhyStay::AllStop);
+        if request.may_stay && seen.siblings == Siblings::AllStop {
+            return LeaveStep::Stay(WhyStay::AllStop);
         }
-        return Step::TakeLock;
+        return LeaveStep::TakeLock;
     };
-    if setting.may_stay && lock == Lock::HeldByAnother {
-        return Step::Restart(WhyRestart::LockHeld);
+    if request.may_stay && lock == Lock::HeldByAnother {
+        return LeaveStep::Restart(WhyRestart::LockHeld);
     }
-    if let Some(step) = by_successors(facts, locked_at) {
+    if let Some(step) = by_voters_elsewhere(facts, locked_at) {
         return step;
     }
     let leaves_last = seen.leader == Leader::This
@@ -284,32 +286,32 @@ pub fn next_step(facts: &Facts) -> Step {
         && !do_all_stay(facts);
     match by_quorum(facts) {
         // Servers that leave are out of reach for a moment before they are removed.
-        _ if leaves_last && facts.others_first.is_some() => Step::LetOthersLeave,
+        _ if leaves_last && facts.others_first.is_some() => LeaveStep::LetOthersLeave,
         Some(step) => step,
-        None if leaves_last => Step::LetOthersLeave,
-        None => Step::Leave,
+        None if leaves_last => LeaveStep::LetOthersLeave,
+        None => LeaveStep::Leave,
     }
 }
 
 /// Tells a stop of all servers from a scale-down, without the StatefulSet.
-fn by_lowest_number(facts: &Facts) -> Option<Step> {
+fn by_lowest_number(facts: &LeaveFacts) -> Option<LeaveStep> {
     let seen = &facts.seen;
-    if !facts.setting.may_stay || seen.others.voters.len() < VOTERS_FOR_RESTART {
+    if !facts.request.may_stay || seen.others.voters.len() < VOTERS_FOR_RESTART {
         return None;
     }
     match seen.siblings {
         Siblings::LowestIsThis => Some(as_lowest_number(facts)),
-        _ if facts.lowest_was_silent && facts.still_serves() => Some(Step::Wait),
-        _ if facts.lowest_was_silent => Some(Step::Stay(WhyStay::LowestStops)),
+        _ if facts.lowest_was_silent && facts.still_serves() => Some(LeaveStep::Wait),
+        _ if facts.lowest_was_silent => Some(LeaveStep::Stay(WhyStay::LowestStops)),
         Siblings::LowestAnswers if may_lowest_still_stop(facts) && !facts.must_offer() => {
-            Some(Step::Wait)
+            Some(LeaveStep::Wait)
         }
         _ => None,
     }
 }
 
 /// Whether the lowest number may still run although it stops together with this server.
-fn may_lowest_still_stop(facts: &Facts) -> bool {
+fn may_lowest_still_stop(facts: &LeaveFacts) -> bool {
     let may_serve =
         facts.now < SERVICE_DELAY + STOP_SKEW && !facts.has_only(REMOVED_AFTER + STOP_RESERVE);
     let may_have_waited = facts
@@ -318,24 +320,24 @@ fn may_lowest_still_stop(facts: &Facts) -> bool {
     may_serve || may_have_waited && facts.may_wait()
 }
 
-fn as_lowest_number(facts: &Facts) -> Step {
+fn as_lowest_number(facts: &LeaveFacts) -> LeaveStep {
     let seen = &facts.seen;
     // Servers that have begun to leave need this one's vote for that.
     if seen.leaving == Leaving::Somebody && !facts.is_late() {
-        return Step::Wait;
+        return LeaveStep::Wait;
     }
     // Only a server that stops gives leadership away. Without two servers, the quorum may be gone.
     let voters = seen.others.voters.len();
     let keeps_leadership =
         seen.leader == Leader::This && facts.has_followed && !is_majority(voters - 2, voters);
     if facts.must_offer() && !facts.has_followed {
-        Step::OfferLeadership(Successor::Restarted)
+        LeaveStep::OfferLeadership(NextLeader::RestartsLast)
     } else if facts.still_serves() {
-        Step::Wait
+        LeaveStep::Wait
     } else if keeps_leadership {
-        Step::Stay(WhyStay::LeaderStops)
+        LeaveStep::Stay(WhyStay::LeaderStops)
     } else {
-        Step::Restart(WhyRestart::Lowest)
+        LeaveStep::Restart(WhyRestart::Lowest)
     }
 }
 
@@ -343,43 +345,43 @@ fn as_lowest_number(facts: &Facts) -> Step {
 /// their return. So this server watches the voters elsewhere for a moment. If two StatefulSets
 /// watch each other, the one with the lowest address decides first, and the others stay when they
 /// see that a server has left.
-fn by_successors(facts: &Facts, begun: Duration) -> Option<Step> {
-    let (others, successors) = (&facts.seen.others, &facts.setting.successors);
-    if successors.is_empty() {
+fn by_voters_elsewhere(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> {
+    let (others, elsewhere) = (&facts.seen.others, &facts.request.elsewhere);
+    if elsewhere.is_empty() {
         return None;
     }
-    let is_first = others.voters.first() < successors.first();
-    let watch = WATCH_SUCCESSORS * if is_first { 1 } else { 2 };
-    let go_on = others.go_on(successors);
+    let is_first = others.voters.first() < elsewhere.first();
+    let watch = WATCH_ELSEWHERE * if is_first { 1 } else { 2 };
+    let go_on = others.go_on(elsewhere);
     if go_on && facts.since(begun) >= watch {
         return None;
     }
-    let have_left = !successors.is_subset(&others.voters);
+    let have_left = !elsewhere.is_subset(&others.voters);
     if have_left || facts.is_late() || facts.since(begun) >= LEADERLESS_TIMEOUT {
-        return Some(Step::Stay(WhyStay::SuccessorsStop));
+        return Some(LeaveStep::Stay(WhyStay::VotersElsewhereStop));
     }
-    Some(Step::Wait)
+    Some(LeaveStep::Wait)
 }
 
 /// Waits until the other voters keep a quorum after this server has left, and until servers that
 /// have just joined vote too.
-fn by_quorum(facts: &Facts) -> Option<Step> {
+fn by_quorum(facts: &LeaveFacts) -> Option<LeaveStep> {
     let others = &facts.seen.others;
     let keeps_quorum = others.keep_quorum_after_leave();
     if facts.may_wait() && (!keeps_quorum || others.joining) {
-        return Some(Step::Wait);
+        return Some(LeaveStep::Wait);
     }
-    (!keeps_quorum).then_some(Step::GiveUp)
+    (!keeps_quorum).then_some(LeaveStep::GiveUp)
 }
 
 /// Whether a server that stops at the same time may still need this one to remove it.
-fn may_let_others_leave(facts: &Facts) -> bool {
+fn may_let_others_leave(facts: &LeaveFacts) -> bool {
     let waited = facts.since(facts.others_first.unwrap_or(facts.now));
     waited < STOP_SKEW + REMOVED_AFTER && !facts.has_only(REMOVED_AFTER + STOP_RESERVE)
 }
 
 /// Whether each server that stops at the same time would have begun to leave by now, and none has.
-fn do_all_stay(facts: &Facts) -> bool {
+fn do_all_stay(facts: &LeaveFacts) -> bool {
     let has_waited = facts
         .others_first
         .is_some_and(|begun| facts.since(begun) >= STOP_SKEW);

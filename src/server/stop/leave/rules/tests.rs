@@ -1,5 +1,7 @@
+use super::LeaveStep::{
+    GiveUp, Leave, LetOthersLeave, OfferLeadership, Restart, Stay, TakeLock, Wait,
+};
 use super::Siblings::{AllStop, LowestAnswers, LowestIsSilent, LowestIsThis};
-use super::Step::{GiveUp, Leave, LetOthersLeave, OfferLeadership, Restart, Stay, TakeLock, Wait};
 use super::*;
 
 /// Changes what a server sees.
@@ -24,19 +26,19 @@ fn healthy() -> Seen {
     }
 }
 
-fn in_pod() -> Setting {
-    Setting {
+fn in_pod() -> LeaveRequest {
+    LeaveRequest {
         grace_period: Duration::from_secs(30),
         is_in_pod: true,
         may_stay: true,
-        successors: BTreeSet::new(),
+        elsewhere: BTreeSet::new(),
     }
 }
 
 /// Looks once a second, and does the steps. Each change counts from its second on. Returns the last
 /// step and its second.
-fn end(setting: Setting, lock: Lock, changes: &[(u64, Change)]) -> (Step, u64) {
-    let (mut facts, mut seen) = (Facts::new(setting, Duration::ZERO), healthy());
+fn end(request: LeaveRequest, lock: Lock, changes: &[(u64, Change)]) -> (LeaveStep, u64) {
+    let (mut facts, mut seen) = (LeaveFacts::new(request, Duration::ZERO), healthy());
     for second in 0..60 {
         let now = Duration::from_secs(second);
         for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
@@ -57,9 +59,13 @@ fn end(setting: Setting, lock: Lock, changes: &[(u64, Change)]) -> (Step, u64) {
 }
 
 #[track_caller]
-fn assert_ends(setting: &Setting, lock: Lock, cases: &[(&str, &[(u64, Change)], Step, u64)]) {
+fn assert_ends(
+    request: &LeaveRequest,
+    lock: Lock,
+    cases: &[(&str, &[(u64, Change)], LeaveStep, u64)],
+) {
     for (case, changes, step, second) in cases {
-        let found = end(setting.clone(), lock, changes);
+        let found = end(request.clone(), lock, changes);
         assert_eq!(found, (*step, *second), "{case}");
     }
 }
@@ -151,7 +157,7 @@ fn without_the_stateful_set_the_lowest_number_shows_whether_all_stop() {
 
 #[test]
 fn a_short_grace_period_leaves_time_for_the_leave() {
-    let short = Setting {
+    let short = LeaveRequest {
         grace_period: Duration::from_secs(15),
         ..in_pod()
     };
@@ -163,7 +169,7 @@ fn a_short_grace_period_leaves_time_for_the_leave() {
 
 #[test]
 fn a_server_that_must_leave_ignores_who_else_stops() {
-    let must_leave = Setting {
+    let must_leave = LeaveRequest {
         may_stay: false,
         ..in_pod()
     };
@@ -177,8 +183,8 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
 #[test]
 fn a_leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
-    let last: Change = |seen| seen.company = Company::Last;
-    let alone: Change = |seen| seen.company = Company::Alone;
+    let last: Change = |seen| seen.other_peers = OtherPeers::LeftButRun;
+    let alone: Change = |seen| seen.other_peers = OtherPeers::LeftAndStopped;
     let follows: Change = |seen| seen.leader = Leader::Another;
     let cases: &[(_, &[_], _, _)] = &[
         (
@@ -202,12 +208,12 @@ fn a_leader_without_the_lock_leaves_last() {
 
 #[test]
 fn leadership_is_offered_once_each_time_that_it_comes() {
-    let mut facts = Facts::new(in_pod(), Duration::ZERO);
+    let mut facts = LeaveFacts::new(in_pod(), Duration::ZERO);
     for (leader, expected) in [
-        (Leader::This, OfferLeadership(Successor::Lower)),
+        (Leader::This, OfferLeadership(NextLeader::Lower)),
         (Leader::This, Wait),
         (Leader::Another, Wait),
-        (Leader::This, OfferLeadership(Successor::Lower)),
+        (Leader::This, OfferLeadership(NextLeader::Lower)),
     ] {
         facts.note(
             Seen {
@@ -225,12 +231,12 @@ fn leadership_is_offered_once_each_time_that_it_comes() {
 
 #[test]
 fn a_server_leaves_for_voters_elsewhere_only_if_they_go_on() {
-    let replaced = Setting {
+    let replaced = LeaveRequest {
         may_stay: false,
-        successors: at(&[0, 1]),
+        elsewhere: at(&[0, 1]),
         ..in_pod()
     };
-    let stays = Stay(WhyStay::SuccessorsStop);
+    let stays = Stay(WhyStay::VotersElsewhereStop);
     let cases: &[(_, &[_], _, _)] = &[
         ("they go on", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTE)], stays, 3),

@@ -1,13 +1,13 @@
 //! Looks at the cluster for the rules of a leave. Nothing here writes.
 
 use super::removal::raft_peers_of;
-use super::rules::{Company, Leader, Leaving, Seen, Setting, Siblings};
+use super::rules::{Leader, LeaveRequest, Leaving, OtherPeers, Seen, Siblings};
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::stop::Shutdown;
-use crate::server::stop::preconditions::other_voters;
+use crate::server::stop::other_voters::other_voters;
 use convene_consul::rpc::{Connection, connect};
-use convene_consul::{Access, Error, Member};
+use convene_consul::{AgentClient, Error, Member};
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::{Ordinal, pod_names};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -18,11 +18,11 @@ use std::net::{IpAddr, SocketAddr};
 pub(super) struct Observer {
     /// The other Raft peers at the beginning.
     others: BTreeSet<SocketAddr>,
-    sign: Sign,
+    sign: AllStopSign,
 }
 
 /// What shows whether all servers stop.
-enum Sign {
+enum AllStopSign {
     /// Nothing does, or it does not matter.
     None,
     /// The Pods of the StatefulSet's other servers.
@@ -33,23 +33,27 @@ enum Sign {
 
 impl Observer {
     /// `peers` are this server's Raft peers.
-    pub(super) async fn new(stop: &Shutdown<'_>, setting: &Setting, peers: &[SocketAddr]) -> Self {
+    pub(super) async fn new(
+        stop: &Shutdown<'_>,
+        request: &LeaveRequest,
+        peers: &[SocketAddr],
+    ) -> Self {
         let others = peers.iter().filter(|peer| !stop.own.contains(peer));
         Self {
             others: others.copied().collect(),
-            sign: if setting.may_stay {
+            sign: if request.may_stay {
                 find_sign(stop, peers).await
             } else {
-                Sign::None
+                AllStopSign::None
             },
         }
     }
 
     pub(super) async fn look(&self, stop: &Shutdown<'_>) -> Seen {
-        let (others, leader, company, siblings, wan, is_uninstalled) = tokio::join!(
+        let (others, leader, other_peers, siblings, wan, is_uninstalled) = tokio::join!(
             other_voters(&stop.agent, &stop.own),
             stop.agent.leader(),
-            self.company(stop),
+            self.other_peers(stop),
             self.siblings(stop),
             stop.agent.wan_members(),
             stop.is_uninstalled(),
@@ -62,51 +66,54 @@ impl Observer {
             },
             leaving: leaving(&others.know_leader, &wan.unwrap_or_default()),
             others,
-            company,
+            other_peers,
             siblings,
             is_uninstalled,
         }
     }
 
-    async fn company(&self, stop: &Shutdown<'_>) -> Company {
+    async fn other_peers(&self, stop: &Shutdown<'_>) -> OtherPeers {
         let peers = stop.agent.raft_peers().await;
         if !peers.is_ok_and(|peers| stop.is_last_in(&peers)) {
-            Company::Others
+            OtherPeers::Listed
         } else if raft_peers_of(&stop.agent, &self.others).await.is_empty() {
-            Company::Alone
+            OtherPeers::LeftAndStopped
         } else {
-            Company::Last
+            OtherPeers::LeftButRun
         }
     }
 
     async fn siblings(&self, stop: &Shutdown<'_>) -> Siblings {
         match &self.sign {
-            Sign::Pods(names) if do_all_stop(stop.context, names).await => Siblings::AllStop,
-            Sign::Pods(_) | Sign::None => Siblings::MayRun,
-            Sign::Lowest(lowest) if stop.own.contains(lowest) => Siblings::LowestIsThis,
-            Sign::Lowest(lowest) if runs(&stop.agent, *lowest).await => Siblings::LowestAnswers,
-            Sign::Lowest(_) => Siblings::LowestIsSilent,
+            AllStopSign::Pods(names) if do_all_stop(stop.context, names).await => Siblings::AllStop,
+            AllStopSign::Pods(_) | AllStopSign::None => Siblings::MayRun,
+            AllStopSign::Lowest(lowest) if stop.own.contains(lowest) => Siblings::LowestIsThis,
+            AllStopSign::Lowest(lowest) if runs(&stop.agent, *lowest).await => {
+                Siblings::LowestAnswers
+            }
+            AllStopSign::Lowest(_) => Siblings::LowestIsSilent,
         }
     }
 }
 
-async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> Sign {
+async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> AllStopSign {
     let Context { config, kube, .. } = stop.context;
     let Some(ordinal) = &config.ordinal else {
-        return Sign::None;
+        return AllStopSign::None;
     };
     if let Some(kube) = kube {
         match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
             Ok(Some(found)) => {
                 let mut names = pod_names(&ordinal.stateful_set, &found);
                 names.retain(|name| *name != config.pod_name);
-                return Sign::Pods(names);
+                return AllStopSign::Pods(names);
             }
             Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
-            Ok(None) | Err(_) => return Sign::None,
+            Ok(None) | Err(_) => return AllStopSign::None,
         }
     }
-    lowest(&ordinal.stateful_set, peers, &names(stop).await).map_or(Sign::None, Sign::Lowest)
+    lowest(&ordinal.stateful_set, peers, &names(stop).await)
+        .map_or(AllStopSign::None, AllStopSign::Lowest)
 }
 
 /// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
@@ -148,7 +155,7 @@ fn lowest(
 }
 
 /// Whether an agent runs at this server port. One that is only slow still accepts connections.
-async fn runs(agent: &Access, server: SocketAddr) -> bool {
+async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
     let answer = async { Connection::connect(agent, server).await?.leader().await };
     connect(server).await.is_ok() && matches!(answer.await, Ok(_) | Err(Error::Timeout { .. }))
 }

@@ -4,7 +4,7 @@
 
 use convene_consul::quorum::is_majority;
 use convene_consul::rpc::Connection;
-use convene_consul::{Access, voters};
+use convene_consul::{AgentClient, voters};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,7 +29,7 @@ pub struct OtherVoters {
 
 /// Asks this server's agent for the Raft configuration. Asks each other voter whether it sees a
 /// leader.
-pub async fn other_voters(agent: &Access, own: &BTreeSet<SocketAddr>) -> OtherVoters {
+pub async fn other_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> OtherVoters {
     let (peers, configuration) = tokio::join!(agent.raft_peers(), agent.stale_raft_configuration());
     let peers = peers.unwrap_or_default();
     let voters: BTreeSet<SocketAddr> = voters(configuration, &peers).into_iter().collect();
@@ -48,7 +48,7 @@ pub async fn other_voters(agent: &Access, own: &BTreeSet<SocketAddr>) -> OtherVo
     }
 }
 
-async fn sees_leader(agent: &Access, server: SocketAddr) -> bool {
+async fn sees_leader(agent: &AgentClient, server: SocketAddr) -> bool {
     let leader = async { Connection::connect(agent, server).await?.leader().await };
     matches!(timeout(TIMEOUT, leader).await, Ok(Ok(Some(_))))
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Restart {
+pub(super) enum RestartCause {
     /// This server's own Service has this new address. Only a new start can advertise it.
     AddressChanged(IpAddr),
     /// A client has joined servers that see a leader, but sees none itself.
@@ -20,7 +20,7 @@ pub(super) enum Restart {
     ExpectChanged { old: u32, new: u32 },
 }
 
-impl Restart {
+impl RestartCause {
     pub(super) fn reason(self) -> Reason {
         match self {
             Self::AddressChanged(_) => Reason::AddressChanged,
@@ -33,7 +33,7 @@ impl Restart {
     }
 }
 
-impl fmt::Display for Restart {
+impl fmt::Display for RestartCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddressChanged(ip) => write!(

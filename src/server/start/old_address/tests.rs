@@ -8,7 +8,7 @@ const SERVICE: u8 = 2;
 const OLD: u8 = 3;
 const OLDER: u8 = 4;
 
-/// A [`Step`] that can be compared.
+/// A [`GossipStep`] that can be compared.
 #[derive(Debug, PartialEq)]
 enum Expected {
     Done,
@@ -51,17 +51,17 @@ fn another(host: u8, state: State) -> Member {
 }
 
 fn step(node_id: Option<&str>, members: &[Member]) -> Expected {
-    let this = ThisServer {
+    let this = MovedServer {
         name: "consul-0",
         node_id,
         addresses: &[POD, SERVICE].map(|host| gossip(host).ip()).into(),
         gossip: gossip(POD),
     };
     match decide(&this, &members.iter().collect::<Vec<_>>()) {
-        Step::Done => Done,
-        Step::Wait(_) => Wait,
-        Step::Tell(addresses) => Expected::Tell(addresses.into_iter().collect()),
-        Step::GiveUp(_) => GiveUp,
+        GossipStep::Done => Done,
+        GossipStep::Wait(_) => Wait,
+        GossipStep::Tell(addresses) => Expected::Tell(addresses.into_iter().collect()),
+        GossipStep::GiveUp(_) => GiveUp,
     }
 }
 

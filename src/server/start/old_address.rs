@@ -15,7 +15,7 @@
 //!
 //! Whatever fails here, the agent starts.
 
-use super::found::Found;
+use super::observation::Observation;
 use crate::server::context::Context;
 use crate::server::gossip::{KEYRING, connect, encryption, exchange};
 use crate::server::peers::{Peer, Status};
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The server that starts.
-struct ThisServer<'a> {
+struct MovedServer<'a> {
     name: &'a str,
     /// `None` if the server starts empty. Then any member of its name is its predecessor.
     node_id: Option<&'a str>,
@@ -47,19 +47,19 @@ struct ThisServer<'a> {
 }
 
 #[derive(Debug)]
-enum Step {
+enum GossipStep {
     /// No server would refuse the new address.
     Done,
     /// The servers may suspect a member some seconds later.
-    Wait(Obstacle),
+    Wait(GossipObstacle),
     /// Say that the members at these addresses have left, unless one accepts a connection.
     Tell(BTreeSet<SocketAddr>),
-    GiveUp(Obstacle),
+    GiveUp(GossipObstacle),
 }
 
 /// Why the other servers may refuse the new address.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+enum GossipObstacle {
     #[error("convene cannot read the gossip keys in {KEYRING} or in the setting encrypt")]
     KeysUnreadable,
     #[error("no server has answered at its gossip port: {0}")]
@@ -79,34 +79,34 @@ enum Obstacle {
 
 /// What this start has found out and done so far.
 struct Attempt<'a> {
-    this: ThisServer<'a>,
+    this: MovedServer<'a>,
     /// The gossip ports of the servers that may answer.
     peers: Vec<SocketAddr>,
     /// The addresses that were said to have left.
     told: BTreeSet<SocketAddr>,
     /// What to report if the time ends now.
-    pending: Obstacle,
+    pending: GossipObstacle,
 }
 
 /// Makes the other servers accept the address `advertise` at once. `node_id` is that of the data
 /// with which the server starts. `own` has the addresses of its Pod and of its own Service.
 pub(super) async fn announce(
     context: &Context,
-    found: &Found,
+    observed: &Observation,
     node_id: Option<&str>,
     advertise: IpAddr,
     own: &BTreeSet<IpAddr>,
 ) {
-    let Found {
+    let Observation {
         volume, discovery, ..
-    } = found;
+    } = observed;
     if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
         return;
     }
     let serf_port = context.config.serf_port;
     let gossip = SocketAddr::new(advertise, serf_port);
     let mut attempt = Attempt {
-        this: ThisServer {
+        this: MovedServer {
             name: &context.config.node_name,
             node_id,
             addresses: own,
@@ -120,7 +120,7 @@ pub(super) async fn announce(
             .filter_map(|peer| peer.gossip_address(serf_port))
             .collect(),
         told: BTreeSet::new(),
-        pending: Obstacle::NotConfirmed,
+        pending: GossipObstacle::NotConfirmed,
     };
     match timeout(TIMEOUT, attempt.run(context))
         .await
@@ -135,7 +135,7 @@ pub(super) async fn announce(
             }
         }
         // Servers that do not run remember no address.
-        Err(Obstacle::NoAnswer(_)) if !discovery.peers.iter().any(Peer::runs) => {}
+        Err(GossipObstacle::NoAnswer(_)) if !discovery.peers.iter().any(Peer::runs) => {}
         Err(obstacle) => warn!(
             reason = %Reason::OldAddressKept,
             "the other servers may refuse this server's new address for a minute: {obstacle}"
@@ -143,7 +143,7 @@ pub(super) async fn announce(
     }
 }
 
-impl ThisServer<'_> {
+impl MovedServer<'_> {
     /// Whether this is the entry of an earlier agent of this name, at another address.
     fn is_old_entry(&self, member: &Member) -> bool {
         let is_here = member
@@ -171,10 +171,10 @@ impl ThisServer<'_> {
 }
 
 /// Decides by the members that all other servers list.
-fn decide(this: &ThisServer, members: &[&Member]) -> Step {
+fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
     // The news name no node ID and no address, and reach all servers.
     if members.iter().any(|member| this.is_namesake(member)) {
-        return Step::GiveUp(Obstacle::OtherNodeId);
+        return GossipStep::GiveUp(GossipObstacle::OtherNodeId);
     }
     let (old, occupants): (Vec<&Member>, Vec<&Member>) = members
         .iter()
@@ -182,22 +182,22 @@ fn decide(this: &ThisServer, members: &[&Member]) -> Step {
         .partition(|member| member.name == this.name);
     let is_alive = |member: &&Member| member.state == State::Alive;
     if occupants.iter().any(is_alive) {
-        return Step::Wait(Obstacle::NewAddressTaken);
+        return GossipStep::Wait(GossipObstacle::NewAddressTaken);
     }
     if !occupants.is_empty() {
-        return Step::Tell([this.gossip].into());
+        return GossipStep::Tell([this.gossip].into());
     }
     if old.is_empty() {
-        return Step::Done;
+        return GossipStep::Done;
     }
     if old.iter().any(is_alive) {
-        return Step::Wait(Obstacle::MayStillRun);
+        return GossipStep::Wait(GossipObstacle::MayStillRun);
     }
     let mut dead = old.iter().filter(|member| member.state == State::Dead);
     if dead.any(|dead| shares_address(dead, members)) {
-        return Step::GiveUp(Obstacle::OldAddressTaken);
+        return GossipStep::GiveUp(GossipObstacle::OldAddressTaken);
     }
-    Step::Tell(old.iter().filter_map(|member| member.address()).collect())
+    GossipStep::Tell(old.iter().filter_map(|member| member.address()).collect())
 }
 
 /// Whether another member is listed at this one's address. Even a member that has failed may be a
@@ -212,23 +212,23 @@ impl Attempt<'_> {
     /// Asks and tells the servers until none of them lists a member that must leave. An entry can
     /// change between the question and the news, so only the next question shows whether they
     /// counted.
-    async fn run(&mut self, context: &Context) -> Result<(), Obstacle> {
+    async fn run(&mut self, context: &Context) -> Result<(), GossipObstacle> {
         if self.peers.is_empty() {
             return Ok(());
         }
-        let encryption = encryption(context).ok_or(Obstacle::KeysUnreadable)?;
+        let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
         loop {
             let lists = self.ask(&encryption).await?;
             let members: Vec<&Member> = lists.iter().flat_map(|(_, members)| members).collect();
             match decide(&self.this, &members) {
-                Step::Done => return Ok(()),
-                Step::GiveUp(obstacle) => return Err(obstacle),
-                Step::Wait(obstacle) => self.pending = obstacle,
-                Step::Tell(addresses) if any_accepts(&addresses).await => {
-                    return Err(Obstacle::MayStillRun);
+                GossipStep::Done => return Ok(()),
+                GossipStep::GiveUp(obstacle) => return Err(obstacle),
+                GossipStep::Wait(obstacle) => self.pending = obstacle,
+                GossipStep::Tell(addresses) if any_accepts(&addresses).await => {
+                    return Err(GossipObstacle::MayStillRun);
                 }
-                Step::Tell(addresses) => {
-                    self.pending = Obstacle::NotConfirmed;
+                GossipStep::Tell(addresses) => {
+                    self.pending = GossipObstacle::NotConfirmed;
                     self.tell(&encryption, &lists, &addresses).await;
                     self.told.extend(addresses);
                 }
@@ -241,7 +241,7 @@ impl Attempt<'_> {
     async fn ask(
         &mut self,
         encryption: &Encryption,
-    ) -> Result<Vec<(SocketAddr, Vec<Member>)>, Obstacle> {
+    ) -> Result<Vec<(SocketAddr, Vec<Member>)>, GossipObstacle> {
         let asked = std::mem::take(&mut self.peers)
             .into_iter()
             .map(async |peer| (peer, exchange(peer, encryption, &[]).await));
@@ -256,7 +256,7 @@ impl Attempt<'_> {
             }
         }
         match failure {
-            Some(error) if lists.is_empty() => Err(Obstacle::NoAnswer(error)),
+            Some(error) if lists.is_empty() => Err(GossipObstacle::NoAnswer(error)),
             _ => Ok(lists),
         }
     }

@@ -48,7 +48,7 @@ pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
         return Ok(());
     }
     // Ask only now: `convene recover` runs without a leader, so a leader is a new one.
-    if let Ok(Some(leader)) = context.config.access.leader().await {
+    if let Ok(Some(leader)) = context.config.agent_client.leader().await {
         cancel(context, &format!("this server sees leader {leader}"))?;
     }
     Ok(())

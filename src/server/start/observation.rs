@@ -1,7 +1,7 @@
 //! What a starting server finds out before it decides: from its volume, from the cluster marker,
 //! and from the other servers. Nothing here writes.
 
-use super::decide::{Expect, Facts};
+use super::decide::{Expect, StartFacts};
 use crate::server::cluster::claims::{deleted_claim, lone_copy_beside};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
@@ -31,7 +31,7 @@ const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// All that a starting server knows at one moment.
-pub(super) struct Found {
+pub(super) struct Observation {
     /// This server's addresses, also the one at which Consul lists it.
     pub(super) own: BTreeSet<IpAddr>,
     pub(super) marker: MarkerStatus,
@@ -47,7 +47,7 @@ pub(super) struct Found {
 }
 
 /// What the volume and the Kubernetes API say about this server's data.
-pub(super) struct Stored {
+pub(super) struct VolumeAndMarker {
     pub(super) volume: Volume,
     pub(super) marker: MarkerStatus,
     damage: Option<String>,
@@ -57,14 +57,14 @@ pub(super) struct Stored {
 }
 
 /// Reads the volume, the cluster marker and the claims.
-pub(super) async fn read_stored(context: &Context) -> Result<Stored, Failure> {
+pub(super) async fn read_volume_and_marker(context: &Context) -> Result<VolumeAndMarker, Failure> {
     let volume = read_volume(&context.data)?;
     let (marker, copy_beside) = read_marker_and_claims(context, &volume).await;
     let damage = match context.data.state_file()? {
         StateFile::Damaged(error) => Some(error.to_string()),
         StateFile::Missing | StateFile::Read(_) => None,
     };
-    Ok(Stored {
+    Ok(VolumeAndMarker {
         volume,
         damage,
         marker,
@@ -90,13 +90,13 @@ async fn read_marker_and_claims(
 
 /// Asks the other servers, and returns all that [`super::decide`] needs. `own` has this server's
 /// addresses, and `begun` is the time at which it began to look for the others.
-pub(super) async fn find_out(
+pub(super) async fn observe(
     context: &Context,
-    stored: Stored,
+    stored: VolumeAndMarker,
     own: &BTreeSet<IpAddr>,
     begun: Instant,
-) -> Found {
-    let Stored {
+) -> Observation {
+    let VolumeAndMarker {
         mut volume,
         damage,
         marker,
@@ -116,7 +116,7 @@ pub(super) async fn find_out(
         add_node_names(context, &mut discovery).await;
     }
     volume.node_id = context.config.agent.node_id().or(volume.node_id);
-    Found {
+    Observation {
         own,
         marker,
         discovery,
@@ -258,11 +258,15 @@ async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discove
     true
 }
 
-impl Found {
+impl Observation {
     /// Returns what `decide` needs. `marker` is the result of [`Self::add_losses`].
-    pub(super) fn facts<'a>(&'a self, context: &'a Context, marker: &'a MarkerStatus) -> Facts<'a> {
+    pub(super) fn facts<'a>(
+        &'a self,
+        context: &'a Context,
+        marker: &'a MarkerStatus,
+    ) -> StartFacts<'a> {
         let config = &context.config;
-        Facts {
+        StartFacts {
             pod_name: &config.pod_name,
             node_name: &config.node_name,
             identity: config.identity(),

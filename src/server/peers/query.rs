@@ -53,13 +53,13 @@ pub struct View {
 }
 
 /// What a server has answered.
-pub(super) struct Answer {
+pub(super) struct PeerAnswer {
     pub(super) status: Status,
     /// The name that an empty server gives in its greeting.
     pub(super) node_name: Option<String>,
 }
 
-impl From<Status> for Answer {
+impl From<Status> for PeerAnswer {
     fn from(status: Status) -> Self {
         Self {
             status,
@@ -92,7 +92,7 @@ impl View {
     }
 }
 
-pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> Answer {
+pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> PeerAnswer {
     let address = SocketAddr::new(ip, config.server_port);
     match answer(config, address).await {
         Ok(status) => status.into(),
@@ -108,7 +108,7 @@ pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> Answer {
 }
 
 async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
-    let mut server = Connection::connect(&config.access, address).await?;
+    let mut server = Connection::connect(&config.agent_client, address).await?;
     let raft_peers: BTreeSet<SocketAddr> = server.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {
         return Ok(Status::Uninitialized);
@@ -119,11 +119,11 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
         !config.lacks_agents_files() || config.agent.text("datacenter").is_some();
     if knows_datacenter
         && let Ok(Some(theirs)) = server.datacenter().await
-        && theirs != config.access.datacenter()
+        && theirs != config.agent_client.datacenter()
     {
         return Ok(Status::Foreign(format!(
             "is in datacenter {theirs}, not {}",
-            config.access.datacenter()
+            config.agent_client.datacenter()
         )));
     }
     // Only an empty server without a leader needs the log's end, and names that are certain.
@@ -163,7 +163,7 @@ async fn without_answer(
     server: SocketAddr,
     serf_port: u16,
     error: &Error,
-) -> Answer {
+) -> PeerAnswer {
     let serf = SocketAddr::new(server.ip(), serf_port);
     let stream = match tokio::join!(connect(server), connect(serf)) {
         (Ok(stream), _) => stream,
@@ -197,11 +197,11 @@ async fn without_answer(
 }
 
 /// Returns `None` if the text is no greeting of convene.
-fn read_greeting(text: &str) -> Option<Answer> {
+fn read_greeting(text: &str) -> Option<PeerAnswer> {
     let Some(rest) = text.strip_prefix(EMPTY_GREETING) else {
         return (text == GREETING).then(|| Status::Starting.into());
     };
-    Some(Answer {
+    Some(PeerAnswer {
         status: Status::Empty,
         node_name: rest.strip_suffix('\n').map(str::to_owned),
     })

@@ -4,14 +4,14 @@
 //! `convene run` does this while the agent runs. If the agent runs without `convene run`, `convene
 //! check ready` does this instead.
 
-use super::ledger::Ready;
+use super::ledger::ReadyView;
 use super::marker::new_id;
 use super::record::{Error, record};
 use super::remove::{can_remove_peers, remove_scaled_away};
-use super::{if_allowed, recovery, restart_lock};
+use super::{if_allowed, pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::settings::Role;
-use convene_consul::{Access, AgentSelf};
+use convene_consul::{AgentClient, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -30,28 +30,28 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
 /// run, and removes servers that were scaled down. convene repeats this while the server is ready,
 /// but writes only what has changed.
 pub async fn save_cluster(context: &Context) -> Result<(), Error> {
-    recovery::cancel_if_led(context).await?;
+    pending_recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     // If convene cannot remove the old Raft peer of a server that lost its volume, autopilot must
     // do that. So ignore a failure, for example because the token lacks the right.
-    let access = &context.access().await;
-    let described = access.describe().await;
+    let agent_client = &context.agent_client().await;
+    let described = agent_client.describe().await;
     if state.keeps_dead_servers
-        && can_remove_peers(access, described.as_ref().ok())
-        && matches!(access.keep_dead_servers().await, Ok(true))
+        && can_remove_peers(agent_client, described.as_ref().ok())
+        && matches!(agent_client.keep_dead_servers().await, Ok(true))
     {
         info!("disabled autopilot's cleanup_dead_servers");
     }
     if context.config.role == Role::Server {
-        remove_scaled_away(context, access).await;
+        remove_scaled_away(context, agent_client).await;
         warn_of_deletion(context).await;
     }
-    let described = access.describe().await.ok();
-    let ready = Ready {
+    let described = agent_client.describe().await.ok();
+    let ready = ReadyView {
         is_committed: described.as_ref().is_some_and(has_committed_peers),
         raft_peers: described.map(|described| described.raft_peers()),
         leads: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && leads(context, access).await,
+            && leads(context, agent_client).await,
         cluster_id: new_id(),
     };
     record(context, |ledger| ledger.ready(&ready)).await?;
@@ -65,8 +65,8 @@ pub fn has_committed_peers(agent: &AgentSelf) -> bool {
 }
 
 /// Whether this server is the leader, as far as its agent knows. Needs no token.
-pub async fn leads(context: &Context, access: &Access) -> bool {
-    let leader = access.leader().await.ok().flatten();
+pub async fn leads(context: &Context, agent_client: &AgentClient) -> bool {
+    let leader = agent_client.leader().await.ok().flatten();
     leader.is_some_and(|leader| context.own_addresses().contains(&leader.ip()))
 }
 

@@ -9,7 +9,7 @@ use crate::settings::Config;
 use crate::volume::{DataDir, LOG_APPLIED};
 use convene_consul::rpc::{Connection, LogEnd, known_end};
 use convene_consul::sockets::names_at;
-use convene_consul::{Access, AgentSelf, Error};
+use convene_consul::{AgentClient, AgentSelf, Error};
 use convene_report::{Failure, Reason};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -91,7 +91,7 @@ impl Applied {
 /// Fails until this server has applied what the leader's log had when the agent first saw this
 /// leader.
 pub async fn check_applied(
-    agent: &Access,
+    agent: &AgentClient,
     described: &AgentSelf,
     leader: SocketAddr,
     data: &DataDir,
@@ -142,10 +142,10 @@ pub async fn check_received(
     let leaders_end = async {
         match known.filter(|known| known.leader == Some(leader)) {
             Some(known) => Some(known.log_end),
-            None => last_index(&config.access, leader).await,
+            None => last_index(&config.agent_client, leader).await,
         }
     };
-    let (own_end, leaders_end) = tokio::join!(last_index(&config.access, own), leaders_end);
+    let (own_end, leaders_end) = tokio::join!(last_index(&config.agent_client, own), leaders_end);
     // If one of the two is unknown, there is nothing to wait for.
     let (index, log_end) = own_end.zip(leaders_end).unwrap_or_default();
     let progress = CatchUp {
@@ -158,7 +158,7 @@ pub async fn check_received(
 }
 
 /// The index of the last entry in a server's log. `None` if the server does not tell in time.
-async fn last_index(agent: &Access, server: SocketAddr) -> Option<u64> {
+async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> {
     let answer = timeout(ANSWER_TIMEOUT, ask_log_end(agent, server)).await;
     let (_, index) = known_end(answer.ok()?.ok()?)?;
     Some(index)
@@ -166,7 +166,7 @@ async fn last_index(agent: &Access, server: SocketAddr) -> Option<u64> {
 
 /// The index of the last entry in the leader's log. If the leader does not tell, this is the last
 /// entry that this server knows to be committed.
-async fn log_end(agent: &Access, described: &AgentSelf, leader: SocketAddr) -> u64 {
+async fn log_end(agent: &AgentClient, described: &AgentSelf, leader: SocketAddr) -> u64 {
     let committed = described.raft("commit_index").unwrap_or_default();
     if described.leads() {
         return described.raft("last_log_index").unwrap_or(committed);
@@ -175,7 +175,7 @@ async fn log_end(agent: &Access, described: &AgentSelf, leader: SocketAddr) -> u
     end.map_or(committed, |(_, index)| index)
 }
 
-async fn ask_log_end(agent: &Access, server: SocketAddr) -> Result<LogEnd, Error> {
+async fn ask_log_end(agent: &AgentClient, server: SocketAddr) -> Result<LogEnd, Error> {
     Connection::connect(agent, server).await?.log_end().await
 }
 
