@@ -7,6 +7,7 @@ mod agents;
 mod applications;
 mod backups;
 mod check;
+mod clients;
 mod crashes;
 mod diagnosis;
 mod exposure;

@@ -62,7 +62,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
 }
 
 /// Returns a Service's addresses, one for each of its IP families.
-fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
+pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
     let ips = service.spec.iter().flat_map(|spec| {
         let all = spec.cluster_ips.iter().flatten();
         all.chain(&spec.cluster_ip)

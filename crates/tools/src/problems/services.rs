@@ -5,11 +5,13 @@ use super::manifests::{has_quorum, needs_leader, selects};
 use super::setup::{self, Setup};
 use crate::cluster::objects::words;
 use crate::cluster::{ClusterView, Server};
+use crate::collect::pod::cluster_ips;
 use convene_consul::source::Source;
 use convene_kubernetes::pod::{REACHABLE, addresses, is_terminating};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::json;
+use std::net::IpAddr;
 
 fn shows_not_ready(service: &Service) -> bool {
     service
@@ -205,6 +207,29 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
     };
     let objects: Vec<_> = servers.iter().map(|name| format!("pod/{name}")).collect();
     Some(Finding::new(objects.join(" "), "", fix))
+}
+
+/// Asks the Raft peers, which an agent shows without a token.
+pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
+    if Setup::of(&view.objects) == Setup::Plain {
+        return None;
+    }
+    view.each("pod", |server| {
+        let (service, pod) = (own_service(view, server)?, server.pod.as_ref()?);
+        let peers = &server.agent.get()?.peers;
+        let is_peer = |address: &IpAddr| peers.iter().any(|peer| peer.ip() == *address);
+        let of_service = cluster_ips(service);
+        if of_service.is_empty() || of_service.iter().any(is_peer) || is_terminating(pod) {
+            return None;
+        }
+        let advertised = addresses(pod).into_iter().find(is_peer)?;
+        let fix = format!(
+            "# if the Service is newer than the Pod, restart the server. Otherwise its log says \
+             why, with the reason ServiceUnreachable or SettingOverridden\n{}",
+            view.kubectl(&format!("logs {} --all-containers", server.name))
+        );
+        Some((format!("advertises {advertised}"), fix))
+    })
 }
 
 fn add_convene(view: &ClusterView) -> String {

@@ -2,8 +2,8 @@
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
-    Problem, agents, applications, backups, crashes, diagnosis, exposure, foreign, logs, manifests,
-    pods, services, setup, zones,
+    Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign, logs,
+    manifests, pods, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -136,10 +136,15 @@ checks! {
          loses its quorum.";
     ServerAddress Warning Later [Services] services::server_address,
         "A server gets a new address at each restart, which changes the Raft membership.";
+    ServiceNotAdvertised Warning Later [Services] services::service_not_advertised,
+        "A server has a Service of its own, but advertises its Pod's address. So it leaves the \
+         cluster at each restart.";
     AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server only restarts.";
     GossipKeyDiffers Warning Later [Logs] logs::clients_gossip_key,
         "Clients have another gossip key than the servers, so they cannot join.";
+    ClientsCrash Warning Later [AllPods] clients::clients_crash,
+        "Clients of these servers crash again and again, so their applications cannot reach Consul.";
     WritesFail Warning Later [Token] agents::writes_fail,
         "With this version of Consul, some writes of applications fail with the status 500.";
     LocksWithClients Warning Later [Token] agents::locks_with_clients,

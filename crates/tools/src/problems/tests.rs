@@ -307,6 +307,26 @@ fn replaced_voter(view: &mut ClusterView, node: &str) {
     });
 }
 
+/// Gives the Service of server 1 this address.
+fn service_at(view: &mut ClusterView, address: &str) {
+    let spec = json!({"clusterIP": address, "clusterIPs": [address]});
+    service(&mut view.servers[1].service, json!({ "spec": spec }));
+}
+
+/// A client that joins `name`, and whose container has restarted into this state.
+fn client(view: &mut ClusterView, namespace: &str, name: &str, state: Value) {
+    let args = json!(["agent", format!("-retry-join={name}")]);
+    known(&mut view.objects.all_pods).push(typed(json!({
+        "metadata": {"name": "client", "namespace": namespace},
+        "spec": {"containers": [{"name": "consul", "image": "hashicorp/consul", "args": args}]},
+        "status": {"containerStatuses": [{"name": "consul", "restartCount": 3, "state": state}]},
+    })));
+}
+
+fn crash_loop() -> Value {
+    json!({"waiting": {"reason": "CrashLoopBackOff"}})
+}
+
 /// Two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`. `convene
 /// sync` runs only on node1.
 fn applications(view: &mut ClusterView, other_node: &str) {
@@ -701,6 +721,35 @@ const CASES: &[(&str, Change, Change)] = &[
         "BootstrapForced",
         |view| after_init(view, "-bootstrap-expect=1"),
         |view| after_init(view, "-bootstrap-expect=3"),
+    ),
+    (
+        "ServiceNotAdvertised",
+        |view| service_at(view, "10.96.0.7"),
+        |view| {
+            service_at(view, "10.96.0.7");
+            agent(view, 1).peers[1] = "10.96.0.7:8300".parse().unwrap();
+        },
+    ),
+    (
+        "ServiceNotAdvertised",
+        |view| service_at(view, "fd00:10:96::7"),
+        |view| service_at(view, "None"),
+    ),
+    (
+        "ClientsCrash",
+        |view| client(view, "default", "consul-server", crash_loop()),
+        |view| client(view, "default", "consul-server", json!({"running": {}})),
+    ),
+    (
+        "ClientsCrash",
+        |view| client(view, "shop", "consul-server.default.svc", crash_loop()),
+        // A client of other servers.
+        |view| client(view, "shop", "consul-server", crash_loop()),
+    ),
+    (
+        "ClientsCrash",
+        |view| client(view, "default", "a", json!({"terminated": {"exitCode": 1}})),
+        |view| client(view, "default", "a", json!({"terminated": {"exitCode": 0}})),
     ),
     (
         "NotSynced",

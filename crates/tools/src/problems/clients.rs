@@ -1,0 +1,74 @@
+//! Finds Consul's clients that crash. The servers never hear of a client that does not start.
+
+use super::check::Finding;
+use super::setup::sources;
+use crate::cluster::ClusterView;
+use crate::cluster::objects::{Objects, consul_container, runs_consul};
+use convene_kubernetes::pod::{is_over, is_terminating};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt;
+
+/// The labels by which charts tell their releases apart.
+const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
+
+pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
+    let crashing: Vec<_> = (view.objects.all_pods.seen().iter())
+        .filter(|pod| !is_over(pod) && !is_terminating(pod))
+        .filter_map(|pod| {
+            let container = client_container(view, pod)?;
+            let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
+            statuses
+                .any(|status| status.name == container && is_in_crash_loop(status))
+                .then_some((pod, container))
+        })
+        .collect();
+    let (first, container) = crashing.first()?;
+    let (name, namespace) = (first.name_any(), first.namespace().unwrap_or_default());
+    let details = format!(
+        "crashing clients: {}, such as {namespace}/{name}",
+        crashing.len()
+    );
+    let fix = format!(
+        "# the last lines of the log say why\n{} -n {namespace} logs {name} -c {container} --tail=20",
+        view.plain_kubectl()
+    );
+    Some(Finding::new(format!("pod/{name}"), details, fix))
+}
+
+/// Returns the name of Consul's container, if the Pod is a client of these servers: it is of their
+/// namespace and release, or joins a name in their namespace.
+fn client_container(view: &ClusterView, pod: &Pod) -> Option<String> {
+    let pod_spec = pod.spec.clone()?;
+    let objects = Objects {
+        container: consul_container(&pod_spec, &[]),
+        pod_spec,
+        ..Objects::default()
+    };
+    let may_be_server = (pod.owner_references().iter()).any(|owner| owner.kind == "StatefulSet");
+    let is_job = (pod.owner_references().iter()).any(|owner| owner.kind == "Job");
+    if may_be_server || is_job || !runs_consul(&objects.container) {
+        return None;
+    }
+    let namespace = &view.kubectl.namespace;
+    let is_ours = if pod.namespace().as_ref() == Some(namespace) {
+        let servers = view.objects.pod_labels();
+        RELEASE_LABELS.iter().all(|label| {
+            let both = servers.get(*label).zip(pod.labels().get(*label));
+            both.is_none_or(|(servers, client)| servers == client)
+        })
+    } else {
+        let names_it = |source: &String| source.split('.').skip(1).any(|part| part == namespace);
+        sources(&objects).iter().any(names_it)
+    };
+    is_ours.then_some(objects.container.name)
+}
+
+/// Between two waits of a crash loop, Kubernetes shows the container as terminated.
+fn is_in_crash_loop(status: &ContainerStatus) -> bool {
+    status.state.as_ref().is_some_and(|state| {
+        let waits = (state.waiting.iter())
+            .any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
+        let has_failed = state.terminated.iter().any(|ended| ended.exit_code != 0);
+        waits || has_failed && status.restart_count > 0
+    })
+}
