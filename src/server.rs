@@ -14,7 +14,9 @@
 //! | question | answer |
 //! |---|---|
 //! | What makes a server's data old? | [`cluster::marker::Marker::went_on_without`] |
-//! | Who may vote without data? | the rule `Vote` in [`start::decide`] |
+//! | Who may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
+//! | When does a server leave? | [`stop::cause`] plans it, and [`stop::leave::rules`] can still keep the server |
+//! | What is on the volume? | [`crate::volume`] |
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;

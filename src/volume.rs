@@ -1,8 +1,10 @@
 //! The data directory: Consul's own files, and what convene remembers beside them.
 //!
-//! Every file is written completely or not at all, and contains no secret. The agent may run as
-//! another user than convene. So all users can read the files, and the owner of the data directory
-//! owns them. `docs/reference/files.md` is made of the comments on the constants.
+//! No file of convene contains a secret, and each that a rule depends on is written completely or
+//! not at all. The agent may run as another user than convene. So all users can read the files, and
+//! the owner of the data directory owns them.
+//!
+//! `docs/reference/files.md` is made of the comments on the constants.
 
 mod state;
 
@@ -23,7 +25,7 @@ const DIRECTORY: &str = "convene";
 /// Kubernetes, convene writes it.
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
-/// configuration](../how-it-works.md#the-agents-configuration).
+/// configuration](agent.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = agent_command::RENDERED_CONFIG;
 /// What convene remembers between two starts.
 pub const STATE: &str = "convene/state.json";

@@ -155,6 +155,7 @@ fn why_empty(source: &Source) -> String {
 }
 
 impl Discovery {
+    /// Returns the servers that answer with Raft peers. They have data, but may have no leader.
     pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &View)> {
         self.peers
             .iter()

@@ -41,7 +41,7 @@ pub struct State {
     /// The UIDs of the servers' PersistentVolumeClaims when this server was last ready. With a new
     /// claim, this volume is a copy: its data is old if another server still has its claim.
     pub claims: BTreeMap<String, String>,
-    /// Whether the volume itself says that its data is old.
+    /// Whether the volume itself says that its data is old. Only `formats` sets this.
     pub is_outdated: bool,
     /// The last `convene recover` on this volume, until the server has started.
     pub recovery: Option<PendingRecovery>,

@@ -314,7 +314,7 @@ fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     assert!(!world.servers[2].running, "a server without its data runs");
 }
 
-/// `docs/how-it-works.md` names this limit. The random schedules have removals by autopilot too, and
+/// `docs/limits.md` names this limit. The random schedules have removals by autopilot too, and
 /// show that one lost server costs no write.
 #[test]
 fn a_removal_by_autopilot_is_not_recorded() {

@@ -12,7 +12,7 @@
 //! The model leaves out what Consul does alike on both sides. Gossip knows each agent that runs. A
 //! server that has another one's address is asked in its place, but counts only once. And an empty
 //! server that finds no cluster starts as plain Consul does, so property 1 ends if Raft lists its
-//! address: `docs/how-it-works.md` names this limit.
+//! address: `docs/limits.md` names this limit.
 
 mod consul;
 mod decisions;

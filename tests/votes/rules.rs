@@ -194,7 +194,7 @@ impl Rules {
                 return MarkerStatus::Present(Marker::default());
             }
             (Self::VoteBesideClaims, MarkerStatus::Present(marker)) => {
-                let servers: Vec<String> = marker.claims.keys().cloned().collect();
+                let servers: Vec<String> = marker.latest_data.keys().cloned().collect();
                 for server in servers {
                     if !marker.started_to_vote(&server) {
                         marker.record_loss(&server);

@@ -156,7 +156,7 @@ impl World {
             node_ids: (0..size)
                 .map(|server| (name(server), node_id(server)))
                 .collect(),
-            claims: (0..size)
+            latest_data: (0..size)
                 .map(|server| {
                     (
                         name(server),

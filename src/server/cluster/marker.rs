@@ -54,12 +54,13 @@ pub struct ClaimId {
 pub struct Marker {
     /// Whether a cluster has formed. If false, the servers are still bootstrapping it.
     pub formed: bool,
-    /// The cluster's ID, which `convene recover` changes. A volume must have one of these.
+    /// The cluster's ID, which `convene recover` changes. Two servers may each have written one, and
+    /// a volume must have one of these.
     pub ids: BTreeSet<String>,
     /// For each server's name, the node ID on the volume with the server's latest data.
     pub node_ids: BTreeMap<String, String>,
     /// For each server's name, where its latest data is.
-    pub claims: BTreeMap<String, LatestData>,
+    pub latest_data: BTreeMap<String, LatestData>,
     /// For each server's name, the address at which Consul listed the server when it was last
     /// ready, if the server keeps its address when its Pod is replaced.
     pub addresses: BTreeMap<String, IpAddr>,
@@ -108,30 +109,30 @@ impl Marker {
             LatestData::On
         };
         match claim.map(ClaimId::from) {
-            Some(claim) => self.claims.insert(server.to_owned(), latest(claim)),
-            None => self.claims.remove(server),
+            Some(claim) => self.latest_data.insert(server.to_owned(), latest(claim)),
+            None => self.latest_data.remove(server),
         };
         self.add_owner(claim);
     }
 
     /// Forgets where a server's latest data was, since it is elsewhere from now on.
     pub(super) fn forget_data(&mut self, server: &str) {
-        self.claims.remove(server);
+        self.latest_data.remove(server);
         self.leaving.remove(server);
     }
 
-    /// Records that a server starts without data, to vote for the only server that has data.
+    /// Records that a server starts without data, to bootstrap or to vote for the only data.
     pub fn record_vote(&mut self, server: &str, claim: Option<&OwnerReference>) {
         if let Some(claim) = claim {
             let votes = LatestData::Votes(claim.into());
-            self.claims.insert(server.to_owned(), votes);
+            self.latest_data.insert(server.to_owned(), votes);
             self.add_owner(Some(claim));
         }
     }
 
     /// Whether a server has started without data to vote, and was not ready since.
     pub fn started_to_vote(&self, server: &str) -> bool {
-        matches!(self.claims.get(server), Some(LatestData::Votes(_)))
+        matches!(self.latest_data.get(server), Some(LatestData::Votes(_)))
     }
 
     /// Adds where the data of the other servers is, as this server's volume remembers it. Without
@@ -151,7 +152,7 @@ impl Marker {
             let Some(other) = name.strip_prefix(template).filter(|other| *other != server) else {
                 continue;
             };
-            if self.claims.contains_key(other) {
+            if self.latest_data.contains_key(other) {
                 continue;
             }
             let claim = OwnerReference {
@@ -160,7 +161,7 @@ impl Marker {
                 ..claim.clone()
             };
             let latest = LatestData::On(ClaimId::from(&claim));
-            self.claims.insert(other.to_owned(), latest);
+            self.latest_data.insert(other.to_owned(), latest);
             self.add_owner(Some(&claim));
         }
     }
@@ -209,20 +210,20 @@ impl Marker {
     /// Records that a server's data is lost permanently. Its new, empty volume does not keep the
     /// marker.
     pub fn record_loss(&mut self, server: &str) {
-        self.claims.insert(server.to_owned(), LatestData::Lost);
+        self.latest_data.insert(server.to_owned(), LatestData::Lost);
         self.release_claim(server);
     }
 
     /// Whether a server's data is recorded as lost permanently. If not, the data can return: an
     /// empty directory may only be a volume that is not mounted yet.
     pub fn has_lost(&self, server: &str) -> bool {
-        self.claims.get(server) == Some(&LatestData::Lost)
+        self.latest_data.get(server) == Some(&LatestData::Lost)
     }
 
     /// Returns the PersistentVolumeClaim with a server's latest data. `None` if the data is lost,
     /// or if the claim is unknown.
     pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
-        match self.claims.get(server)? {
+        match self.latest_data.get(server)? {
             LatestData::On(claim) | LatestData::Votes(claim) => Some(claim),
             LatestData::Lost => None,
         }

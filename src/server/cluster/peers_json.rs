@@ -2,7 +2,7 @@
 //! content of this file
 //! (<https://developer.hashicorp.com/consul/tutorials/operate-consul/recovery-outage>).
 //!
-//! [`super::recovery`] says when the file counts.
+//! [`super::pending_recovery`] says when the file counts.
 
 use crate::settings::Config;
 use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON};

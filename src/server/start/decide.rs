@@ -15,7 +15,7 @@
 //! | `Join` | is empty, and there is a cluster with a leader | wait until the cluster cannot ask for this server's old vote any more, then join |
 //! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can return | vote for them |
 //! | | is empty, and the marker says that there is a cluster | wait for data |
-//! | `Bootstrap` | is empty, and there is no cluster | wait for silent servers for a minute at most, then bootstrap |
+//! | `Bootstrap` | is empty, and there is no cluster | once the number of servers is known, wait for silent ones for a minute at most, then bootstrap |
 //!
 //! In any case, an empty server waits if a flag would make its agent form a second cluster.
 //!
@@ -301,8 +301,8 @@ fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
     facts.volume.has_data && facts.waited >= patience
 }
 
-/// `StartNow`: returns how the server starts if a person ends this wait. An empty server only
-/// joins. Old data and another server's volume never start.
+/// `StartNow`: returns how the server starts if a person ends this wait. An empty server does not
+/// bootstrap, but may get its predecessor's vote. Old data and another server's volume never start.
 pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Start> {
     let may_start = if facts.volume.has_data {
         obstacle.reason == Reason::ClusterMarkerUnreadable
@@ -317,8 +317,8 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Sta
 /// Returns the node ID that an empty server takes over from its predecessor, if there is no marker
 /// to remember it. With this ID, the server has its predecessor's vote at once.
 pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {
-    let may_vote = matches!(start.rule, Rule::Vote | Rule::StartNow);
-    discovery.listed_id(node_name).filter(|_| may_vote).cloned()
+    let inherits = matches!(start.rule, Rule::Vote | Rule::StartNow);
+    discovery.listed_id(node_name).filter(|_| inherits).cloned()
 }
 
 /// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no

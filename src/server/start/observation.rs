@@ -216,7 +216,11 @@ async fn find_other_losses(
     let Some(cluster) = context.cluster().await else {
         return lost;
     };
-    for server in marker.claims.keys().filter(|name| *name != cluster.server) {
+    for server in marker
+        .latest_data
+        .keys()
+        .filter(|name| *name != cluster.server)
+    {
         let pod = discovery.peers.iter().find(|peer| peer.name == *server);
         let may_be_lost = match pod {
             Some(peer) => peer.status == Status::Empty,

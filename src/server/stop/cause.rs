@@ -51,7 +51,7 @@ pub enum Plan {
     /// Stay in the cluster and return later. First make sure that the other servers have a quorum
     /// meanwhile.
     Restart,
-    /// Leave the cluster, as soon as the other servers keep a quorum.
+    /// Try to leave the cluster. The rules of `leave` can still make the server keep its vote.
     Leave,
 }
 

@@ -106,9 +106,10 @@ impl World {
         let old = self.marker.as_ref();
         if self.rules == Rules::ForgetsClaims && old.is_none_or(|old| !old.formed) {
             let known = |server: &String| {
-                *server == name(writer) || old.is_some_and(|old| old.claims.contains_key(server))
+                *server == name(writer)
+                    || old.is_some_and(|old| old.latest_data.contains_key(server))
             };
-            new.claims.retain(|server, _| known(server));
+            new.latest_data.retain(|server, _| known(server));
             let writer = owner(writer, self.servers[writer].claim);
             new.owners.retain(|owner| {
                 owner.uid == writer.uid || old.is_some_and(|old| old.owners.contains(owner))

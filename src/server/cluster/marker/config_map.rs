@@ -44,7 +44,7 @@ impl Marker {
             (FORMED, self.formed.to_string()),
             (ID, Vec::from_iter(self.ids.clone()).join(" ")),
             (NODE_IDS, write_pairs(&self.node_ids)),
-            (CLAIMS, write_pairs(&self.claims)),
+            (CLAIMS, write_pairs(&self.latest_data)),
             (ADDRESSES, write_pairs(&self.addresses)),
             (LEAVING, write_pairs(&self.leaving)),
         ] {
@@ -102,7 +102,7 @@ impl From<ConfigMap> for Marker {
             formed: text(FORMED) != "false",
             ids: words(ID),
             node_ids: read_pairs(text(NODE_IDS)),
-            claims: read_pairs(text(CLAIMS)),
+            latest_data: read_pairs(text(CLAIMS)),
             addresses: read_pairs(text(ADDRESSES)),
             outdated_ids: words(OUTDATED_IDS),
             leaving: read_pairs(text(LEAVING)),

@@ -734,8 +734,8 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     with(|_| (), last(Status::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);
     for unknown in [THIS, "consul-server-1"] {
         let forgets: fn(&mut Marker) = match unknown {
-            THIS => |marker| _ = marker.claims.remove(THIS),
-            _ => |marker| _ = marker.claims.remove("consul-server-1"),
+            THIS => |marker| _ = marker.latest_data.remove(THIS),
+            _ => |marker| _ = marker.latest_data.remove("consul-server-1"),
         };
         with(forgets, last(Status::Empty)).waits(Reason::NoLeader);
     }

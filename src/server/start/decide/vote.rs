@@ -1,6 +1,6 @@
-//! The rule `Vote`: the one case in which an empty server takes the place of a voter. Too few
-//! servers have kept their data to elect a leader, and no other data can return. Writes that only
-//! the lost servers had are lost with them.
+//! The rule `Vote`: an empty server takes the place of a voter, without a person's `StartNow`. Too
+//! few servers have kept their data to elect a leader, and no other data can return. Writes that
+//! only the lost servers had are lost with them.
 
 use super::join::is_this;
 use super::{Decision, Rule, StartFacts, wait};

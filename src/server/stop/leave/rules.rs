@@ -4,16 +4,18 @@
 //! | situation | step |
 //! |---|---|
 //! | No other server is left. | Stay, until the others have stopped. |
-//! | The StatefulSet cannot be read, and this server has the lowest number. | Hand leadership over, and restart. |
+//! | It may stay, the StatefulSet cannot be read, and this server has the lowest number. | Hand leadership over, and restart. |
 //! | The same, but another server has the lowest number, and was silent. | Stay. |
 //! | The same, but that server answers. | Offer it leadership, and watch it for some seconds. |
 //! | This server leads. | Offer leadership to a lower number. |
-//! | The Pods of all servers are being deleted. | Stay. |
-//! | Another server keeps the restart lock. | Restart. |
+//! | It may stay, and the Pods of all servers are being deleted. | Stay. |
+//! | It may stay, and another server keeps the restart lock. | Restart. |
 //! | The voters elsewhere, for which this server leaves, stop too. | Stay. |
 //! | The others would have no quorum, or one of them votes soon. | Wait, and at last give up. |
 //! | This server still leads, and has no lock. | Let the others leave first. |
 //! | | Leave. |
+//!
+//! A server may stay (`may_stay`) unless it is known not to return, or a person demands the leave.
 //!
 //! **When all servers stop at once, all keep their votes.** If they left, one disk would be the
 //! whole cluster. But without the right to read the StatefulSet, that stop looks like a scale-down,
