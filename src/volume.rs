@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DIRECTORY: &str = "convene";
-/// The agent's node ID. Consul creates this file. But if you set `node_id`, and for clients in
-/// Kubernetes, convene writes it.
+/// The agent's node ID. Consul creates this file. But convene writes it if you set `node_id`, for
+/// clients in Kubernetes, and for an empty server that has a cluster marker or takes over a vote.
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](agent.md#the-agents-configuration).

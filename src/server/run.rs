@@ -97,9 +97,9 @@ pub async fn run(
             Next::Exit(code) => return Ok(code),
             Next::Restart(RestartCause::AddressChanged(_)) => {}
             Next::Restart(
-                RestartCause::NoLeader { .. }
+                RestartCause::ClientSeesNoLeader { .. }
                 | RestartCause::GossipEnded
-                | RestartCause::Stuck { .. }
+                | RestartCause::ServerMissesLeader { .. }
                 | RestartCause::VolumeHasSpace,
             ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
             // convene exits, and the container restarts.
@@ -150,7 +150,7 @@ async fn run_once(
     };
     let message = restart.to_string();
     match restart {
-        RestartCause::Stuck { .. } | RestartCause::VolumeHasSpace => {
+        RestartCause::ServerMissesLeader { .. } | RestartCause::VolumeHasSpace => {
             context.events.warn(restart.reason(), &message).await;
         }
         _ => warn!(reason = %restart.reason(), "{message}"),
@@ -162,11 +162,11 @@ async fn run_once(
                 .shut_down(context, args, Instant::now(), trigger)
                 .await;
         }
-        RestartCause::NoLeader { .. } | RestartCause::GossipEnded => {
+        RestartCause::ClientSeesNoLeader { .. } | RestartCause::GossipEnded => {
             agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
         }
         RestartCause::ExpectChanged { .. }
-        | RestartCause::Stuck { .. }
+        | RestartCause::ServerMissesLeader { .. }
         | RestartCause::VolumeHasSpace => {
             agent.stop_without_leave(context).await;
         }

@@ -211,8 +211,8 @@ async fn voters_that_go_on(
 ) -> BTreeSet<SocketAddr> {
     // `kubectl delete -k` deletes the Role first. This server had its rights when it started, if
     // its volume knows a cluster marker.
-    let is_uninstalled = cause == Cause::NoAccess && state.marker_id.is_some();
-    if cause != Cause::TornDown && !is_uninstalled {
+    let role_was_deleted = cause == Cause::NoAccess && state.marker_id.is_some();
+    if cause != Cause::TornDown && !role_was_deleted {
         return BTreeSet::new();
     }
     let until_led = async {

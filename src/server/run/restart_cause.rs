@@ -9,11 +9,11 @@ pub(super) enum RestartCause {
     /// This server's own Service has this new address. Only a new start can advertise it.
     AddressChanged(IpAddr),
     /// A client has joined servers that see a leader, but sees none itself.
-    NoLeader { waited_s: u64 },
+    ClientSeesNoLeader { waited_s: u64 },
     /// A client cannot join any more.
     GossipEnded,
     /// A server cannot pass requests on to the leader that the others have.
-    Stuck { waited_s: u64 },
+    ServerMissesLeader { waited_s: u64 },
     /// A server sees no leader, and its volume was full.
     VolumeHasSpace,
     /// The StatefulSet was scaled before a cluster had formed.
@@ -24,9 +24,9 @@ impl RestartCause {
     pub(super) fn reason(self) -> Reason {
         match self {
             Self::AddressChanged(_) => Reason::AddressChanged,
-            Self::NoLeader { .. }
+            Self::ClientSeesNoLeader { .. }
             | Self::GossipEnded
-            | Self::Stuck { .. }
+            | Self::ServerMissesLeader { .. }
             | Self::VolumeHasSpace => Reason::AgentRestarted,
             Self::ExpectChanged { .. } => Reason::ExpectChanged,
         }
@@ -41,7 +41,7 @@ impl fmt::Display for RestartCause {
                 "restarting the agent with the address {ip}, since this server's own Service was \
                  created again"
             ),
-            Self::NoLeader { waited_s } => write!(
+            Self::ClientSeesNoLeader { waited_s } => write!(
                 f,
                 "restarting the agent: it has seen no leader for {waited_s} s, although it has \
                  joined servers that see a leader"
@@ -49,7 +49,7 @@ impl fmt::Display for RestartCause {
             Self::GossipEnded => f.write_str(
                 "restarting the agent: its gossip has ended, so it cannot join the servers again",
             ),
-            Self::Stuck { waited_s } => write!(
+            Self::ServerMissesLeader { waited_s } => write!(
                 f,
                 "restarting the agent: it has reached no leader for {waited_s} s, although the other \
                  servers have a leader and a quorum"

@@ -45,7 +45,7 @@ async fn until_left_behind(context: &Context, earliest: Instant) -> RestartCause
         let waited = since.get_or_insert_with(Instant::now).elapsed();
         if waited >= STUCK_AFTER && Instant::now() >= earliest {
             let waited_s = waited.as_secs();
-            return RestartCause::Stuck { waited_s };
+            return RestartCause::ServerMissesLeader { waited_s };
         }
     }
 }

@@ -286,7 +286,7 @@ async fn confirm(context: &Context, state: &State) -> Readiness {
 fn may_restart(restart: RestartCause, ran: Duration, min_run: Duration) -> bool {
     !matches!(
         restart,
-        RestartCause::NoLeader { .. } | RestartCause::GossipEnded
+        RestartCause::ClientSeesNoLeader { .. } | RestartCause::GossipEnded
     ) || ran >= min_run
 }
 

@@ -33,7 +33,7 @@ pub enum Cause {
     AddressChanged,
     /// The Kubernetes API does not answer.
     Unknown,
-    /// convene has no access to the Kubernetes API.
+    /// convene may not ask the Kubernetes API, or runs outside of Kubernetes.
     NoAccess,
 }
 

@@ -95,7 +95,7 @@ impl Search {
             is_led || self.joined.is_some() && context.config.agent_client.is_rejected().await;
         let joined_for = self.joined.map(|joined| joined.elapsed());
         if must_restart(context.config.role, obstacle.reason, joined_for, is_led) {
-            return Some(RestartCause::NoLeader { waited_s });
+            return Some(RestartCause::ClientSeesNoLeader { waited_s });
         }
         if is_leaving(&context.config.agent_client).await {
             return None;

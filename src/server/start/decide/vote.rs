@@ -45,8 +45,8 @@ pub fn servers_with_data<'a>(
 /// With a marker: votes for the only server with data, if nobody else's data can return. The error
 /// says which of these conditions is not met:
 ///
-/// 1. Every voter answers, except those that were scaled down and have no Pod. Otherwise one of
-///    them may have data on another volume.
+/// 1. Every voter answers. `observation` counts a voter without a Pod after a scale-down as empty.
+///    Otherwise one of them may have data on another volume.
 /// 2. Only one server has data. Otherwise the empty servers could elect the older one. Servers that
 ///    have already voted in this way do not count.
 /// 3. The marker says of every other server that its data is lost permanently, also of servers that

@@ -3,12 +3,13 @@
 //!
 //! | situation | step |
 //! |---|---|
-//! | No other server is left. | Stay, until the others have stopped. |
+//! | No other server is left. | Wait until the others have stopped, and stay. |
 //! | It may stay, the StatefulSet cannot be read, and this server has the lowest number. | Hand leadership over, and restart. |
 //! | The same, but another server has the lowest number, and was silent. | Stay. |
 //! | The same, but that server answers. | Offer it leadership, and watch it for some seconds. |
 //! | This server leads. | Offer leadership to a lower number. |
 //! | It may stay, and the Pods of all servers are being deleted. | Stay. |
+//! | This server has not asked for the restart lock. | Ask for it. |
 //! | It may stay, and another server keeps the restart lock. | Restart. |
 //! | The voters elsewhere, for which this server leaves, stop too. | Stay. |
 //! | The others would have no quorum, or one of them votes soon. | Wait, and at last give up. |
