@@ -26,7 +26,7 @@ case "$*" in
 esac
 case "$last" in
   *cmdline*) printf '\0360\036consul\0agent\0-data-dir=.\0360\036\0360\036'; exit;;
-  *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; $last";;
+  *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; command() { [ -e ../has-convene ]; }; $last";;
 esac
 printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
 case "$*" in
@@ -227,6 +227,20 @@ fn without_yes_nothing_happens() {
         (cluster.read("calls"), cluster.annotation(), cluster.saved()),
         (String::new(), Value::Null, None)
     );
+}
+
+#[test]
+fn the_directory_of_a_removed_convene_does_not_lead_to_convene_recover() {
+    let cluster = Cluster::without_majority();
+    fs::create_dir(cluster.path("consul-0/convene")).unwrap();
+    let plan = cluster.rescue(&[], 1);
+    assert!(
+        plan.contains("raft/peers.json") && !plan.contains("convene recover"),
+        "{plan}"
+    );
+    cluster.touch("has-convene");
+    let plan = cluster.rescue(&[], 1);
+    assert!(plan.contains("convene recover"), "{plan}");
 }
 
 #[test]

@@ -22,6 +22,7 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub use files::convene_program;
 pub use kubernetes::view_of;
 
 /// Where the person's servers are. Whatever is `None` is found as `kubectl` would find it.

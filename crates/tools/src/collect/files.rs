@@ -5,6 +5,7 @@ use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
 use convene_consul::survivors::{MEMBERS_FILE, remembered};
 use convene_network::certificate;
+use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
 use std::io;
 use std::path::PathBuf;
@@ -82,7 +83,12 @@ impl Shell<'_> {
         Some(Secret(format!("{}\n{}\n", certificate?, key?)))
     }
 
-    pub async fn disk(&self, settings: &Settings) -> io::Result<Disk> {
+    pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<Disk> {
+        // convene's directory stays on the volume after convene was removed from the Pod.
+        let find_convene = format!(
+            "command -v {} || grep -qx convene /proc/1/comm",
+            quoted(convene_program(container))
+        );
         let tls = settings.servers_tls.clone().unwrap_or_default();
         let [
             variables,
@@ -97,6 +103,7 @@ impl Shell<'_> {
             size,
             snapshots,
             keyring,
+            convene,
         ] = self
             .run([
                 VARIABLES,
@@ -111,6 +118,7 @@ impl Shell<'_> {
                 "du -sk raft",
                 "du -sk raft/snapshots/*",
                 "test -e serf/local.keyring",
+                &find_convene,
             ])
             .await?
         else {
@@ -131,7 +139,7 @@ impl Shell<'_> {
             has_set_aside: entries.contains("raft.before-rescue-"),
             has_peers_json: raft
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
-            has_convene: entries.lines().any(|name| name == "convene"),
+            has_convene: convene.is_some() && entries.lines().any(|name| name == "convene"),
             node_id: id.filter(|id| !id.is_empty()),
             first_start: time
                 .and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok()),
@@ -148,6 +156,22 @@ impl Shell<'_> {
                 .collect(),
         })
     }
+}
+
+/// Returns the path by which the container's command or its probe calls convene.
+pub fn convene_program(container: &Container) -> &str {
+    let probe = container
+        .readiness_probe
+        .iter()
+        .flat_map(|probe| &probe.exec)
+        .flat_map(|exec| &exec.command);
+    container
+        .command
+        .iter()
+        .chain(probe)
+        .flatten()
+        .find(|word| word.ends_with("/convene"))
+        .map_or("convene", String::as_str)
 }
 
 /// Returns the first word of a line of `du -k` or `df -k`, in bytes.

@@ -118,7 +118,7 @@ impl Asker {
             async {
                 match no_shell {
                     Some(error) => Err(error),
-                    None => shell.disk(&server.settings).await,
+                    None => shell.disk(&server.settings, container).await,
                 }
             },
             self.ask_agent(shell, server, container, &mut link),

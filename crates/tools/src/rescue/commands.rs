@@ -5,11 +5,12 @@ use super::history::{History, Request};
 use super::manager::Manager;
 use super::rules::with_expect;
 use crate::cluster::{ClusterView, Server};
+use crate::collect::convene_program;
 use crate::kubectl::quoted;
 use crate::problems::SIDECARS;
 use convene_consul::percent_encoded;
 use convene_kubernetes::stateful_set::marker_name;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::PodSpec;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -378,7 +379,7 @@ impl Commands<'_> {
         self.kubectl(
             &[
                 &exec[..],
-                &[convene(container), "recover"],
+                &[convene_program(container), "recover"],
                 flags,
                 &[&stopped],
             ]
@@ -621,17 +622,4 @@ fn register(server: &Server, leader: &str) -> Option<Vec<Command>> {
             &entry.to_string(),
         ),
     ])
-}
-
-/// Returns the path by which the container's command or its probe calls convene.
-fn convene(container: &Container) -> &str {
-    let probe = container
-        .readiness_probe
-        .iter()
-        .flat_map(|probe| &probe.exec)
-        .flat_map(|exec| &exec.command);
-    let mut words = container.command.iter().chain(probe).flatten();
-    words
-        .find(|word| word.ends_with("/convene"))
-        .map_or("convene", String::as_str)
 }
