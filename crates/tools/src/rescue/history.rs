@@ -1,6 +1,6 @@
 //! What the person wants, and what has happened since.
 
-use super::action::{Action, Consent, Needs, Noted, Obstacle};
+use super::action::{Action, Consent, Loss, Needs, Noted, Obstacle};
 use crate::cluster::{ClusterView, Server};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -52,8 +52,10 @@ pub struct History {
     /// What [`Action::noted`] says of the actions of this run, and of earlier runs that did not
     /// end.
     pub(super) noted: BTreeSet<String>,
-    /// The losses that the person has allowed or seen.
+    /// The losses that the person has allowed by a flag.
     pub(super) allowed: BTreeSet<Consent>,
+    /// The losses of the first plan, which `--yes` allows.
+    pub(super) shown: Vec<Loss>,
     /// The servers that were empty at some time, or got other data. What they have since is not what
     /// the person gave up.
     pub(super) emptied: BTreeSet<String>,
@@ -69,6 +71,24 @@ pub struct History {
 }
 
 impl History {
+    /// Returns the consent that a loss needs, and that the person has not given.
+    pub(super) fn missing_consent(&self, loss: &Loss) -> Option<Consent> {
+        let consent = loss.consent()?;
+        let was_shown = match loss {
+            Loss::Acl => false,
+            Loss::Writes(servers) if !servers.iter().all(|name| self.has_shown_disk(name)) => false,
+            _ => self.shown.iter().any(|it| it.consent() == Some(consent)),
+        };
+        (!was_shown && !self.allowed.contains(&consent)).then_some(consent)
+    }
+
+    /// Whether the first plan gave up the disk of this server.
+    fn has_shown_disk(&self, server: &String) -> bool {
+        self.shown
+            .iter()
+            .any(|loss| matches!(loss, Loss::Writes(servers) if servers.contains(server)))
+    }
+
     /// Notes what a new view shows.
     pub fn see(&mut self, view: &ClusterView) {
         let empty = view.all().filter(|server| server.is_empty());

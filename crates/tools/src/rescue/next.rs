@@ -1,6 +1,6 @@
 //! What a rescue does next: consent and patience. Pure functions of the view and the history.
 
-use super::action::{Loss, Needs, Obstacle, Step};
+use super::action::{Consent, Loss, Needs, Obstacle, Step};
 use super::history::{History, Request};
 use super::rules::{missing, plan};
 use crate::cluster::ClusterView;
@@ -37,13 +37,10 @@ pub fn begin(view: &ClusterView, request: &Request) -> History {
     };
     history.see(view);
     let steps = plan(view, request, &history).unwrap_or_default();
-    let named = (!request.lost.is_empty()).then_some(Loss::Writes(Vec::new()));
-    let shown = steps.into_iter().map(|step| step.loss).chain(named);
-    history.allowed.extend(
-        shown
-            .filter(|loss| *loss != Loss::Acl)
-            .filter_map(|loss| loss.consent()),
-    );
+    history.shown = steps.into_iter().map(|step| step.loss).collect();
+    if !request.lost.is_empty() {
+        history.allowed.insert(Consent::LoseWrites);
+    }
     history
 }
 
@@ -79,9 +76,7 @@ fn first(
     history: &History,
 ) -> Result<Option<Step>, Obstacle> {
     for step in &steps {
-        if let Some(consent) = step.loss.consent()
-            && !history.allowed.contains(&consent)
-        {
+        if let Some(consent) = history.missing_consent(&step.loss) {
             let flag = consent.flag();
             let advice = match step.loss {
                 Loss::Acl => "If somebody has a management token, set CONSUL_HTTP_TOKEN. Otherwise",

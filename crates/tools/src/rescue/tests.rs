@@ -1190,6 +1190,30 @@ fn a_loss_that_the_plan_did_not_show_needs_a_flag() {
 }
 
 #[test]
+fn the_loss_of_a_disk_that_the_plan_did_not_name_needs_a_flag() {
+    let without = |numbers: &[usize]| {
+        let mut view = leaderless(5);
+        for number in numbers {
+            lose(&mut view, *number);
+        }
+        view
+    };
+    for (lost, allowed, is_done) in [
+        (&[2, 3, 4][..], None, true),
+        (&[1, 2, 3, 4], None, false),
+        (&[1, 2, 3, 4], Some(Consent::LoseWrites), true),
+    ] {
+        let request = Request {
+            allowed: allowed.into_iter().collect(),
+            ..Request::default()
+        };
+        let history = begin(&without(&[2, 3, 4]), &request);
+        let (_, next) = waited(without(lost), &request, history);
+        assert_eq!(matches!(next, Next::Do(_)), is_done, "{next:?}");
+    }
+}
+
+#[test]
 fn what_lost_servers_left_behind_is_removed() {
     let view = changed(healthy(3), |view| disk(view, 1).has_peers_json = true);
     assert_eq!(outcome(&view), Ok(vec![Action::RemovePeersJson(name(1))]));
