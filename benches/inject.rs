@@ -1,5 +1,5 @@
 //! `make bench-inject MANIFESTS="FILE..."`: takes over the Consul servers of these manifests with
-//! `convene inject`, by the steps of docs/install.md, while clients write.
+//! `convene inject`, by the steps of docs/migrate.md, while clients write.
 //!
 //! Each manifest first runs as it is, but with the images, volumes and nodes of the test cluster.
 //! Prints a Markdown table. The exit code is 1 if a cluster did not form, or lost a write.

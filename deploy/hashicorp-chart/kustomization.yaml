@@ -1,5 +1,5 @@
 # Adds a Service for each of up to five servers, and convene's rights, to a release of HashiCorp's Helm chart. The servers' image must
-# contain convene: see docs/install.md. If your release sets `global.name=consul`, run this command:
+# contain convene: see docs/migrate.md. If your release sets `global.name=consul`, run this command:
 #     kubectl apply -n NAMESPACE -k deploy/hashicorp-chart
 # Without `global.name`, the chart puts the name of the release in front of all names. Then run this command, with that name instead of
 # RELEASE:

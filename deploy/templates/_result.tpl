@@ -61,7 +61,7 @@ keepsData: {{ has $volume.name $persistent }}
 WARNING (OpenApi): Consul accepts requests without a token, also from outside of the Kubernetes cluster: {{ join ", " $ways }}.
 Whoever reaches it can read and change its data.
 {{- if $isOverridden }} Remove acl.enabled and acl.default_policy from extraConfig and extraArgs.
-{{- else }} Turn on security: docs/install.md#turn-on-security.
+{{- else }} Turn on security: docs/security.md#turn-on-security.
 {{- end }}
 {{- else if $isOverridden }}
 

@@ -22,7 +22,7 @@ never changes the output, since `helm template` and Argo CD read nothing there.
   {{- $steps := "secure=false, components={secure/step-1}, components={secure/step-2}, secure=true" -}}
   {{- if ne $from $to -}}
     {{- if not (or (contains (printf "%s, %s" $from $to) $steps) (contains (printf "%s, %s" $to $from) $steps)) -}}
-      {{- fail (printf "secure: The running servers have %s, and cannot talk to servers with %s. To keep them as they are, add --set '%s'. To change them, take one step after the other, as in docs/install.md#turn-on-security: %s." $from $to $from $steps) -}}
+      {{- fail (printf "secure: The running servers have %s, and cannot talk to servers with %s. To keep them as they are, add --set '%s'. To change them, take one step after the other, as in docs/security.md#turn-on-security: %s." $from $to $from $steps) -}}
     {{- else if not $old.isUpdated -}}
       {{- fail (printf "secure: Some servers do not have %s yet. First wait for them: %s wait statefulset consul-server --for=jsonpath='{.status.updatedReplicas}'=%v --timeout=10m" $from $kubectl $old.count) -}}
     {{- else if lt (dig "status" "updatedNumberScheduled" 0 $clients | int) (dig "status" "desiredNumberScheduled" 0 $clients | int) -}}
@@ -99,7 +99,7 @@ never changes the output, since `helm template` and Argo CD read nothing there.
       (printf "    %s patch $claim --patch='{\"spec\":{\"resources\":{\"requests\":{\"storage\":%q}}}}'" $kubectl $wanted.size)
       "  done"
       (printf "  %s delete statefulset consul-server --cascade=orphan\n" $kubectl)
-      "If a volume cannot grow, or has the wrong StorageClass, replace it afterwards: see docs/runbook.md#larger-disks."
+      "If a volume cannot grow, or has the wrong StorageClass, replace it afterwards: see docs/operate.md#larger-disks."
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- end -}}

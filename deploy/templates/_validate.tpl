@@ -83,12 +83,12 @@
 {{- /* A secret is the value of a setting, or part of a text such as "provider=aws secret_access_key=…". */ -}}
 {{- $secret := "[a-z_]*(token|secret|secret_id|password|(access|api|private|secret)_key)" -}}
 {{- with regexFind (printf `(?i)"(encrypt|tokens|%s)":[\[{]?"[^"]|%s=[^ "]` $secret $secret) (include "convene.extraConfig" . | fromJson | toJson) -}}
-  {{- fail (printf "extraConfig: the value of %s would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/install.md#secrets." (regexFind "[A-Za-z_]+" .)) -}}
+  {{- fail (printf "extraConfig: the value of %s would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/security.md#secrets." (regexFind "[A-Za-z_]+" .)) -}}
 {{- end -}}
 
 {{- range .Values.extraArgs -}}
   {{- if regexMatch (printf `(?i)^-+encrypt$|\b(encrypt|%s)"?\s*[=:]|\btokens"?\s*[=:{]` $secret) . -}}
-    {{- fail "extraArgs: A secret would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/install.md#secrets." -}}
+    {{- fail "extraArgs: A secret would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/security.md#secrets." -}}
   {{- end -}}
   {{- /* The certificate and the checks of an upgrade read these names in extraConfig. */ -}}
   {{- if regexMatch `^-+(datacenter|domain)(=|$)|^(-+hcl=)?(.*[\s{,])?"?(datacenter|domain)"?\s*[=:]` . -}}

@@ -140,7 +140,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: consul-backup
   namespace: {{ .Release.Namespace | quote }}
-  {{- /* The command for uninstalling in docs/runbook.md spares objects with this label. */}}
+  {{- /* The command for uninstalling in docs/operate.md spares objects with this label. */}}
   {{- $labels := dict "convene.dev/keep" "true" }}
   {{- /* These annotations keep the backups if Argo CD, Helm or Flux removes everything else. */}}
   {{- $annotations := dict

@@ -79,7 +79,7 @@ acl.hcl: |
   }
 {{- end }}
 {{- if $on.anyStep }}
-# Consul reads this file last, so these settings override those above. docs/install.md has the steps from an open cluster to a secure one.
+# Consul reads this file last, so these settings override those above. docs/security.md has the steps from an open cluster to a secure one.
 transition.hcl: |
   encrypt_verify_incoming = false
   acl {

@@ -1,4 +1,4 @@
-{{- /* For the Prometheus Operator. docs/runbook.md explains each alert. */ -}}
+{{- /* For the Prometheus Operator. docs/monitoring.md explains each alert. */ -}}
 {{- if .Values.monitoring.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -1,4 +1,4 @@
-//! Tests the commands of `docs/runbook.md`.
+//! Tests the commands of `docs/backups.md`.
 
 use crate::support::Servers;
 use reqwest::Method;
@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 #[test]
 fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     let (servers, _) = Servers::formed_with(&["backup", "backup-volume"]);
-    let run = |heading: &str| servers.run_commands("runbook.md", heading).unwrap();
+    let run = |page: &str, heading: &str| servers.run_commands(page, heading).unwrap();
     let keys = || servers.ask_any(Method::GET, "/v1/kv/?keys&consistent", "");
     servers.ask_any(Method::PUT, "/v1/kv/a", "1");
-    run("Back up");
-    run("All volumes are lost");
+    run("backups.md", "Back up");
+    run("runbook.md", "All volumes are lost");
     servers.formed(3);
     servers.ask_any(Method::PUT, "/v1/kv/b", "2");
-    run("Restore a backup");
+    run("backups.md", "Restore a backup");
     assert_eq!(keys(), json!(["a"]));
     // The snapshot brings back the old servers' entries in the catalog, which have the same names
     // but other IDs. Wait until the new servers have replaced them.
@@ -31,7 +31,7 @@ fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
         after.iter().all(|voter| has(&voter.id))
     });
     // Uninstalling Consul keeps its data and the backups, and deletes all other objects.
-    servers.run_commands("runbook.md", "Uninstall").unwrap();
+    run("operate.md", "Uninstall");
     assert_eq!(
         servers.get("statefulsets,cronjobs,services,roles,pdb"),
         [Value::Null; 0]
@@ -42,7 +42,7 @@ fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     assert_eq!(keys(), json!(["a"]));
     // The next backup is newer than the restored one. Its test runs with another version of Consul.
     let version = [("IMAGE", "hashicorp/consul:1.22.6")];
-    let rehearsed = servers.run_commands_with("runbook.md", "Upgrade Consul", &version);
+    let rehearsed = servers.run_commands_with("upgrade.md", "Upgrade Consul", &version);
     rehearsed.unwrap();
     let log = servers.kubectl("logs job/rehearsal");
     assert!(!log.contains("first backup"), "{log}");

@@ -1,4 +1,4 @@
-//! Tests the steps of `docs/install.md`, which put convene into servers that already run.
+//! Tests the steps of `docs/migrate.md`, which put convene into servers that already run.
 //! This test takes longest, so its module has a name that lets it start first.
 
 use crate::support::{Servers, address};
@@ -59,7 +59,7 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     let writes = servers.under_writes(|| {
         let variables = [("PATH", path.as_str())];
         servers
-            .run_commands_with("install.md", "Your own StatefulSet", &variables)
+            .run_commands_with("migrate.md", "Your own StatefulSet", &variables)
             .unwrap();
         after = servers.formed(3);
     });

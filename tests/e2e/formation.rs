@@ -184,7 +184,7 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
     // The clients' namespace can be another one.
     let clients = [("CLIENTS", servers.namespace.as_str())];
     servers
-        .run_commands_with("install.md", "Secrets", &clients)
+        .run_commands_with("security.md", "Secrets", &clients)
         .unwrap();
     let ip = before[0].ip;
     assert_eq!(

@@ -30,4 +30,5 @@ mod secrets;
 mod strict;
 mod support;
 mod sync;
+mod tutorial;
 mod volumes;

@@ -1,4 +1,5 @@
-//! Tests that the commands of `docs/runbook.md` do what the page says, and keep the cluster.
+//! Tests that the commands of the runbook and of the pages on operations do what they say, and keep
+//! the cluster.
 
 use crate::support::{SERVERS, Servers};
 use reqwest::Method;
@@ -11,20 +12,20 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
     servers.formed(3);
     servers.rolled_out("deployment/consul-secure");
     let situations = [
-        "Not sure what is wrong",
-        "No leader",
-        "A Pod waits",
-        "A disk or node is gone for ever",
-        "The disk is full",
-        "A bad rollout",
-        "Start without convene",
-        "Stop one server",
-        "Larger disks",
-        "A new certificate or agent's token",
-        "A new certificate authority",
-        "A snapshot by hand",
+        ("runbook.md", "Not sure what is wrong"),
+        ("runbook.md", "No leader"),
+        ("runbook.md", "A Pod waits"),
+        ("runbook.md", "A disk or node is gone for ever"),
+        ("runbook.md", "The disk is full"),
+        ("runbook.md", "A bad rollout"),
+        ("runbook.md", "Start without convene"),
+        ("operate.md", "Stop one server"),
+        ("operate.md", "Larger disks"),
+        ("security.md", "A new certificate or agent's token"),
+        ("security.md", "A new certificate authority"),
+        ("backups.md", "A snapshot by hand"),
     ];
-    for (number, situation) in situations.into_iter().enumerate() {
+    for (number, (page, situation)) in situations.into_iter().enumerate() {
         println!("{situation}");
         // Write a key first. Consul takes no snapshot if the last entry of the Raft log is a change
         // of the voters.
@@ -39,7 +40,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
             });
         }
         let lost = [("LOST", "consul-server-2")];
-        let run = || servers.run_commands_with("runbook.md", situation, &lost);
+        let run = || servers.run_commands_with(page, situation, &lost);
         if situation == "Not sure what is wrong" {
             // `doctor` also names what lasts only for a moment, such as an election.
             servers.repeat(situation, run);

@@ -24,7 +24,7 @@ fn replaced_secrets_stay_replaced() {
     let value = |name: &str, key: &str| servers.secret(name, key).unwrap();
     let old = value("consul-management-acl", "token");
     servers
-        .run_commands("runbook.md", "A lost or stolen management token")
+        .run_commands("security.md", "A lost or stolen management token")
         .unwrap();
     for _ in 0..2 {
         servers.kubectl("rollout restart statefulset consul-server");
@@ -40,7 +40,7 @@ fn replaced_secrets_stay_replaced() {
     let old = value("consul-gossip", "gossip.json");
     // Consul changes its keys only if every agent answers within 3 s.
     servers.repeat("a new gossip key", || {
-        servers.run_commands("runbook.md", "A new gossip key")
+        servers.run_commands("security.md", "A new gossip key")
     });
     let new = value("consul-gossip", "gossip.json");
     assert_ne!(new, old);

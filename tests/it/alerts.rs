@@ -42,7 +42,7 @@ fn each_alert_fires_when_it_should() {
 
 #[test]
 fn each_alert_leads_to_its_explanation() {
-    let page = include_str!("../../docs/runbook.md");
+    let page = include_str!("../../docs/monitoring.md");
     let alerts = alerts();
     let rules = alerts["spec"]["groups"][0]["rules"].as_array().unwrap();
     assert!(!rules.is_empty());
@@ -50,7 +50,7 @@ fn each_alert_leads_to_its_explanation() {
         let name = rule["alert"].as_str().unwrap();
         assert_eq!(
             rule["annotations"]["runbook"],
-            format!("docs/runbook.md#{}", name.to_lowercase())
+            format!("docs/monitoring.md#{}", name.to_lowercase())
         );
         let mut about = rule["labels"]["severity"].as_str().unwrap().to_owned();
         about[..1].make_ascii_uppercase();
@@ -58,6 +58,6 @@ fn each_alert_leads_to_its_explanation() {
             about += &format!(", after {}", time.replace('m', " min"));
         }
         let section = format!("\n### {name}\n\n{about}. ");
-        assert!(page.contains(&section), "docs/runbook.md lacks {section}");
+        assert!(page.contains(&section), "docs/monitoring.md lacks {section}");
     }
 }

@@ -86,7 +86,7 @@ impl Job {
         self.configure(key, "alias");
     }
 
-    /// Encrypts the backups, as in `docs/runbook.md`.
+    /// Encrypts the backups, as in `docs/backups.md`.
     fn use_password(&self, password: &str) {
         let obscured = self.rclone(&["obscure", password]);
         self.configure("right-secret", &format!("crypt\npassword = {obscured}"));

@@ -4,10 +4,20 @@
 use clap::error::ErrorKind;
 use convene::cli;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const FOR_RUNNING_SERVERS: [&str; 6] = [
+    "backups.md",
+    "monitoring.md",
+    "operate.md",
+    "runbook.md",
+    "security.md",
+    "upgrade.md",
+];
 
 /// A page of the documentation. `code` has every line of the code blocks, and every text between
 /// backticks.
@@ -67,6 +77,120 @@ fn anchor(heading: &str) -> String {
         .replace(' ', "-")
 }
 
+/// Whether a page has a heading with this anchor. For a section that has moved, the page has
+/// `<a id="ANCHOR"></a>` before a link to the heading on the other page.
+fn leads_to_a_section(page: &Path, name: &str) -> bool {
+    let forwarded = || {
+        let text = fs::read_to_string(page).ok()?;
+        let (_, after) = text.split_once(&format!("<a id=\"{name}\"></a>["))?;
+        let (link, _) = after.split_once("](")?.1.split_once(')')?;
+        let (path, name) = link.split_once('#')?;
+        Some(has_heading(&page.parent()?.join(path), name))
+    };
+    has_heading(page, name) || forwarded() == Some(true)
+}
+
+fn has_heading(page: &Path, name: &str) -> bool {
+    fs::read_to_string(page).is_ok_and(|text| {
+        text.lines()
+            .any(|line| line.starts_with('#') && anchor(line) == name)
+    })
+}
+
+/// Returns the text of the program and of the manifests.
+fn sources() -> String {
+    let mut files = Vec::new();
+    for directory in ["src", "crates", "deploy"] {
+        let ends = [".rs", ".yaml", ".hcl", ".tpl", ".sh", ".txt"];
+        find(&Path::new(ROOT).join(directory), &ends, &mut files);
+    }
+    files
+        .iter()
+        .map(|file| fs::read_to_string(file).unwrap())
+        .collect()
+}
+
+/// Returns each word that follows `prefix` in a text. A word has lower-case letters, digits, and
+/// the characters of `others`.
+fn words_after<'a>(text: &'a str, prefix: &'a str, others: &'a str) -> BTreeSet<&'a str> {
+    let is_part = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || others.contains(c);
+    text.split(prefix)
+        .skip(1)
+        .filter_map(|rest| rest.split(|c| !is_part(c)).next())
+        .map(|word| word.trim_end_matches('.'))
+        .collect()
+}
+
+/// Installed versions go on printing their links, so `printed-links.txt` only grows.
+#[test]
+fn every_link_that_a_message_or_an_alert_prints_leads_to_its_answer() {
+    let text = sources() + include_str!("documentation/printed-links.txt");
+    let links = words_after(&text, "docs/", "-./#");
+    let sections: Vec<_> = links
+        .iter()
+        .filter_map(|link| link.split_once(".md#"))
+        .collect();
+    assert!(sections.len() > 30);
+    for (page, name) in sections {
+        let page = Path::new(ROOT).join(format!("docs/{page}.md"));
+        assert!(leads_to_a_section(&page, name), "{}#{name}", page.display());
+    }
+}
+
+#[test]
+fn the_reference_lists_every_label_and_annotation() {
+    let sources = sources();
+    let listed = include_str!("../../docs/reference/labels.md");
+    let listed = words_after(listed, "`convene.dev/", "-");
+    for name in words_after(&sources, "convene.dev/", "-") {
+        // An annotation for one of a Pod's services ends with the service's name.
+        let is_listed = listed.contains(name)
+            || name
+                .rsplit_once('-')
+                .is_some_and(|(name, _)| listed.contains(name));
+        assert!(is_listed, "convene.dev/{name}");
+    }
+}
+
+#[test]
+fn every_file_names_the_version_of_cargo_toml() {
+    let copy = tempfile::tempdir().unwrap();
+    let copied = Command::new("cp")
+        .args(["-R", ".github", "deploy", "docs", "src", "tests"])
+        .args(["Cargo.toml", "CHANGELOG.md", "Dockerfile", "README.md"])
+        .arg(copy.path())
+        .current_dir(ROOT)
+        .status();
+    assert!(copied.unwrap().success());
+    let check = || {
+        Command::new("bash")
+            .arg(copy.path().join(".github/version"))
+            .output()
+            .unwrap()
+    };
+    let output = check();
+    assert!(output.status.success(), "{output:?}");
+
+    let files = [
+        "CHANGELOG.md",
+        "README.md",
+        "deploy/Chart.yaml",
+        "deploy/examples/entrypoint-dns.yaml",
+        "deploy/server/kustomization.yaml",
+        "deploy/values.yaml",
+    ];
+    for file in files.map(|file| copy.path().join(file)) {
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(file, text.replace(env!("CARGO_PKG_VERSION"), "0.0.1")).unwrap();
+    }
+    let output = check();
+    assert_eq!(output.status.code(), Some(1));
+    let errors = String::from_utf8(output.stderr).unwrap();
+    for file in files {
+        assert!(errors.contains(file), "{file}: {errors}");
+    }
+}
+
 #[test]
 fn every_link_leads_somewhere() {
     for Page { file, text, .. } in pages() {
@@ -85,14 +209,8 @@ fn every_link_leads_somewhere() {
                 file.parent().unwrap().join(path)
             };
             assert!(target.exists(), "{}: {link}", file.display());
-            let has_heading = || {
-                fs::read_to_string(&target)
-                    .unwrap()
-                    .lines()
-                    .any(|line| line.starts_with('#') && anchor(line) == heading)
-            };
             assert!(
-                heading.is_empty() || has_heading(),
+                heading.is_empty() || leads_to_a_section(&target, heading),
                 "{}: {link}",
                 file.display()
             );
@@ -100,7 +218,7 @@ fn every_link_leads_somewhere() {
     }
 }
 
-/// In the runbook, each example has the reason why the test cluster cannot run it.
+/// On the pages for running servers, each example has the reason why the test cluster cannot run it.
 #[test]
 fn every_block_of_commands_runs_on_the_test_cluster_or_is_an_example() {
     let mut tests = Vec::new();
@@ -118,7 +236,7 @@ fn every_block_of_commands_runs_on_the_test_cluster_or_is_an_example() {
                 .map(|rest| rest.lines().next().unwrap())
             {
                 let is_run = block == " run" && tests.contains(&format!("\"{heading}\""));
-                let is_example = if file.ends_with("docs/runbook.md") {
+                let is_example = if FOR_RUNNING_SERVERS.iter().any(|page| file.ends_with(page)) {
                     block.starts_with(" example: ")
                 } else {
                     block == " example"
@@ -189,18 +307,7 @@ fn every_command_is_one_that_convene_takes() {
 
 #[test]
 fn every_file_reason_and_target_that_is_named_exists() {
-    let mut sources = Vec::new();
-    for directory in ["src", "crates", "deploy"] {
-        find(
-            &Path::new(ROOT).join(directory),
-            &[".rs", ".yaml", ".hcl"],
-            &mut sources,
-        );
-    }
-    let sources: String = sources
-        .iter()
-        .map(|file| fs::read_to_string(file).unwrap())
-        .collect();
+    let sources = sources();
     let makefile = fs::read_to_string(Path::new(ROOT).join("Makefile")).unwrap();
     let defaults = fs::read_to_string(Path::new(ROOT).join("deploy/values.yaml")).unwrap();
     let defaults: Value = serde_saphyr::from_str(&defaults).unwrap();

@@ -248,7 +248,7 @@ fn permissions() -> String {
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
         "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no rights, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
-         You can remove the rights for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other right, remove the whole Role: convene then [works by DNS](../how-it-works.md#rights).\n\n\
+         You can remove the rights for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other right, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
          ## Fast failover\n\n\
          The chart's value `fastFailover.enabled` adds [this Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\

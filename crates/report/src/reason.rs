@@ -156,7 +156,7 @@ reasons! {
     /// The agent could not join a server, since the two have different gossip keys. To do: To
     /// change the key, a new Secret is not enough: first install the new key on a running agent,
     /// with `consul keyring -install`. See [a new gossip
-    /// key](../runbook.md#a-new-gossip-key). If only one of the two has a key, see [a gossip key on
+    /// key](../security.md#a-new-gossip-key). If only one of the two has a key, see [a gossip key on
     /// some servers](../runbook.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not answer.
@@ -170,10 +170,11 @@ reasons! {
     // Reasons that `convene sync` reports about an application's Pod.
     /// An annotation of the Pod is wrong, or Consul's DNS cannot resolve the name of the service.
     /// To do: Correct the annotation as the message says: see
-    /// [annotations](../applications.md#annotations), or for a server [stop](../how-it-works.md#stop).
+    /// [annotations](labels.md#pods-of-applications), or for a server
+    /// [stop](../how-it-works.md#stop).
     AnnotationInvalid => Usage,
     /// The agent refuses to register the Pod's service, or to say whether Consul has it. To do: If
-    /// Consul uses ACLs, give the token of `convene sync` its [policy](../how-it-works.md#tokens).
+    /// Consul uses ACLs, give the token of `convene sync` its [policy](../security.md#tokens).
     /// Otherwise correct the service as the message says.
     ServiceRefused => Unavailable,
     /// A health check of the node is critical in Consul, so Consul's clients find no service of the
@@ -191,7 +192,7 @@ reasons! {
     AuthorityEnds => Done,
     /// Somebody has replaced the management token. The running servers still have the old one in
     /// memory. To do: Restart the servers, then [delete the old
-    /// token](../runbook.md#a-lost-or-stolen-management-token).
+    /// token](../security.md#a-lost-or-stolen-management-token).
     ManagementTokenReplaced => Done,
     /// Consul does not know the token in the Secret `consul-management-acl`. To do: Restart the
     /// servers: the next leader creates the token.
@@ -228,7 +229,7 @@ reasons! {
     /// file. To do: Remove the flag from the commands of both containers.
     SettingOverridden => Usage,
     /// Consul has ACLs, and convene has no token. The message says what convene cannot do. To do:
-    /// Give convene [a token](../how-it-works.md#tokens).
+    /// Give convene [a token](../security.md#tokens).
     TokenMissing => Usage,
     /// A variable such as `CONSUL_LOCAL_CONFIG` has no effect, since only the entrypoint of Consul's
     /// image reads it. To do: Remove the variable, or use a flag or a configuration file. In a

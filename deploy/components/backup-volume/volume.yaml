@@ -5,7 +5,7 @@ metadata:
   labels:
     app.kubernetes.io/name: consul
     app.kubernetes.io/component: backup
-    # The command for uninstalling in docs/runbook.md spares objects with this label.
+    # The command for uninstalling in docs/operate.md spares objects with this label.
     convene.dev/keep: "true"
   # These annotations keep the backups if Argo CD, Helm or Flux removes everything else.
   annotations:

@@ -1,4 +1,4 @@
-# For deploy/server: saves Consul each hour. A backup is kept only after a test restored it. docs/runbook.md has the steps to turn this on,
+# For deploy/server: saves Consul each hour. A backup is kept only after a test restored it. docs/backups.md has the steps to turn this on,
 # and to restore. Backups go where rclone.conf in the Secret consul-backup says, or with components/backup-volume to a volume.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -47,4 +47,4 @@ for _ in $(seq 30); do
   if [ -z "$missing" ]; then exit; fi
   sleep 3
 done
-fail "The data is restored, but the backup lacks the tokens of these Secrets:$missing. Create the tokens in Consul again: docs/how-it-works.md#tokens."
+fail "The data is restored, but the backup lacks the tokens of these Secrets:$missing. Create the tokens in Consul again: docs/security.md#tokens."

@@ -14,7 +14,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: Consul in {{ $labels.namespace }} has no leader, so nothing can be written.
-            runbook: docs/runbook.md#consulnoleader
+            runbook: docs/monitoring.md#consulnoleader
         - alert: ConsulMetricsMissing
           # Without metrics, no other alert can fire.
           expr: absent(up{job="consul-server"})
@@ -22,14 +22,14 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: Prometheus has no metrics of any Consul server, so no other alert can fire.
-            runbook: docs/runbook.md#consulmetricsmissing
+            runbook: docs/monitoring.md#consulmetricsmissing
         - alert: ConveneWaits
           expr: max by (namespace, pod, reason) (convene_waiting) == 1
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: The start of {{ $labels.pod }} in {{ $labels.namespace }} waits, with the reason {{ $labels.reason }}.
-            runbook: docs/runbook.md#convenewaits
+            runbook: docs/monitoring.md#convenewaits
         # The next two alerts use the leader's metrics only, since the other servers report old values.
         - alert: ConsulQuorumAtRisk
           expr: |
@@ -39,21 +39,21 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: If Consul in {{ $labels.namespace }} loses one more server, it will have no leader.
-            runbook: docs/runbook.md#consulquorumatrisk
+            runbook: docs/monitoring.md#consulquorumatrisk
         - alert: ConsulServerUnhealthy
           expr: consul_autopilot_healthy == 0 and consul_server_isLeader == 1
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: Consul in {{ $labels.namespace }} has a server that is away or lags behind.
-            runbook: docs/runbook.md#consulserverunhealthy
+            runbook: docs/monitoring.md#consulserverunhealthy
         - alert: ConsulLeaderUnstable
           # The limit is 5, since a rollout of three servers already causes one or two elections.
           expr: sum by (namespace) (increase(consul_raft_state_leader[30m])) > 5
           labels: {severity: warning}
           annotations:
             summary: Consul in {{ $labels.namespace }} changes its leader again and again.
-            runbook: docs/runbook.md#consulleaderunstable
+            runbook: docs/monitoring.md#consulleaderunstable
         - alert: ConsulCertificateExpires
           # The metric is the time until a certificate expires, in seconds. Without TLS, the metric is 0. Consul 2 reports it only once an
           # hour, so the query looks back two hours.
@@ -61,7 +61,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The certificate of {{ $labels.pod }} in {{ $labels.namespace }} expires in {{ $value | humanizeDuration }}.
-            runbook: docs/runbook.md#consulcertificateexpires
+            runbook: docs/monitoring.md#consulcertificateexpires
         - alert: ConsulBackupOverdue
           # These metrics come from kube-state-metrics. The second one is missing until a backup succeeds.
           expr: |
@@ -73,11 +73,11 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: Backups of Consul in {{ $labels.namespace }} fail.
-            runbook: docs/runbook.md#consulbackupoverdue
+            runbook: docs/monitoring.md#consulbackupoverdue
         - alert: ConveneUnprotected
           expr: max by (namespace, pod) (convene_unprotected) == 1
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: convene does not protect {{ $labels.pod }} in {{ $labels.namespace }}, since it cannot read its settings.
-            runbook: docs/runbook.md#conveneunprotected
+            runbook: docs/monitoring.md#conveneunprotected

@@ -1,5 +1,5 @@
 # For deploy/server, alone or together with deploy/client: turns on ACLs, TLS and gossip encryption for a new cluster, and creates all
-# secrets that they need. docs/install.md lists the secrets, and has the steps for a cluster that already runs.
+# secrets that they need. docs/security.md lists the secrets, and has the steps for a cluster that already runs.
 # Needs Consul 1.17 or newer.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

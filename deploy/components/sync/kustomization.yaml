@@ -1,4 +1,4 @@
-# For deploy/client: registers the Pods of each node in Consul if they have convene's annotations, which docs/applications.md lists.
+# For deploy/client: registers the Pods of each node in Consul if they have convene's annotations, which docs/reference/labels.md lists.
 # Set `namespace` in your kustomization, since the ClusterRoleBinding must contain the namespace of the ServiceAccount.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -1,5 +1,5 @@
 # Adds convene to Consul servers that already run in your own StatefulSet. The servers keep their data.
-# To start, use `convene inject` instead: it does the same with your own manifest (docs/install.md). This directory stays for
+# To start, use `convene inject` instead: it does the same with your own manifest (docs/migrate.md). This directory stays for
 # those who apply it already:
 #     kubectl apply -k deploy/migrate/own-statefulset
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -1,5 +1,5 @@
 //! Checks that an agent behind `convene run --` has the same settings as without convene, except
-//! for those in `docs/how-it-works.md`. For that, compares the answers of both agents at `/v1/agent/self`.
+//! for those in `docs/reference/agent.md`. For that, compares the answers of both agents at `/v1/agent/self`.
 
 use crate::support::server::Server;
 use crate::support::skip::needs_consul;
@@ -113,7 +113,7 @@ const CASES: [Case; 12] = [
     Case { name: "development", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
 ];
 
-/// The settings that convene changes: the name in `docs/how-it-works.md`, the names in `/v1/agent/self`,
+/// The settings that convene changes: the name in `docs/reference/agent.md`, the names in `/v1/agent/self`,
 /// and some flags and keys of Consul. If the user sets one of those flags or keys, convene does not
 /// change the setting.
 const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
@@ -159,10 +159,10 @@ const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
     ),
 ];
 
-/// Returns the settings in the first column of the table in `docs/how-it-works.md`.
+/// Returns the settings in the first column of the table in `docs/reference/agent.md`.
 fn listed() -> BTreeSet<String> {
     let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/how-it-works.md")).unwrap();
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/agent.md")).unwrap();
     let (_, section) = page.split_once("\n## The agent's configuration\n").unwrap();
     let rows = section
         .split("\n## ")

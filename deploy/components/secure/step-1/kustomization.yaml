@@ -1,4 +1,4 @@
-# The first step from an open cluster to a secure one, together with components/secure: see docs/install.md. Agents accept TLS, tokens and
+# The first step from an open cluster to a secure one, together with components/secure: see docs/security.md. Agents accept TLS, tokens and
 # encrypted gossip, but do not send them yet, since agents that have not restarted would not understand them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -1,4 +1,4 @@
-# The second step from an open cluster to a secure one, together with components/secure: see docs/install.md. Agents send everything
+# The second step from an open cluster to a secure one, together with components/secure: see docs/security.md. Agents send everything
 # encrypted and signed, but still accept requests without TLS, without a token and without the gossip key.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -41,7 +41,7 @@ impl Servers<'_> {
         self.lacks_token().then(|| {
             "ACLs are on, but this manifest shows no token for convene. Without one, writes pause \
              when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
-             docs/how-it-works.md#tokens"
+             docs/security.md#tokens"
                 .to_owned()
         })
     }

@@ -31,7 +31,7 @@ pub fn adopt(situation: &Situation) -> Advice {
     if view.all().any(Server::uses_convene) {
         return Err(Obstacle::person(
             what,
-            "They run with convene: see docs/runbook.md#restored-volumes",
+            "They run with convene, so choose by hand: see docs/recovery.md#two-clusters",
         ));
     }
     situation.require_known(

@@ -1,0 +1,36 @@
+//! Follows `docs/tutorial.md`.
+
+use crate::support::Servers;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+#[test]
+fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
+    let servers = Servers::new(&["one-node"]);
+    // This does what the section "Prepare" does, with the images of the test cluster.
+    servers.customize("server", json!([]));
+    let run = |heading: &str| servers.run_commands("tutorial.md", heading).unwrap();
+    run("Install three servers");
+    run("Write a key");
+    let voters = servers.formed(3);
+
+    run("Restart the servers");
+    assert_eq!(servers.formed(3), voters);
+
+    run("Delete one disk");
+    assert_ne!(servers.formed(3)[2].id, voters[2].id);
+
+    run("Delete two disks");
+    servers.wait_for("the Event DataLost", || {
+        let events = servers.get("events --field-selector=reason=DataLost");
+        !events.is_empty()
+    });
+
+    run("Read the key");
+    let key = servers.ask_any(Method::GET, "/v1/kv/greeting", "");
+    // That is "hello" in Base64.
+    assert_eq!(key[0]["Value"], "aGVsbG8=");
+
+    run("Clean up");
+    assert_eq!(servers.get("statefulsets,pvc"), [Value::Null; 0]);
+}
