@@ -171,6 +171,26 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
 }
 
 #[test]
+fn no_liveness_probe_is_added_or_made_less_patient() {
+    let changed = |probe: Option<Value>| {
+        let mut given = json!({"args": ["agent", "-server"]});
+        if let Some(probe) = probe {
+            given["livenessProbe"] = probe;
+        }
+        container(&stateful_set(&given))["livenessProbe"].clone()
+    };
+    assert_eq!(changed(None), Value::Null);
+    let socket = |port| json!({"tcpSocket": {"port": port}});
+    assert_eq!(changed(Some(socket(8300))), socket(8510));
+    for (period, failures) in [(1, 6), (60, 18)] {
+        let given = json!({"exec": {"command": ["consul", "members"]}, "periodSeconds": period});
+        let probe = changed(Some(given));
+        assert_eq!(probe["httpGet"]["path"], "/live");
+        assert_eq!(probe["failureThreshold"], failures);
+    }
+}
+
+#[test]
 fn empty_rules_of_an_earlier_version_are_removed() {
     let manifest = stateful_set(&json!({"args": ["agent", "-server"]}));
     let expected = objects(&manifest.to_string());

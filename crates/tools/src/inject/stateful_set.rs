@@ -1,6 +1,7 @@
 //! A StatefulSet of Consul servers, and what convene needs there.
 
 mod keep;
+mod liveness;
 mod notes;
 mod role;
 mod volumes;
@@ -275,18 +276,16 @@ impl<'a> Servers<'a> {
         );
         // If the agent fails, `kubectl describe pod` shows the end of the container's log.
         container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
-        for (probe, path, period, timeout, failures) in [
-            ("livenessProbe", "/live", 10, 5, 6),
-            ("readinessProbe", "/serving", 1, 30, 2),
-        ] {
-            if container[probe]["httpGet"]["port"] != port {
-                container[probe] = json!({
-                    "httpGet": {"path": path, "port": port},
-                    "periodSeconds": period,
-                    "timeoutSeconds": timeout,
-                    "failureThreshold": failures,
-                });
-            }
+        if container["readinessProbe"]["httpGet"]["port"] != port {
+            container["readinessProbe"] = json!({
+                "httpGet": {"path": "/serving", "port": port},
+                "periodSeconds": 1,
+                "timeoutSeconds": 30,
+                "failureThreshold": 2,
+            });
+        }
+        if let Some(probe) = container.get_mut("livenessProbe") {
+            liveness::replace(probe, &json!(port));
         }
         // A startup probe would end a server that waits for the others. convene decides whether a
         // server leaves the cluster.
