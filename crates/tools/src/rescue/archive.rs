@@ -25,9 +25,16 @@ pub fn content(file: &Path) -> io::Result<Content> {
     let mut file = BufReader::new(File::open(file)?);
     let is_compressed = file.fill_buf()?.starts_with(GZIP);
     let names = if is_compressed {
-        names(MultiGzDecoder::new(file))?
+        let mut archive = tar::Archive::new(MultiGzDecoder::new(file));
+        let names = names(archive.entries()?)?;
+        require_end(archive.into_inner())?;
+        names
     } else {
-        names(file)?
+        // This reads only the headers.
+        let mut archive = tar::Archive::new(file);
+        let names = names(archive.entries_with_seek()?)?;
+        require_end(archive.into_inner())?;
+        names
     };
     let is_snapshot = SNAPSHOT.iter().all(|name| names.contains(&name.into()));
     Ok(if is_compressed && is_snapshot {
@@ -39,17 +46,18 @@ pub fn content(file: &Path) -> io::Result<Content> {
     })
 }
 
-fn names(bytes: impl Read) -> io::Result<Vec<PathBuf>> {
-    let mut archive = tar::Archive::new(bytes);
-    let names = archive
-        .entries()?
+fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {
+    entries
         .map(|entry| Ok(entry?.path()?.into_owned()))
-        .collect::<io::Result<_>>()?;
-    // The entries end at the first empty block. To read the rest also checks the sum of `gzip`.
-    if io::copy(&mut archive.into_inner(), &mut io::sink())? < BLOCK {
+        .collect()
+}
+
+/// The entries end at the first empty block. To read the rest also checks the sum of `gzip`.
+fn require_end(mut rest: impl Read) -> io::Result<()> {
+    if io::copy(&mut rest, &mut io::sink())? < BLOCK {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(names)
+    Ok(())
 }
 
 #[cfg(test)]
