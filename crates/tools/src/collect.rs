@@ -7,7 +7,7 @@ pub mod pod;
 
 use crate::agent::remote::Remote;
 use crate::cluster::objects::{Objects, runs_consul, words};
-use crate::cluster::{ClusterView, RaftRole, Server, Stored};
+use crate::cluster::{ClusterView, RaftRole, Server, Stored, Writes};
 use crate::kubectl::{Kubectl, connect, knows_interactive};
 use convene_consul::access::Secret;
 use convene_consul::variable;
@@ -89,6 +89,10 @@ impl Collector {
         let mut view = kubernetes::read(kube, stateful_set).await?;
         view.kubectl = self.asker.kubectl.clone();
         self.ask(&mut view, |_| true).await;
+        // The answers are of different moments, so a handover can look like two leaders.
+        if view.writes() == Writes::SeveralLeaders {
+            self.ask(&mut view, |_| true).await;
+        }
         // While clients write, a follower's answer can be newer than the leader's. So ask the
         // leader last.
         if view.all().any(|server| view.has_diverged(server)) {

@@ -26,7 +26,7 @@ const HARMLESS: [(Logged, &str); 3] = [
 pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
     let resources = view.objects.container.resources.clone().unwrap_or_default();
     let limit = resources.limits.unwrap_or_default().remove("memory");
-    let advice = "see docs/runbook.md#how-much-memory-and-disk";
+    let advice = "see docs/operate.md#how-much-memory-and-disk";
     let (details, fix) = match limit.and_then(|limit| Some((doubled(&limit.0)?, limit.0))) {
         Some((more, limit)) => (
             format!("OOMKilled, with a memory limit of {limit}"),

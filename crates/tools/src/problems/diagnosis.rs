@@ -132,7 +132,7 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
     };
     let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
     let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
-    format!("{save}\n# then enlarge the claims: docs/runbook.md#larger-disks\n{enlarge}")
+    format!("{save}\n# then enlarge the claims: docs/operate.md#larger-disks\n{enlarge}")
 }
 
 pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
@@ -248,7 +248,7 @@ pub fn authority_ends(view: &ClusterView) -> Option<Finding> {
         .filter(|end| end.duration_since(view.now) < AUTHORITY_WARNING)?;
     Some(view.finding(
         format!("it ends at {end}"),
-        "replace it while it is valid: docs/runbook.md#a-new-certificate-authority",
+        "replace it while it is valid: docs/security.md#a-new-certificate-authority",
     ))
 }
 

@@ -21,7 +21,7 @@ const GUARDS: [&str; 7] = [
     "client-ca",
 ];
 const SECURE: &str =
-    "# or let ACLs deny requests without a token: docs/install.md#turn-on-security";
+    "# or let ACLs deny requests without a token: docs/security.md#turn-on-security";
 
 /// Finds a way in that admits everybody who reaches it.
 pub fn open_api(view: &ClusterView) -> Option<Finding> {

@@ -90,7 +90,7 @@ pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
     let fixes: Vec<_> = copies.into_iter().chain(restarts).collect();
     let fix = format!(
         "{}\n# if this does not help, the servers still use an older key than their Secret has: \
-         see docs/runbook.md#a-new-gossip-key",
+         see docs/security.md#a-new-gossip-key",
         fixes.join("\n")
     );
     Some(Finding::new(objects.join(" "), "", fix))

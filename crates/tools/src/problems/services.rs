@@ -192,7 +192,7 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
     let fix = match Setup::of(&view.objects) {
         Setup::Plain => add_convene(view),
         _ if view.is_hashicorps_chart() => {
-            "create the Services and the Role: docs/install.md#hashicorps-chart".to_owned()
+            "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
         _ if servers.len() < view.servers.len() => {
             "give each of these servers a Service with the name of its Pod, as the other servers \
@@ -244,10 +244,10 @@ fn add_convene(view: &ClusterView) -> String {
     view.chart_value_or(
         &format!(
             "set server.image to an image that contains convene, as in \
-            docs/install.md#hashicorps-chart{upgrade}"
+            docs/migrate.md#hashicorps-chart{upgrade}"
         ),
         "run the servers with convene, and give each a Service: \
-         docs/install.md#your-own-statefulset"
+         docs/migrate.md#your-own-statefulset"
             .to_owned(),
     )
 }

@@ -270,7 +270,7 @@ fn give_token(view: &ClusterView) -> String {
     let patch = view.patch_pods(&json!({ "spec": spec }));
     format!(
         "# first create a token with the rules of deploy/policies/server.hcl, for the names of your \
-         servers, and write it into the file token: docs/how-it-works.md#tokens\n{}\n{}",
+         servers, and write it into the file token: docs/security.md#tokens\n{}\n{}",
         view.kubectl(&format!(
             "create secret generic {TOKEN_SECRET} --from-file=token"
         )),
