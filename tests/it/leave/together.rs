@@ -35,6 +35,7 @@ fn a_scale_down_after_a_rollout_leaves_a_leader() {
     };
     let mut pods = Pods::formed(consul, 3, &[]);
     // After a rollout, the first server can be the last Raft peer, so Consul chooses another one.
+    make_leader(&pods.servers[1]);
     let hook = pods.servers[0]
         .convene(["leave", "--leave=always"])
         .status();
