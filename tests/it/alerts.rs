@@ -58,6 +58,9 @@ fn each_alert_leads_to_its_explanation() {
             about += &format!(", after {}", time.replace('m', " min"));
         }
         let section = format!("\n### {name}\n\n{about}. ");
-        assert!(page.contains(&section), "docs/monitoring.md lacks {section}");
+        assert!(
+            page.contains(&section),
+            "docs/monitoring.md lacks {section}"
+        );
     }
 }

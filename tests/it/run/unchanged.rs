@@ -161,8 +161,11 @@ const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
 
 /// Returns the settings in the first column of the table in `docs/reference/agent.md`.
 fn listed() -> BTreeSet<String> {
-    let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/agent.md")).unwrap();
+    let page = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/reference/agent.md"
+    ))
+    .unwrap();
     let (_, section) = page.split_once("\n## The agent's configuration\n").unwrap();
     let rows = section
         .split("\n## ")
