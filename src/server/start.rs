@@ -5,7 +5,7 @@
 //!
 //! 1. `advertise` chooses the server's address.
 //! 2. `observation` reads the volume and the cluster marker, and asks the other servers.
-//! 3. [`decide`] has the rules. If the server must wait, step 2 follows again.
+//! 3. `decide` has the rules. If the server must wait, step 2 follows again.
 //! 4. `commit` records the start, before the agent can act on it.
 //! 5. `old_address` makes the others' gossip accept a new address.
 //! 6. `render` writes the agent's configuration.

@@ -58,12 +58,11 @@ fn end(request: LeaveRequest, lock: Lock, changes: &[(u64, Change)]) -> (LeaveSt
     panic!("the stop never ends");
 }
 
+/// A name, what changes in which second, and the step and second in which the stop must end.
+type Case<'a> = (&'a str, &'a [(u64, Change)], LeaveStep, u64);
+
 #[track_caller]
-fn assert_ends(
-    request: &LeaveRequest,
-    lock: Lock,
-    cases: &[(&str, &[(u64, Change)], LeaveStep, u64)],
-) {
+fn assert_ends(request: &LeaveRequest, lock: Lock, cases: &[Case]) {
     for (case, changes, step, second) in cases {
         let found = end(request.clone(), lock, changes);
         assert_eq!(found, (*step, *second), "{case}");
