@@ -24,6 +24,7 @@ mod setup;
 mod table;
 mod zones;
 
+pub use agents::untracking;
 pub use check::{Check, Finding, Kind, Severity, Verdict};
 pub use crashes::known_cause;
 pub use diagnosis::sealed;

@@ -67,13 +67,18 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details.join("\n"), fix))
 }
 
-pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
-    let leader = view.leader()?;
+/// Returns the servers that follow the leader, but cannot forward requests to it.
+pub fn untracking(view: &ClusterView) -> Vec<&Server> {
     // After its start, a server can hear from the leader before gossip has introduced them.
-    let servers: Vec<_> = (view.servers.iter())
+    (view.servers.iter())
         .filter(|server| server.is_leader_untracked())
         .filter(|server| server.started.is_none_or(|time| !view.is_recent(time)))
-        .collect();
+        .collect()
+}
+
+pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
+    let leader = view.leader()?;
+    let servers = untracking(view);
     servers.first()?;
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
@@ -87,8 +92,7 @@ pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
     } else {
         (
             format!(
-                "Consul before 2.0.1 forgets a server that has got the address of a failed one, \
-                 here {}. Only a restart helps",
+                "gossip has {}, but Consul's own list of servers lacks it. A restart helps",
                 leader.name
             ),
             view.delete_pods_of(&servers),

@@ -20,7 +20,7 @@ use crate::cluster::{ClusterView, names};
 use situation::{Advice, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Advice; 19] = [
+const RULES: [fn(&Situation) -> Advice; 20] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
@@ -38,6 +38,7 @@ const RULES: [fn(&Situation) -> Advice; 19] = [
     rollout::expect,
     join::missing_key,
     finish::clean,
+    finish::untracked,
     finish::token,
     finish::last,
 ];

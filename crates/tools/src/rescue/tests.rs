@@ -1427,6 +1427,20 @@ fn agents_restart_when_their_full_disks_have_space_again() {
 }
 
 #[test]
+fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
+    let mut view = healthy(3);
+    for number in [1, 2] {
+        let agent = agent(&mut view, number);
+        (agent.is_leader_untracked, agent.commits) = (true, None);
+    }
+    let restarted = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
+    assert_eq!(outcome(&view), Ok(restarted));
+    // The quorum needs the second one until the first one is back.
+    silence(&mut view, 1);
+    assert_eq!(outcome(&view), Ok(vec![]));
+}
+
+#[test]
 fn no_step_begins_whose_data_may_not_fit() {
     let mut view = two_disks();
     let first = disk(&mut view, 0);

@@ -1,8 +1,9 @@
 //! What remains to be done once Consul accepts writes, and when a cluster is whole.
 
 use super::situation::{Advice, Situation, owned};
+use super::start::can_restart;
 use crate::cluster::{Agent, ClusterView, Disk, PodState, Server, Voter, Writes};
-use crate::problems::{Problem, is_found};
+use crate::problems::{Problem, is_found, untracking};
 use crate::rescue::action::{Action, Loss, Needs, Noted, Obstacle};
 use crate::rescue::history::History;
 use convene_consul::quorum::is_majority;
@@ -183,6 +184,24 @@ pub fn clean(situation: &Situation) -> Advice {
         }
     }
     Ok(steps)
+}
+
+/// Restarts one follower that cannot forward requests to the leader, if the quorum can spare it.
+pub fn untracked(situation: &Situation) -> Advice {
+    let view = situation.view;
+    let Some(leader) = view.leader() else {
+        return Ok(Vec::new());
+    };
+    let found = untracking(view)
+        .into_iter()
+        .filter(|server| server.knows(leader) == Some(true) && can_restart(server))
+        .find(|server| !view.votes(server) || view.may_fail() > Some(0));
+    Ok(Vec::from_iter(found.map(|server| {
+        Action::Restart(vec![server.name.clone()]).because(format!(
+            "{} cannot forward requests to the leader: restart Consul there",
+            server.name
+        ))
+    })))
 }
 
 /// After a server was replaced, Consul's DNS still returns the old one. Where ACLs hide that, and
