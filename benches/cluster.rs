@@ -31,6 +31,9 @@ const LIMIT: Duration = Duration::from_secs(240);
 /// A pause after each measurement, so that Kubernetes can finish its work before the next
 /// measurement.
 const SETTLE: Duration = Duration::from_secs(5);
+/// How long CoreDNS keeps an answer. If all Pods are replaced sooner after the last measurement,
+/// DNS returns only addresses that are gone.
+const DNS_CACHE: Duration = Duration::from_secs(30);
 /// The aim for the longest write pause when servers stop gracefully.
 const PAUSE: Duration = Duration::from_secs(1);
 const SERVERS: usize = 3;
@@ -54,7 +57,7 @@ enum Row {
     AllKilled,
     /// Each server is away for longer, as when an image is pulled.
     SlowRestart,
-    /// All objects but the volumes are deleted, and applied again at once.
+    /// All objects but the volumes are deleted, and applied again as soon as the Pods are gone.
     InstalledAgain,
 }
 
@@ -188,6 +191,7 @@ async fn measure_cluster(
 async fn measure(servers: &Servers, row: Row) -> Result<(f64, Option<Seen>)> {
     match row {
         Row::FormationAgain => servers.delete_with_volumes().await?,
+        Row::AllDeleted | Row::AllKilled | Row::InstalledAgain => sleep(DNS_CACHE).await,
         _ => sleep(SETTLE).await,
     }
     if matches!(row, Row::Formation | Row::FormationAgain) {

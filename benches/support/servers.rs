@@ -217,9 +217,15 @@ impl Servers {
         run("kubectl", &["uncordon", &node], "").await.map(drop)
     }
 
-    /// Deletes all objects that this bench applied, but not the volumes.
+    /// Deletes all objects that this bench applied, but not the volumes. Waits until the Pods are
+    /// gone: a new StatefulSet that meets an old Pod can back off for minutes.
     pub async fn uninstall(&self) -> Result<()> {
-        self.with_manifest("delete").await
+        self.with_manifest("delete").await?;
+        let params = ListParams::default().labels(&self.selector);
+        while !self.api::<Pod>().list(&params).await?.items.is_empty() {
+            sleep(self.list_every).await;
+        }
+        Ok(())
     }
 
     /// Changes the number of servers.
