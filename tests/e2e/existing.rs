@@ -25,7 +25,8 @@ spec:
       containers:
         - name: consul
           image: CONSUL_IMAGE
-          args: [agent, -server, -bootstrap-expect=3, -retry-join=consul-0.consul, -retry-join=consul-1.consul, -retry-join=consul-2.consul, -client=0.0.0.0]
+          args: [agent, -server, -bootstrap-expect=3, -retry-join=consul-0.consul, -retry-join=consul-1.consul, -retry-join=consul-2.consul, -client=0.0.0.0, -advertise=$(POD_IP)]
+          env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
           lifecycle: {preStop: {exec: {command: [consul, leave]}}}
           volumeMounts: [{name: data, mountPath: /consul/data}]
   volumeClaimTemplates:

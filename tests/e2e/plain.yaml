@@ -19,9 +19,12 @@ spec:
       containers:
         - name: consul
           image: CONSUL_IMAGE
-          args: [agent, -server, -bootstrap-expect=3, -retry-join=consul, -client=0.0.0.0]
-          # Without this variable, the image's entrypoint runs chown and su-exec, which only root may do.
-          env: [{name: CONSUL_DISABLE_PERM_MGMT, value: "true"}]
+          args: [agent, -server, -bootstrap-expect=3, -retry-join=consul, -client=0.0.0.0, -advertise=$(POD_IP)]
+          env:
+            # By itself, Consul finds only an IPv4 address.
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            # Without this variable, the image's entrypoint runs chown and su-exec, which only root may do.
+            - {name: CONSUL_DISABLE_PERM_MGMT, value: "true"}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: data, mountPath: /consul/data}]
   volumeClaimTemplates:
