@@ -59,9 +59,9 @@ pub struct History {
     /// The servers that were empty at some time, or got other data. What they have since is not what
     /// the person gave up.
     pub(super) emptied: BTreeSet<String>,
-    /// The servers that were voters at the last look without a leader. A new leader at once removes
-    /// those that do not run.
-    pub(super) voted: BTreeSet<String>,
+    /// The voters at the last two looks without a leader. A new leader at once removes those that do
+    /// not run, and that can happen between two answers of the last look.
+    pub(super) voted: [BTreeSet<String>; 2],
     /// When this run began, or a server last saw a leader.
     pub(super) led_at: Timestamp,
     /// When this run began, or its last action ended.
@@ -96,8 +96,13 @@ impl History {
         if view.all().any(Server::sees_leader) {
             self.led_at = view.now;
         } else {
-            self.voted = view.voter_names();
+            self.voted = [std::mem::take(&mut self.voted[1]), view.voter_names()];
         }
+    }
+
+    /// Whether a server was a voter just before the cluster got its leader.
+    pub(super) fn has_voted(&self, server: &Server) -> bool {
+        self.voted.iter().any(|names| names.contains(&server.name))
     }
 
     pub fn note_action(&mut self, action: Action, failed: Option<Failed>, at: Timestamp) {

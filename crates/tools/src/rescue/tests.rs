@@ -632,11 +632,23 @@ fn only_a_file_that_the_log_names_is_removed() {
     assert_eq!(outcome(&unlisted), Ok(vec![]));
     // The server was a voter until this rescue brought the leader back.
     let request = Request::default();
-    let history = begin(&leaderless(3), &request);
+    let mut history = begin(&leaderless(3), &request);
     assert_eq!(
         outcome_after(&unlisted, &request, &history),
         remove("server_metadata.json")
     );
+    // The election ends during a look: no answer names the leader yet, but the voter is gone.
+    let torn = changed(leaderless(3), |view| {
+        (0..3).for_each(|number| lists(agent(view, number), &[0, 2]));
+    });
+    history.see(&torn);
+    assert_eq!(
+        outcome_after(&unlisted, &request, &history),
+        remove("server_metadata.json")
+    );
+    // A second such look shows that the server was removed before any election.
+    history.see(&torn);
+    assert_eq!(outcome_after(&unlisted, &request, &history), Ok(vec![]));
 }
 
 #[test]

@@ -95,7 +95,7 @@ pub fn repair(situation: &Situation) -> Advice {
         // it.
         let is_listed = view.best().is_none()
             || view.voter_names().contains(&server.name)
-            || situation.history.voted.contains(&server.name);
+            || situation.history.has_voted(server);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
             let reason = format!(
