@@ -189,6 +189,7 @@ fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
         return;
     };
     let mut old = job.cluster("a");
+    let state = old.store_whole_state();
     assert!(job.run(&BACKUP, &old));
     let backups = job.backups();
     assert_eq!(backups.len(), 1);
@@ -211,9 +212,11 @@ fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
 
     new.put("b", "value");
     assert!(job.run(&RESTORE, &new));
-    assert_eq!(new.get("/v1/kv/?keys"), json!(["a"]));
+    assert_eq!(new.get("/v1/kv/?keys&separator=/"), json!(["a", "whole/"]));
+    new.assert_has(&state);
     until("the new server in the catalog", || {
-        let (nodes, own) = (new.get("/v1/catalog/nodes"), new.get("/v1/agent/self"));
+        let nodes = new.get("/v1/catalog/service/consul");
+        let own = new.get("/v1/agent/self");
         let is_only = nodes[0]["ID"] == own["Config"]["NodeID"] && nodes[1].is_null();
         is_only.then_some(())
     });

@@ -9,3 +9,5 @@ pub mod kustomize;
 pub mod rpc;
 pub mod server;
 pub mod skip;
+#[allow(dead_code, reason = "only the tests on Kubernetes have ACLs")]
+pub mod whole_state;

@@ -3,8 +3,11 @@
 
 use super::http::request;
 use super::kubernetes::{Kubernetes, NAMESPACE};
+use super::whole_state::{Acls, WholeState};
+use futures_util::FutureExt;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use reqwest::Method;
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::net::{IpAddr, SocketAddr};
@@ -323,11 +326,41 @@ impl Server {
 
     /// Sends a GET request to the agent. Returns null without an answer.
     pub fn get(&self, path: &str) -> Value {
-        let answer = request(SocketAddr::new(self.ip, 8500), "GET", path, "");
-        answer
+        self.send(Method::GET, path, &Value::Null)
+            .unwrap_or_default()
+    }
+
+    /// Sends a request to the agent. Returns `None` if it does not answer with success.
+    fn send(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        request(SocketAddr::new(self.ip, 8500), method.as_str(), path, &body)
             .filter(|(status, _)| *status == 200)
             .and_then(|(_, body)| serde_json::from_str(&body).ok())
-            .unwrap_or_default()
+    }
+
+    /// Stores one object of each kind.
+    pub fn store_whole_state(&self) -> WholeState {
+        let send = async |method, path: &str, body: &Value| self.send(method, path, body);
+        self.until("the whole state", || {
+            WholeState::store(Acls::Off, send).now_or_never()?
+        })
+    }
+
+    /// Asserts that this server's own data has the whole state, once it has applied the leader's
+    /// log.
+    #[track_caller]
+    pub fn assert_has(&self, state: &WholeState) {
+        static NUMBER: AtomicU16 = AtomicU16::new(0);
+        let last = format!("whole/applied/{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+        self.put(&last, "x");
+        self.until_key(&last);
+        let send = async |method, path: &str, body: &Value| self.send(method, path, body);
+        let missing = state.missing(send).now_or_never().unwrap();
+        assert_eq!(missing, [""; 0], "{}", self.name);
     }
 
     /// Writes a key. Repeats the write until Consul acknowledges it, since an election can begin at

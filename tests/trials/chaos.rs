@@ -2,9 +2,10 @@
 //! clients write. `SETUP` can also be an example: `entrypoint-dns` or `init-container-selector`.
 //!
 //! After each disturbance, all servers must be Ready and vote again within a time limit. Each one
-//! must be in the same cluster as before, accept a write, and have every acknowledged write in its
-//! own data. A planned step, such as a rollout or a scale-down, must hardly pause the writes.
-//! Otherwise this program saves the servers' logs, keeps the namespace, and ends with exit code 1.
+//! must be in the same cluster as before, accept a write, and have every acknowledged write and one
+//! object of each kind in its own data. A planned step, such as a rollout or a scale-down, must
+//! hardly pause the writes. Otherwise this program saves the servers' logs, keeps the namespace,
+//! and ends with exit code 1.
 //!
 //! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
 //! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
@@ -19,7 +20,15 @@
 #[allow(dead_code, reason = "the benches use the rest")]
 #[path = "../../benches/support/mod.rs"]
 mod support;
+#[allow(
+    dead_code,
+    clippy::unwrap_used,
+    reason = "as in tests, which use the rest"
+)]
+#[path = "../support/whole_state.rs"]
+mod whole_state;
 
+use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,6 +39,7 @@ use support::servers::Servers;
 use support::sides::Side;
 use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, run, setting, sides};
 use tokio::time::sleep;
+use whole_state::{Acls, WholeState};
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
 /// longer before each further restart of a container. And in a rollout of an example, each of five
@@ -177,6 +187,8 @@ async fn disturb(
         .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
         .await?;
     let cluster_id = cluster_id(servers, 0).await?;
+    let state = WholeState::store(Acls::Off, sender(servers, 0)).await;
+    let state = state.ok_or("could not store one object of each kind")?;
     let clients = Clients::with(LOAD, servers);
     let begun = Instant::now();
     let (mut replicas, mut count) = (SERVERS, 0);
@@ -212,6 +224,14 @@ async fn disturb(
             if !lacks.is_empty() {
                 return Err(format!("server {server} lacks acknowledged writes: {lacks:?}").into());
             }
+            let mut lacks = state.missing(sender(servers, server)).await;
+            // On a busy machine, a single answer can be too late.
+            if !lacks.is_empty() {
+                lacks = state.missing(sender(servers, server)).await;
+            }
+            if !lacks.is_empty() {
+                return Err(format!("server {server} lacks these kinds: {lacks:?}").into());
+            }
         }
         count += 1;
     }
@@ -220,6 +240,11 @@ async fn disturb(
         clients.acknowledged()
     );
     Ok(())
+}
+
+/// Returns the function that sends the requests of [`WholeState`] to one server.
+fn sender(servers: &Servers, server: usize) -> impl AsyncFn(Method, &str, &Value) -> Option<Value> {
+    async move |method, path, body| servers.send(server, method, path, body).await
 }
 
 /// Returns the trust domain of Connect's certificate authority. The first leader of a cluster

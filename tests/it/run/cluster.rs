@@ -76,7 +76,8 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
     };
     let (mut servers, options) = three_formed(&consul);
     let [last, lost @ ..] = &mut servers;
-    last.put("key", "value");
+    let state = last.store_whole_state();
+    last.assert_has(&state);
     let id = |server: &Server| fs::read(server.data.join("node-id")).unwrap();
     let before: Vec<_> = lost.iter().map(id).collect();
     lost.iter_mut().for_each(Server::kill);
@@ -88,7 +89,8 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
         server.until("its return", || (server.count("Ready") == 2).then_some(()));
     }
     until_voters(last, 3);
-    last.until_key("key");
+    last.assert_has(&state);
+    lost.iter().for_each(|server| server.assert_has(&state));
     // With a new ID beside its old Raft peer, a server would wait for a minute until Consul accepts it.
     // convene removes that peer, or waits until Consul has done so itself.
     for (server, before) in lost.iter().zip(&before) {

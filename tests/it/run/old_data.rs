@@ -58,13 +58,15 @@ fn delete(kubernetes: &Kubernetes, server: &mut Server) {
     kubernetes.pod(&server.name, server.ip);
 }
 
-/// Returns the keys in a server's own data, even if the server is not the leader.
+/// Returns the keys in a server's own data, even if the server is not the leader. Those of the
+/// whole state do not count.
 fn keys(server: &Server) -> Vec<String> {
     let keys = server.get("/v1/kv/?keys&stale");
     keys.as_array()
         .into_iter()
         .flatten()
         .filter_map(|key| key.as_str().map(str::to_owned))
+        .filter(|key| !key.starts_with("whole/"))
         .collect()
 }
 
@@ -82,12 +84,14 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
         return;
     };
     let (kubernetes, [mut first, mut second, mut last]) = formed(&consul);
+    let state = first.store_whole_state();
     first.put("kept", "x");
     first.until("the write", || (keys(&first) == ["kept"]).then_some(()));
     let all_vote = |servers: [&Server; 3]| {
         for server in servers {
             until_voters(server, 3);
             server.until("the data", || (keys(server) == ["kept"]).then_some(()));
+            server.assert_has(&state);
         }
     };
     // The first server keeps running.
@@ -198,6 +202,7 @@ fn volumes_that_moved_to_new_claims_lead_again() {
         return;
     };
     let (kubernetes, mut servers) = formed(&consul);
+    let state = servers[0].store_whole_state();
     servers[0].put("kept", "x");
     let has_data = |server: &Server| (keys(server) == ["kept"]).then_some(());
     // Each server must know the claims of the others.
@@ -250,6 +255,7 @@ fn volumes_that_moved_to_new_claims_lead_again() {
     for server in &servers {
         until_voters(server, 3);
         server.until("the data", || has_data(server));
+        server.assert_has(&state);
         assert!(!server.data.join("convene/archive").exists());
     }
 }
@@ -612,6 +618,7 @@ fn restored_volumes_lead_again() {
         return;
     };
     let (kubernetes, mut servers) = formed(&consul);
+    let state = servers[0].store_whole_state();
     servers[0].put("saved", "x");
     let has_saved = |server: &Server| (keys(server) == ["saved"]).then_some(());
     servers
@@ -636,6 +643,7 @@ fn restored_volumes_lead_again() {
         for server in &servers {
             until_voters(server, 3);
             server.until("the saved data", || has_saved(server));
+            server.assert_has(&state);
         }
         servers.iter_mut().for_each(Server::kill);
     }

@@ -64,6 +64,7 @@ fn servers_move(test: &str, is_uninstalled: bool) {
         .for_each(|server| start(server, &consul, "-bootstrap-expect=2"));
     old.iter()
         .for_each(|server| _ = server.until_logged("Ready"));
+    let state = old[0].store_whole_state();
     start(&mut new, &consul, &format!("-retry-join={}", old[0].ip));
     until_voters(&new, 3);
     kubernetes.apply("statefulsets/consul", json!({"spec": {"replicas": 0}}));
@@ -85,7 +86,7 @@ fn servers_move(test: &str, is_uninstalled: bool) {
             .for_each(|server| assert_eq!(server.end(), 0));
     }
     until_voters(&new, 1);
-    new.put("key", "value");
+    new.assert_has(&state);
 }
 
 #[test]

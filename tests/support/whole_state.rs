@@ -1,0 +1,199 @@
+//! One object of each kind that Consul stores. A test that counts only keys misses a recovery that
+//! drops intentions.
+//!
+//! The caller sends the requests, so that this works for processes, Pods and benches alike. Its
+//! function gets a method, a path and a body, and returns the JSON of a successful answer.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+/// The node of the services and the session. No agent has this name, so nothing changes them.
+const NODE: &str = "outside";
+const TOKEN_ID: &str = "7d1f0c52-3b8e-4a57-9e26-c4a0b6f1d893";
+
+/// Whether the servers have ACLs, and so can store tokens, policies and roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acls {
+    Off,
+    On,
+}
+
+/// What Consul answered for each kind when it was stored.
+#[derive(Debug, Clone, Default)]
+pub struct WholeState(Vec<(Kind, Value)>);
+
+#[derive(Debug, Clone)]
+struct Kind {
+    name: &'static str,
+    method: Method,
+    write: String,
+    body: Value,
+    read: String,
+}
+
+impl WholeState {
+    /// Stores each kind that is missing. Returns `None` if a request fails: then call it again.
+    pub async fn store(
+        acls: Acls,
+        send: impl AsyncFn(Method, &str, &Value) -> Option<Value>,
+    ) -> Option<Self> {
+        let mut stored: Vec<(Kind, Value)> = Vec::new();
+        for mut kind in kinds(acls) {
+            if kind.name == "lock" {
+                let (_, sessions) = stored.iter().find(|(kind, _)| kind.name == "session")?;
+                kind.write += sessions[0]["ID"].as_str()?;
+            }
+            let path = format!("{}?consistent", kind.read);
+            let read = async || send(Method::GET, &path, &Value::Null).await;
+            if read().await.is_none_or(|found| found == json!([])) {
+                send(kind.method.clone(), &kind.write, &kind.body).await?;
+            }
+            let found = read().await.filter(|found| *found != json!([]))?;
+            stored.push((kind, found));
+        }
+        Some(Self(stored))
+    }
+
+    /// Returns the kinds that one server's own data lacks, or has otherwise than they were stored.
+    pub async fn missing(
+        &self,
+        send: impl AsyncFn(Method, &str, &Value) -> Option<Value>,
+    ) -> Vec<&'static str> {
+        let mut missing = Vec::new();
+        for (kind, stored) in &self.0 {
+            let found = send(Method::GET, &format!("{}?stale", kind.read), &Value::Null).await;
+            if !found.is_some_and(|found| contains(&found, stored)) {
+                missing.push(kind.name);
+            }
+        }
+        missing
+    }
+}
+
+/// Whether `found` has everything of `stored`. A newer Consul may add fields, which changes hashes.
+/// And an entry that a person writes again gets new indexes.
+fn contains(found: &Value, stored: &Value) -> bool {
+    match (found, stored) {
+        (Value::Object(found), Value::Object(stored)) => stored
+            .iter()
+            .filter(|(key, _)| !["Hash", "CreateIndex", "ModifyIndex"].contains(&key.as_str()))
+            .all(|(key, stored)| found.get(key).is_some_and(|found| contains(found, stored))),
+        (Value::Array(found), Value::Array(stored)) => {
+            found.len() == stored.len() && found.iter().zip(stored).all(|(a, b)| contains(a, b))
+        }
+        _ => found == stored,
+    }
+}
+
+/// Returns all kinds, each after those that it refers to.
+fn kinds(acls: Acls) -> Vec<Kind> {
+    let all = [catalog(), configuration(), others()].concat();
+    match acls {
+        Acls::Off => all,
+        Acls::On => [all, access()].concat(),
+    }
+}
+
+fn put(name: &'static str, write: &str, body: Value, read: &str) -> Kind {
+    Kind {
+        name,
+        method: Method::PUT,
+        write: format!("/v1/{write}"),
+        body,
+        read: format!("/v1/{read}"),
+    }
+}
+
+fn catalog() -> Vec<Kind> {
+    let register = |name, key: &str, object: Value, read: &str| {
+        let body = json!({"Node": NODE, "Address": "192.0.2.1", key: object});
+        put(name, "catalog/register", body, read)
+    };
+    let service = |name, service: Value| {
+        let read = format!("catalog/service/{}", service["Service"].as_str().unwrap());
+        register(name, "Service", service, &read)
+    };
+    let proxy = json!({
+        "Kind": "connect-proxy", "Service": "web-proxy", "Port": 21000,
+        "Proxy": {"DestinationServiceName": "web"},
+    });
+    let native = json!({"Service": "native", "Port": 80, "Connect": {"Native": true}});
+    let check = json!({"CheckID": "db", "Name": "db", "ServiceID": "db", "Status": "warning"});
+    vec![
+        service("service", json!({"Service": "db", "Port": 5432})),
+        service("proxy", proxy),
+        service("native service", native),
+        register("check", "Check", check, "health/checks/db"),
+    ]
+}
+
+fn configuration() -> Vec<Kind> {
+    let entry = |kind: &'static str, name: &str, mut entry: Value| {
+        (entry["Kind"], entry["Name"]) = (json!(kind), json!(name));
+        put(kind, "config", entry, &format!("config/{kind}/{name}"))
+    };
+    let route =
+        json!({"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"NumRetries": 2}});
+    let listener = json!({"Port": 8080, "Protocol": "http", "Services": [{"Name": "web"}]});
+    let deny = json!({"Sources": [{"Name": "web", "Action": "deny"}]});
+    let mesh = json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}});
+    vec![
+        entry("proxy-defaults", "global", json!({"Mode": "direct"})),
+        put("mesh", "config", mesh, "config/mesh/mesh"),
+        entry("service-defaults", "web", json!({"Protocol": "http"})),
+        entry("service-resolver", "web", json!({"ConnectTimeout": "3s"})),
+        entry(
+            "service-splitter",
+            "web",
+            json!({"Splits": [{"Weight": 100}]}),
+        ),
+        entry("service-router", "web", json!({"Routes": [route]})),
+        entry("service-intentions", "db", deny),
+        entry("ingress-gateway", "in", json!({"Listeners": [listener]})),
+        entry(
+            "terminating-gateway",
+            "out",
+            json!({"Services": [{"Name": "db"}]}),
+        ),
+    ]
+}
+
+fn others() -> Vec<Kind> {
+    let session = json!({"Node": NODE, "NodeChecks": []});
+    let query = json!({"Name": "db", "Service": {"Service": "db"}});
+    vec![
+        put("key", "kv/whole/key", json!("value"), "kv/whole/key"),
+        put(
+            "session",
+            "session/create",
+            session,
+            &format!("session/node/{NODE}"),
+        ),
+        put(
+            "lock",
+            "kv/whole/lock?acquire=",
+            json!("held"),
+            "kv/whole/lock",
+        ),
+        Kind {
+            method: Method::POST,
+            ..put("prepared query", "query", query, "query")
+        },
+    ]
+}
+
+fn access() -> Vec<Kind> {
+    let policy = json!({"Name": "app", "Rules": r#"key_prefix "app/" { policy = "read" }"#});
+    let role = json!({"Name": "app", "Policies": [{"Name": "app"}]});
+    let token = json!({"AccessorID": TOKEN_ID, "Roles": [{"Name": "app"}]});
+    vec![
+        put("policy", "acl/policy", policy, "acl/policy/name/app"),
+        put("role", "acl/role", role, "acl/role/name/app"),
+        put(
+            "token",
+            "acl/token",
+            token,
+            &format!("acl/token/{TOKEN_ID}"),
+        ),
+    ]
+}
