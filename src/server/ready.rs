@@ -66,8 +66,13 @@ pub async fn ready(
     let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
     let described = match described {
         // Tokens are part of the log. After a restart, a server knows only those of its last
-        // snapshot, while heartbeats already tell it who leads.
-        Err(error) if error.is_unknown_token() && is_token_known(&configuration) => {
+        // snapshot, while heartbeats already tell it who leads. A leader without ACLs accepts any
+        // token, but has none in its log.
+        Err(error)
+            if error.is_unknown_token()
+                && is_token_known(&configuration)
+                && !agent.leader_lacks_acls().await =>
+        {
             return Err(Failure::new(
                 Reason::NotCaughtUp,
                 "this server has not applied the leader's log yet: only the leader knows convene's \

@@ -110,6 +110,21 @@ fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
     }
 }
 
+/// In the rollout that turns ACLs on, the leader has none yet, and answers any token.
+#[test]
+fn a_server_with_acls_is_ready_beside_a_leader_without() {
+    let server = started();
+    let answers = healthy(&server);
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        Some(match request.path.as_str() {
+            "/v1/agent/self" => (403, json!(UNKNOWN)),
+            "/v1/acl/token/self" => (500, json!("rpc error making call: ACL support disabled")),
+            path => (200, answers[path].clone()),
+        })
+    });
+    probe_says(&server, 0, "ready");
+}
+
 #[test]
 fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
     // Where the server's own log ends, and where the leader's does. `None` if nothing answers.

@@ -180,6 +180,12 @@ impl AgentClient {
         matches!(answer.await, Err(Error::Status { status: 500, .. }))
     }
 
+    /// Whether the leader says that its ACLs are off, as while a rollout turns them on.
+    pub async fn leader_lacks_acls(&self) -> bool {
+        let answer = self.call(Method::GET, "/v1/acl/token/self", TIMEOUT).await;
+        matches!(answer, Err(Error::Status { message, .. }) if message.contains("ACL support disabled"))
+    }
+
     /// The addresses of all servers in this agent's copy of the Raft configuration, even of those
     /// without a vote. The latest change in the copy may not be committed yet. Empty if the agent
     /// was never part of a cluster. Needs neither a token nor a leader.
