@@ -6,6 +6,7 @@
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State, create};
 use convene_consul::access::{self, AgentClient, Token};
+use convene_consul::agent_command::RunningAgent;
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::Limit;
@@ -114,13 +115,25 @@ impl Context {
         })
     }
 
-    /// Returns what the volume says about this agent. If the state file cannot be read, only the
-    /// node's name is known.
+    /// Returns what the volume says about this agent. If the state file was damaged or deleted
+    /// since the start, the running agent's command still has its address.
     pub fn state(&self) -> State {
-        self.data.state().ok().flatten().unwrap_or_else(|| State {
+        let state = self.data.state().ok().flatten().unwrap_or_default();
+        if state.node_name.is_some() {
+            return state;
+        }
+        let settings = RunningAgent::find(&self.data.path)
+            .and_then(|agent| agent.all_settings())
+            .unwrap_or_default();
+        State {
             node_name: Some(self.config.node_name.clone()),
-            ..State::default()
-        })
+            advertise: settings
+                .text("advertise_addr")
+                .and_then(|ip| ip.parse().ok()),
+            outlives_pod: self.config.namespace.is_none()
+                || settings.boolean("skip_leave_on_interrupt") == Some(true),
+            ..state
+        }
     }
 
     /// This server's own addresses, including the one that it advertised at its last start.

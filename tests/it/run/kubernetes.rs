@@ -33,6 +33,44 @@ fn delete(kubernetes: &Kubernetes, server: &mut Server) {
     assert_eq!(server.stop(), 0);
 }
 
+/// Only the state file and the agent's command say that a server has the address of its Service.
+#[test]
+fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
+    let Some(consul) = needs_consul("a_server_whose_state_file_is_damaged_or_deleted") else {
+        return;
+    };
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
+    for server in &mut servers {
+        kubernetes.claim(&server.name, &server.data);
+        start(server.in_kubernetes(&kubernetes), &consul);
+    }
+    servers
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    let [first, others @ ..] = &mut servers;
+    for (server, content) in others.iter_mut().zip([Some("junk"), None]) {
+        let file = server.data.join("convene/state.json");
+        match content {
+            Some(junk) => fs::write(file, junk).unwrap(),
+            None => fs::remove_file(file).unwrap(),
+        }
+        delete(&kubernetes, server);
+        let plan = server
+            .log()
+            .into_iter()
+            .find(|line| line["plan"].is_string());
+        assert_eq!(plan.unwrap()["plan"], "Restart", "{content:?}");
+        let labels = &kubernetes.get(&format!("pods/{}", server.name))["metadata"]["labels"];
+        assert_eq!(labels["convene.dev/reachable"], "false", "{content:?}");
+        assert_eq!(first.voters().len(), 3);
+        kubernetes.pod(&server.name, server.ip);
+        start(server, &consul);
+        server.until("its return", || (server.count("Ready") == 2).then_some(()));
+    }
+}
+
 #[test]
 fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     let Some(consul) = needs_consul("a_deleted_pod_restarts_and_a_scaled_down_one_leaves") else {

@@ -1,7 +1,7 @@
 //! Finds the agents that run in this container or on this machine, and reads their commands.
 
 use super::{AgentCommand, RENDERED_CONFIG, Rendered};
-use crate::agent_config::DEFAULT_DATA_DIR;
+use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
@@ -33,11 +33,17 @@ impl RunningAgent {
         running_agents().find(|agent| agent.data_dir == wanted)
     }
 
-    /// Whether this server leaves the cluster on SIGINT, by the user's settings and by convene's.
-    pub fn leaves_on_interrupt(&self) -> bool {
+    /// Returns the user's settings together with convene's.
+    pub fn all_settings(&self) -> Option<AgentConfig> {
         let directory = self.command.directory.clone();
-        AgentCommand::read_in(self.words.clone(), directory, Rendered::Read)
-            .is_ok_and(|command| command.config.boolean("skip_leave_on_interrupt") == Some(false))
+        let command = AgentCommand::read_in(self.words.clone(), directory, Rendered::Read);
+        Some(command.ok()?.config)
+    }
+
+    /// Whether this server leaves the cluster on SIGINT.
+    pub fn leaves_on_interrupt(&self) -> bool {
+        self.all_settings()
+            .is_some_and(|settings| settings.boolean("skip_leave_on_interrupt") == Some(false))
     }
 
     /// Reads a process's directory in `/proc`. Returns `None` for any other program.
