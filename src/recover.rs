@@ -5,9 +5,9 @@
 mod adopt;
 mod end_agent;
 mod facts;
+mod log_snapshot;
 mod others;
 mod preconditions;
-mod space;
 mod this_server;
 
 pub use adopt::adopt;
@@ -15,13 +15,14 @@ pub use adopt::adopt;
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{read_marker, read_volume, record_on, remember};
 use crate::server::context::Context;
+use crate::volume::Space;
 use convene_consul as consul;
 use convene_consul::rpc::LogEnd;
 use convene_report::{Failure, chain};
 use end_agent::{end_agent, survives_restart};
 use facts::{RecoveryFacts, ask};
+use log_snapshot::{LogSnapshot, Protection};
 use preconditions::{all_hold, preconditions, tell_all};
-use space::Space;
 use std::error::Error;
 use std::fs::File;
 use std::io::Write;
@@ -65,6 +66,10 @@ pub async fn recover(
     if let Some(warning) = space.and_then(Space::warning) {
         tell(warning);
     }
+    let protection = Protection::of(context, context.data.state()?.as_ref());
+    if let Some(warning) = protection.warning() {
+        tell(warning);
+    }
     if !yes {
         tell(
             "nothing was changed. With --yes, this server restarts and leads the cluster alone, \
@@ -73,29 +78,35 @@ pub async fn recover(
         );
         return Ok(true);
     }
+    let this = &facts.this;
+    let snapshot = LogSnapshot::make(context, &protection, &this.node_id, &this.raft_peers).await?;
     if space.is_some_and(|space| !space.has_room_for_copy()) {
         tell("saved no snapshot, since the recovery may need that space".to_owned());
     } else if let Some(log_end) = facts.this.log_end {
         tell(save_snapshot(context, log_end).await);
     }
-    // Other servers may have returned while the snapshot was saved.
-    let answers = preconditions(&ask(context, stopped).await?);
+    // Other servers may have returned while the snapshots were made.
+    let later = ask(context, stopped).await?;
+    let answers = preconditions(&later);
     if !all_hold(&answers) {
         return Ok(tell_all(&answers, &tell));
     }
+    if snapshot.exists() && later.this.log_end != this.log_end {
+        tell("nothing was changed, since this server's log has changed: try again".to_owned());
+        return Ok(false);
+    }
     // From now on, the data of the others is old. If this server's agent runs, it must restart
     // first, and its next start does this.
-    let this = &facts.this;
     let marker = if this.runs {
         MarkerStatus::Unused
     } else {
         read_marker(context).await
     };
     let id = new_id();
-    record_on(context, marker, |ledger| {
+    let recorded = record_on(context, marker, |ledger| {
         ledger.recover(&id, &this.node_id, &this.raft_peers, this.runs)
-    })
-    .await?;
+    });
+    snapshot.install_with(recorded).await??;
     tell(
         "wrote raft/peers.json: at its next start, this server leads the cluster alone, and then \
          the other servers join"

@@ -6,9 +6,11 @@
 //!
 //! `docs/reference/files.md` is made of the comments on the constants.
 
+mod space;
 mod state;
 
 pub use convene_consul::RaftPeer;
+pub use space::Space;
 pub use state::{PendingRecovery, SavedDiscovery, State};
 
 use convene_consul::{agent_command, if_exists};
@@ -40,6 +42,8 @@ pub const PEERS_JSON: &str = "raft/peers.json";
 pub const PEERS_INFO: &str = "raft/peers.info";
 /// The `peers.json` of a recovery that was cancelled.
 pub const CANCELLED_PEERS_JSON: &str = "raft/peers.json.void";
+/// A copy of the Raft data. `convene recover` makes a snapshot of it, and then deletes it.
+pub const LOG_COPY: &str = "convene/log-copy";
 /// A lock file, which is locked while a convene process prepares or supervises the agent.
 const LOCK: &str = "convene/lock";
 /// A file that you create to end a wait: see [a Pod waits](../runbook.md#a-pod-waits). It counts
@@ -48,8 +52,8 @@ pub const START_NOW: &str = "convene/start-now";
 /// Whether the server has applied its log since the agent's last start. Until then, it is not
 /// ready.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
-/// Data that the server no longer uses, with one directory for each time that convene moved data
-/// here. Delete these directories when you no longer need them.
+/// Data that the server no longer uses, with one directory for each time that convene moved or
+/// copied data here. Delete these directories when you no longer need them.
 const ARCHIVE: &str = "convene/archive";
 
 #[derive(Debug, thiserror::Error)]
@@ -156,25 +160,61 @@ impl DataDir {
     /// Moves all data into a directory below `convene/archive`, and returns the path of this
     /// directory.
     pub fn archive(&self) -> Result<PathBuf, Error> {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs();
-        let target = format!("{ARCHIVE}/{now}");
+        let target = new_archive();
         self.create_directory(&target)?;
         // Move the Raft data first. If the move is interrupted, the other files are harmless
         // without the Raft data.
         self.rename("raft", &format!("{target}/raft"))?;
-        let entries: io::Result<Vec<_>> = fs::read_dir(&self.path).and_then(Iterator::collect);
-        let names = entries
-            .map_err(self.error("read", ""))?
-            .into_iter()
-            .map(|entry| entry.file_name());
+        let names = self.entries("")?.into_iter();
         for name in names.filter(|name| name != DIRECTORY && name != "lost+found") {
-            let name = name.to_string_lossy();
             self.rename(&name, &format!("{target}/{name}"))?;
         }
         Ok(self.path.join(target))
+    }
+
+    /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
+    /// this directory.
+    pub fn archive_copy(&self) -> Result<PathBuf, Error> {
+        Ok(self.copy_raft_data(&new_archive())?.path)
+    }
+
+    /// Makes `name` a data directory with a copy of the Raft data. After a failure, nothing of the
+    /// copy is left.
+    pub fn copy_raft_data(&self, name: &str) -> Result<Self, Error> {
+        self.delete_directory(name)?;
+        if let Err(error) = self.copy_directory("raft", &format!("{name}/raft")) {
+            self.delete_directory(name)?;
+            return Err(error);
+        }
+        Self::open(&self.path.join(name))
+    }
+
+    fn copy_directory(&self, name: &str, target: &str) -> Result<(), Error> {
+        self.create_directory(target)?;
+        for entry in self.entries(name)? {
+            let (from, to) = (format!("{name}/{entry}"), format!("{target}/{entry}"));
+            if self.path.join(&from).is_dir() {
+                self.copy_directory(&from, &to)?;
+                continue;
+            }
+            let copy = self.path.join(&to);
+            fs::copy(self.path.join(&from), &copy)
+                .and_then(|_| File::open(&copy)?.sync_all())
+                .map_err(self.error("write", &to))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the names in a directory below the data directory. A missing directory has none.
+    pub fn entries(&self, name: &str) -> Result<Vec<String>, Error> {
+        let entries =
+            fs::read_dir(self.path.join(name)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = if_exists(entries).map_err(self.error("read", name))?;
+        Ok(entries
+            .iter()
+            .flatten()
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .collect())
     }
 
     /// Deletes a directory below the data directory, if it exists.
@@ -259,7 +299,8 @@ impl DataDir {
         if_exists(fs::read_to_string(self.path.join(name))).map_err(self.error("read", name))
     }
 
-    fn create_directory(&self, name: &str) -> Result<(), Error> {
+    /// Creates a directory below the data directory, and those above it.
+    pub fn create_directory(&self, name: &str) -> Result<(), Error> {
         if let Some((parent, _)) = name.rsplit_once('/') {
             self.create_directory(parent)?;
         }
@@ -301,6 +342,12 @@ impl DataDir {
             cause,
         }
     }
+}
+
+/// Returns the name of a directory below `convene/archive`, which is the time in seconds.
+fn new_archive() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    format!("{ARCHIVE}/{}", now.unwrap_or_default().as_secs())
 }
 
 /// Creates the data directory and those above it, unless they exist. Each gets the owner of its

@@ -3,6 +3,7 @@
 
 use super::{install, variables, warn_of};
 use crate::cli::InitArgs;
+use crate::server::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::server::context::Context;
 use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
@@ -51,10 +52,11 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             add_bootstrap_flag_of_pod(&mut context, &pod);
             variables::warn_of_pod(&pod);
         }
-        prepare(&context).await
+        let _prepared = prepare(&context).await?;
+        archive_log_if_at_risk(&context).await
     };
     match until_stopped(&mut signals, prepared).await {
-        Ok(prepared) => prepared.map(|_| ExitCode::SUCCESS),
+        Ok(prepared) => prepared.map(|()| ExitCode::SUCCESS),
         Err(code) => Ok(code),
     }
 }

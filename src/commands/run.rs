@@ -6,8 +6,7 @@ use crate::cli::RunArgs;
 use crate::server::context::{Context, CurrentObstacle};
 use crate::server::run::probes::{ProbePort, serve};
 use crate::server::run::process::{Launch, Signals, exec, find};
-use crate::server::run::{run as run_agent, run_as_it_is, until_stopped};
-use crate::server::start::prepare;
+use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is};
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container};
 use convene_consul::agent_command::AgentCommand;
@@ -37,12 +36,12 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let context = Context::new(read_config(&args.start, &command)).await?;
     spawn_probes(args.probe_port, &context.config, context.obstacle.clone());
     if args.exec {
-        return match until_stopped(&mut signals, prepare(&context)).await {
-            Ok(prepared) => Err(exec(
-                &command.with_flag(&prepared?.config_argument),
+        return match prepare_start(&mut signals, &context, &command).await? {
+            Preparation::Done(prepared) => Err(exec(
+                &command.with_flag(&prepared.config_argument),
                 Launch::Prepared,
             )),
-            Err(code) => Ok(code),
+            Preparation::Exit(code) => Ok(code),
         };
     }
     run_agent(signals, context, &command, &args.shutdown).await

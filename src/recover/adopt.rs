@@ -2,6 +2,7 @@
 //! contact to the original cluster.
 
 use super::facts::find;
+use super::log_snapshot::{LogSnapshot, Protection};
 use super::preconditions::{Answer, others_found, tell_all};
 use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
 use crate::server::cluster::record::{Recorded, Records, read_marker};
@@ -62,12 +63,19 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     if !tell_all(&answers, &tell) {
         return Ok(false);
     }
+    let protection = Protection::of(context, old.as_ref());
+    if let Some(warning) = protection.warning() {
+        tell(warning);
+    }
     if yes {
+        let node_id = node_id.unwrap_or_default();
+        let snapshot = LogSnapshot::make(context, &protection, &node_id, &[]).await?;
         // First forget the addresses of the original cluster.
         data.delete_directory("serf")?;
         let id = new_id();
         let mut records = Records::read(context, marker).await?;
-        if let Recorded::Changed(_) = records.try_record(|ledger| ledger.adopt(&id)).await? {
+        let recorded = records.try_record(|ledger| ledger.adopt(&id));
+        if let Recorded::Changed(_) = snapshot.install_with(recorded).await?? {
             return Err(Failure::new(
                 Reason::ClusterMarkerExists,
                 "another server has changed the cluster marker: try again",

@@ -4,12 +4,14 @@
 mod failover;
 pub mod probes;
 pub mod process;
+pub mod recovery_agent;
 mod restart_cause;
 mod stuck;
 mod watch;
 
+use crate::server::cluster::peers_json;
 use crate::server::context::Context;
-use crate::server::start::prepare;
+use crate::server::start::{Prepared, prepare};
 use crate::server::stop::{KILL_AFTER, Outcome, Trigger, shut_down};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
@@ -19,6 +21,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use process::{Launch, Process, Signals, exit_code_of};
+use recovery_agent::{Recovery, apply_peers_json};
 use restart_cause::RestartCause;
 use std::ffi::OsString;
 use std::future::pending;
@@ -60,6 +63,40 @@ enum End<T> {
 enum Next {
     Exit(ExitCode),
     Restart(RestartCause),
+}
+
+/// How the preparation of a start has ended.
+pub enum Preparation {
+    Done(Prepared),
+    /// A signal has stopped convene, or the agent of a recovery has failed.
+    Exit(ExitCode),
+}
+
+/// Prepares the agent's start, and completes a recovery if `peers.json` asks for one.
+pub async fn prepare_start(
+    signals: &mut Signals,
+    context: &Context,
+    command: &AgentCommand,
+) -> Result<Preparation, Failure> {
+    let steps = async {
+        let prepared = prepare(context).await?;
+        if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
+            return Ok(Preparation::Done(prepared));
+        }
+        info!(
+            "a first agent applies peers.json, and ends. It may log that its gossip port is taken"
+        );
+        let words = command.with_flag(&prepared.config_argument);
+        Ok(
+            match apply_peers_json(&words, &context.data, &context.config).await? {
+                Recovery::Complete => Preparation::Done(prepared),
+                Recovery::Failed(code) => Preparation::Exit(code.into()),
+            },
+        )
+    };
+    until_stopped(signals, steps)
+        .await
+        .unwrap_or_else(|code| Ok(Preparation::Exit(code)))
 }
 
 /// Runs `work` until it is done, or until a signal such as SIGTERM arrives: then the error is the
@@ -123,9 +160,9 @@ async fn run_once(
     let begun = Instant::now();
     // `prepared` also has the lock of the data directory, which convene must hold as long as the
     // agent may run.
-    let prepared = match until_stopped(signals, prepare(context)).await {
-        Ok(prepared) => prepared?,
-        Err(code) => return Ok(Next::Exit(code)),
+    let prepared = match prepare_start(signals, context, command).await? {
+        Preparation::Done(prepared) => prepared,
+        Preparation::Exit(code) => return Ok(Next::Exit(code)),
     };
     let words = command.with_flag(&prepared.config_argument);
     let mut agent = Supervisor {

@@ -30,6 +30,13 @@ impl Config {
         !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
     }
 
+    /// Whether the agent's `bind_addr` is an IPv6 address, by the user's setting or by convene's.
+    pub fn binds_ipv6(&self) -> bool {
+        let given = self.agent.text("bind_addr");
+        let given = given.and_then(|text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        given.map_or_else(|| self.uses_ipv6(), |ip| ip.is_ipv6())
+    }
+
     /// This server's own addresses: those of its Pod, and the address that the user set. If only
     /// Consul can tell the agent's address, it is known once the agent runs.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {

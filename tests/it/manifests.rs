@@ -107,7 +107,8 @@ fn kustomize_builds_every_directory_with_its_components() {
     {
         let components = match base {
             "server" => &SERVERS[..],
-            "sync" | "recover" => &["openshift"],
+            "sync" => &["openshift"],
+            "recover" => &["consul-for-recovery", "openshift"],
             "client" => &[
                 "tls",
                 "acls",

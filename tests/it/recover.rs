@@ -1,6 +1,7 @@
 //! Tests `convene recover` with real Consul servers: after a permanent loss of the quorum, and on a
 //! restored volume.
 
+mod entries;
 mod scripted;
 
 use crate::run::cluster::{start, three, three_formed, until_voters};
@@ -52,7 +53,8 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     servers
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
-    servers[0].put("before", "x");
+    let state = servers[0].store_whole_state();
+    servers[0].assert_has(&state);
     for lost in &mut servers[1..] {
         lost.kill();
         lost.wipe();
@@ -88,7 +90,7 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     start(&mut servers[0], &consul, &options);
     start(&mut servers[2], &consul, &options);
     until_voters(&servers[0], 3);
-    servers.iter().for_each(|server| server.until_key("before"));
+    servers.iter().for_each(|server| server.assert_has(&state));
     assert_eq!(
         recover(&servers[0], &["--yes", &vouched]),
         (0, vec![]),
@@ -222,7 +224,8 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
     original
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
-    original[0].put("before", "x");
+    let state = original[0].store_whole_state();
+    original[0].assert_has(&state);
     let mut copy = Server::new("drill-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.stateful_set("drill", &[copy.ip]);
@@ -261,7 +264,7 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
     );
     copy.run(&["--expect=3"], &command);
     until_voters(&copy, 1);
-    copy.until_key("before");
+    copy.assert_has(&state);
     let members = |server: &Server| server.get("/v1/agent/members").as_array().unwrap().len();
     assert_eq!(
         (members(&copy), original.each_ref().map(members)),

@@ -330,8 +330,9 @@ fn data_that_was_given_up_can_return_in_the_middle_of_a_fence() {
     ];
     let mut moves = Vec::from(events.map(Move::World));
     moves.push(Move::Begin(0, Names::These(vec![0, 1, 2])));
-    // The rescue waits for an election, saves, and empties one server. Then the others return.
-    moves.extend(vec![Move::Look(0); 3]);
+    // The rescue waits for an election, saves, makes a snapshot, and empties one server. Then the
+    // others return.
+    moves.extend(vec![Move::Look(0); 4]);
     moves.extend([Heal(ALL.to_vec()), Settle(1)].map(Move::World));
     let (end, _) = run(Setup { size: 5, ..PLAIN }, Rules::Production, &moves);
     assert_eq!(end, Err(End::Limit(Limit::ReturnedBeforeFence)));

@@ -10,6 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 pub const SEGMENT: u64 = 64 << 20;
 /// The file in the data directory in which gossip remembers its members.
 pub const MEMBERS_FILE: &str = "serf/local.snapshot";
+/// The file that marks a snapshot which was made of a copy of the log, for a recovery. Such a
+/// snapshot can have entries that were never committed, so it must go if the recovery is cancelled.
+pub const SNAPSHOT_MARK: &str = "for-recovery";
 
 /// The names that gossip has seen, each with its addresses.
 pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
@@ -112,8 +115,37 @@ pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
     log + snapshots.iter().max().unwrap_or(&0) + SEGMENT
 }
 
+/// Whether this version of Consul drops entries when it applies its log for a `peers.json`. An
+/// unknown version may.
+///
+/// Since 1.22, an entry that needs a virtual IP asks the agent's own HTTP API for the IP family.
+/// That API is not up yet. Raft ignores the error, and deletes the log. So intentions, proxies and
+/// most configuration entries since the last snapshot are gone, unless something else answers at
+/// the agent's `CONSUL_HTTP_ADDR`.
+pub fn recovery_drops_entries(version: Option<&str>) -> bool {
+    let minor = version.and_then(|version| version.strip_prefix("1.")?.split('.').next());
+    let minor = minor.and_then(|minor| minor.parse::<u32>().ok());
+    minor.is_none_or(|minor| minor >= 22)
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_versions_before_1_22_are_known_to_keep_all_entries() {
+        for (version, expected) in [
+            (Some("1.9.17"), false),
+            (Some("1.21.5+ent"), false),
+            (Some("1.22.0"), true),
+            (Some("1.23.0-dev"), true),
+            (Some("2.0.3"), true),
+            (Some("latest"), true),
+            (None, true),
+        ] {
+            let drops = super::recovery_drops_entries(version);
+            assert_eq!(drops, expected, "{version:?}");
+        }
+    }
+
     #[test]
     fn a_peer_is_named_by_its_id_or_else_by_an_address_that_one_server_had() {
         let remembered = super::remembered(

@@ -296,6 +296,10 @@ reasons! {
     /// servers vote, and the cluster continues without the writes that only the lost volumes had. To
     /// do: Check whether your applications miss a write.
     DataLost => NeedsPerson,
+    /// In a recovery, Consul 1.22 and later drops the newest intentions, proxies and configuration
+    /// entries, and convene cannot prevent that here. To do: Follow the message. After the recovery,
+    /// [get the entries back](../runbook.md#intentions-are-missing-after-a-recovery).
+    RecoveryDropsEntries => NeedsPerson,
     /// The volume is full or read-only. To do: Free space, or give the agent's user the right to
     /// write there. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,

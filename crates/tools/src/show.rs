@@ -145,10 +145,7 @@ fn keys(server: &Server) -> Option<usize> {
 
 /// The version of Consul, from gossip or else from the image.
 fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
-    let build = server
-        .tag("build")
-        .and_then(|build| build.split(':').next());
-    build.or_else(|| {
+    server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
         image(containers.find(|one| one.name == view.objects.container.name)?).1
     })

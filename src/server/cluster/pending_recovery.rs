@@ -13,9 +13,9 @@ use super::peers_json;
 use super::record::{Error, remember};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
-use crate::volume::State;
+use crate::volume::{Space, State};
 use convene_consul::quorum::is_majority;
-use convene_report::Reason;
+use convene_report::{Failure, Reason, chain};
 use tracing::warn;
 
 /// Returns why the recovery that `peers.json` prepares must not happen: this server would then lead
@@ -61,6 +61,31 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
         reason = %Reason::RecoveryVoid,
         "cancelled the last `convene recover` on this volume, since {why}"
     );
+    Ok(())
+}
+
+/// Copies the log into the archive if the agent is about to apply it for a `peers.json` without
+/// convene's help. An init container has no Consul that could make a snapshot first.
+pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
+    let data = &context.data;
+    if !peers_json::exists(data)? || peers_json::has_snapshot(data)? {
+        return Ok(());
+    }
+    let copy = if Space::of(&data.path).is_some_and(|space| !space.has_room_for_copy()) {
+        "The volume has no space for a copy of the log".to_owned()
+    } else {
+        match data.archive_copy() {
+            Ok(directory) => format!("{} has a copy of the log", directory.display()),
+            Err(error) => format!("There is no copy of the log: {}", chain(&error)),
+        }
+    };
+    let message = format!(
+        "the agent applies peers.json. Consul 1.22 and later then drops the intentions, proxies \
+         and configuration entries since its last snapshot. {copy}. To get them back, see \
+         docs/runbook.md#intentions-are-missing-after-a-recovery"
+    );
+    let reason = Reason::RecoveryDropsEntries;
+    context.events.warn(reason, &message).await;
     Ok(())
 }
 

@@ -220,7 +220,10 @@ fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Err
             let node_id = new.node_id.as_deref().unwrap_or_default();
             peers_json::write(data, node_id, &context.config)?;
         }
-        (true, false) => data.rename(PEERS_JSON, CANCELLED_PEERS_JSON)?,
+        (true, false) => {
+            peers_json::delete_snapshots(data)?;
+            data.rename(PEERS_JSON, CANCELLED_PEERS_JSON)?;
+        }
         _ => {}
     }
     Ok(())

@@ -13,8 +13,9 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, Pid, access};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Command, Stdio};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -39,12 +40,22 @@ pub const AGENT: &str = "convene-agent";
 const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The variable with which systemd names the socket for a service of `Type=notify`.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+/// The variables that name files for Consul's own client.
+const CLIENT_FILES: [&str; 5] = [
+    "CONSUL_HTTP_TOKEN_FILE",
+    "CONSUL_CACERT",
+    "CONSUL_CAPATH",
+    "CONSUL_CLIENT_CERT",
+    "CONSUL_CLIENT_KEY",
+];
 
 /// Whether convene has prepared the command that it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Launch {
     /// The command gets the variable [`PREPARED`].
     Prepared,
+    /// As `Prepared`, but the command takes this address for that of its own HTTP API.
+    WithStandIn(SocketAddr),
     Unchanged,
 }
 
@@ -102,11 +113,15 @@ impl Process {
     /// The command gets a process group of its own, so that Ctrl-C in a terminal reaches only
     /// convene.
     pub fn start(words: &[OsString], launch: Launch) -> Result<Self, Failure> {
-        let prepared = launch == Launch::Prepared;
+        let prepared = launch != Launch::Unchanged;
         let (program, _) = split(words)?;
         let socket =
             variable(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
-        let child = Command::new("/proc/self/exe")
+        let mut command = Command::new("/proc/self/exe");
+        if let Launch::WithStandIn(address) = launch {
+            direct_to(&mut command, address);
+        }
+        let child = command
             .arg0(AGENT)
             .args(words)
             .envs(prepared.then_some((PREPARED, "true")))
@@ -140,6 +155,11 @@ impl Process {
         let _ = killpg(self.pid, Signal::SIGKILL);
     }
 
+    /// Whether the process and all others of its process group are gone.
+    pub fn is_gone(&mut self) -> bool {
+        self.reap().is_some() && killpg(self.pid, None) == Err(Errno::ESRCH)
+    }
+
     /// Reaps all exited processes. Returns the agent's exit code once it has exited.
     ///
     /// As PID 1, convene gets every process whose parent has exited, such as the children of a
@@ -162,6 +182,18 @@ impl Process {
                     let _ = guard.write_all(b"\n");
                 }
             }
+        }
+    }
+}
+
+/// Sets the variables by which Consul's own client reaches a plain HTTP server. That client fails
+/// if a variable names a missing file. The other files stay, since a wrapper may read them.
+fn direct_to(command: &mut Command, address: SocketAddr) {
+    command.env("CONSUL_HTTP_ADDR", format!("http://{address}"));
+    command.env_remove("CONSUL_HTTP_SSL");
+    for name in CLIENT_FILES {
+        if variable(name).is_some_and(|file| !Path::new(&file).exists()) {
+            command.env_remove(name);
         }
     }
 }

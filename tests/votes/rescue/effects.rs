@@ -18,8 +18,9 @@ impl World {
                     saved[at] = Some(self.raft(at).clone());
                 }
             }
-            // No later action reads these archives, and `convene recover` is not in the model.
-            Action::SaveStopped(_) | Action::CheckLead { .. } => {}
+            // No later action reads these archives. Neither `convene recover` nor snapshots are in
+            // the model.
+            Action::SaveStopped(_) | Action::CheckLead { .. } | Action::SnapshotLog(_) => {}
             Action::Adopt {
                 servers,
                 stopped,

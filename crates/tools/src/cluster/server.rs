@@ -170,6 +170,11 @@ impl PodState {
 }
 
 impl Server {
+    /// The version of Consul that the agent tells gossip.
+    pub fn version(&self) -> Option<&str> {
+        self.tag("build")?.split(':').next()
+    }
+
     /// Whether the agent answers, and has been part of a cluster.
     pub fn has_data(&self) -> bool {
         self.agent.get().is_some_and(Agent::has_data)

@@ -56,8 +56,15 @@ pub enum Action {
     ReplaceDisk(String),
     /// Asks `convene recover` whether it would carry out [`Self::Lead`].
     CheckLead { server: String, lost: Vec<String> },
+    /// Makes a snapshot of a copy of the server's log, so that [`Self::Lead`] drops no entry.
+    SnapshotLog(String),
     /// Makes a server the only member of its cluster. `lost` names the others.
-    Lead { server: String, lost: Vec<String> },
+    Lead {
+        server: String,
+        lost: Vec<String>,
+        /// Whether the server starts with the snapshot of [`Self::SnapshotLog`].
+        uses_snapshot: bool,
+    },
     /// Deletes convene's cluster marker, so that empty servers form a new cluster.
     RemoveMarker,
     /// Pauses rollouts, and corrects `bootstrap_expect=1` in the StatefulSet.
@@ -98,6 +105,8 @@ pub enum Loss {
     Nothing,
     /// Writes that only the disks of these servers have.
     Writes(Vec<String>),
+    /// The same, and the entries that Consul drops when it applies its log for a `peers.json`.
+    WritesAndIntentions(Vec<String>),
     /// Entries that only a minority of the logs has. The text names them.
     Entries(String),
     /// Nothing in a cluster whose disks are as Consul left them. The text says why that is unknown.
@@ -158,6 +167,7 @@ impl Action {
             Self::Save(_)
             | Self::SaveStopped(_)
             | Self::CheckLead { .. }
+            | Self::SnapshotLog(_)
             | Self::ShareKeys { .. }
             | Self::NewToken
             | Self::CorrectExpect => 0,
@@ -173,7 +183,7 @@ impl Action {
     pub fn only_reads(&self) -> bool {
         matches!(
             self,
-            Self::Save(_) | Self::SaveStopped(_) | Self::CheckLead { .. }
+            Self::Save(_) | Self::SaveStopped(_) | Self::CheckLead { .. } | Self::SnapshotLog(_)
         )
     }
 
@@ -246,7 +256,9 @@ impl Loss {
         match self {
             // `--restore` itself is the person's wish.
             Self::Nothing | Self::Unknown(_) | Self::Present => None,
-            Self::Writes(_) | Self::Entries(_) => Some(Consent::LoseWrites),
+            Self::Writes(_) | Self::WritesAndIntentions(_) | Self::Entries(_) => {
+                Some(Consent::LoseWrites)
+            }
             Self::Cluster(_) => Some(Consent::LoseSmallerCluster),
             Self::Acl => Some(Consent::ResetAcl),
         }
@@ -258,6 +270,12 @@ impl Loss {
             Self::Writes(servers) => {
                 format!("writes that only the disks of {} have", servers.join(", "))
             }
+            Self::WritesAndIntentions(servers) => format!(
+                "{}. Consul also drops the intentions, proxies and configuration entries since its \
+                 last snapshot, because no new snapshot can be made first. The saved data has \
+                 them: docs/runbook.md#intentions-are-missing-after-a-recovery",
+                Self::Writes(servers.clone()).text()
+            ),
             Self::Entries(entries) => format!("{entries}. The logs are saved first"),
             Self::Unknown(why) => {
                 format!("nothing, unless a disk is an older copy. That is unknown: {why}")

@@ -9,6 +9,7 @@ use crate::collect::convene_program;
 use crate::kubectl::quoted;
 use crate::problems::SIDECARS;
 use convene_consul::percent_encoded;
+use convene_consul::survivors::SNAPSHOT_MARK;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::core::v1::PodSpec;
 use reqwest::Method;
@@ -29,6 +30,8 @@ const SAVE_S: u32 = 3600;
 /// Prints the directory `raft`. `gzip` would be several times slower, most of all under a CPU limit.
 /// GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an incomplete end.
 const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; }";
+/// Leaves a snapshot of the whole log in the directory `raft.snapshot`, with the [`SNAPSHOT_MARK`].
+const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
 
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -183,7 +186,12 @@ impl Commands<'_> {
                 self.on_disk(server, &format!("{{ [ ! -e raft ] || mv raft {aside}; }}"))?
             }
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
-            Action::Lead { server, lost } => vec![self.lead(view.server(server)?, lost)?],
+            Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
+            Action::Lead {
+                server,
+                lost,
+                uses_snapshot,
+            } => vec![self.lead(view.server(server)?, lost, *uses_snapshot)?],
             Action::RemoveMarker => {
                 vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
             }
@@ -204,7 +212,12 @@ impl Commands<'_> {
             Action::Renew(server) => vec![run(self.delete(&["pod", server]))],
             Action::Resume => vec![self.strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
-                vec![run(self.script(server, &["rm -f raft/peers.json"]))]
+                let snapshots = format!(
+                    r#"for f in raft/snapshots/*/{SNAPSHOT_MARK}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
+                );
+                vec![run(
+                    self.script(server, &[&snapshots, "rm -f raft/peers.json"])
+                )]
             }
             Action::RemovePeer(id) => vec![call(
                 leader?,
@@ -387,20 +400,33 @@ impl Commands<'_> {
         )
     }
 
-    fn lead(&self, server: &Server, lost: &[String]) -> Option<Command> {
+    fn snapshot_log(&self, server: &Server) -> Option<Vec<Command>> {
+        let lines: Vec<_> = SNAPSHOT_LOG
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .collect();
+        let script = format!("{{ {}; }}", lines.join("\n         "));
+        let mut make = self.script(&server.name, &[&script]);
+        make.push(alone(server)?);
+        // A lack of memory can end the container, and `kubectl` then seems to have succeeded.
+        let check = self.script(&server.name, &["ls raft.snapshot"]);
+        Some(vec![run(make), run(check)])
+    }
+
+    fn lead(&self, server: &Server, lost: &[String], uses_snapshot: bool) -> Option<Command> {
         // With convene, only `convene recover` also changes the cluster marker.
         if server.uses_convene() {
             return Some(self.recover(server, lost, &["--yes"]));
         }
-        let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
-        let script = [
-            // Without this file, Consul deletes peers.json unread.
-            "touch raft/peers.info",
-            r#"echo "$0" >raft/peers.new && mv raft/peers.new raft/peers.json"#,
-            &end(),
-        ];
+        let end = end();
+        // Without peers.info, Consul deletes peers.json unread.
+        let mut script = vec![r#"touch raft/peers.info && echo "$0" >raft/peers.new"#];
+        if uses_snapshot {
+            script.push("mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot");
+        }
+        script.extend(["mv raft/peers.new raft/peers.json", &end]);
         let mut arguments = self.script(&server.name, &script);
-        arguments.push(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string());
+        arguments.push(alone(server)?);
         Some(run(arguments))
     }
 
@@ -576,6 +602,12 @@ impl Commands<'_> {
             pod,
         )
     }
+}
+
+/// Returns a `peers.json` that lists only this server.
+fn alone(server: &Server) -> Option<String> {
+    let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
+    Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
 }
 
 /// Ends Consul without a leave, also if it is the container's first process. Then Kubernetes starts

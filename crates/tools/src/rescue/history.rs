@@ -77,6 +77,7 @@ impl History {
         let was_shown = match loss {
             Loss::Acl => false,
             Loss::Writes(servers) if !servers.iter().all(|name| self.has_shown_disk(name)) => false,
+            Loss::WritesAndIntentions(_) => self.shown.contains(loss),
             _ => self.shown.iter().any(|it| it.consent() == Some(consent)),
         };
         (!was_shown && !self.allowed.contains(&consent)).then_some(consent)
@@ -84,9 +85,9 @@ impl History {
 
     /// Whether the first plan gave up the disk of this server.
     fn has_shown_disk(&self, server: &String) -> bool {
-        self.shown
-            .iter()
-            .any(|loss| matches!(loss, Loss::Writes(servers) if servers.contains(server)))
+        self.shown.iter().any(|loss| {
+            matches!(loss, Loss::Writes(servers) | Loss::WritesAndIntentions(servers) if servers.contains(server))
+        })
     }
 
     /// Notes what a new view shows.
@@ -151,6 +152,12 @@ impl History {
 
     pub(super) fn is_spent(&self, action: &Action) -> bool {
         self.tries(action).count() >= TRIES
+    }
+
+    /// Whether an action has succeeded, and no server has seen a leader since.
+    pub(super) fn is_done_since_leader(&self, action: &Action) -> bool {
+        let last = self.tries(action).next_back();
+        last.is_some_and(|done| done.failed.is_none() && done.at >= self.led_at)
     }
 
     /// The actions of this run that succeeded.

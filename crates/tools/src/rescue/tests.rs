@@ -1,6 +1,8 @@
 //! Each rule of a rescue, with a cluster that needs it, and often with one that is nearly the same,
 //! but forbids it. `tests/votes` searches for what these cases miss.
 
+mod log_snapshot;
+
 use super::commands::{Command, Commands};
 use super::{
     Action, Consent, Failed, FailureKind, History, Loss, Needs, Next, Request, begin, missing,
@@ -71,7 +73,7 @@ fn healthy(size: usize) -> ClusterView {
 fn server(view: &ClusterView, number: usize) -> Server {
     let all = 0..view.servers.len();
     let members: Vec<Value> = all.clone()
-        .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number)}}))
+        .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
         .collect();
     let mut agent = Agent {
         leader: Some(socket(0)),
@@ -354,6 +356,7 @@ fn lead(server: usize, lost: &[usize]) -> Action {
     Action::Lead {
         server: name(server),
         lost: names(lost),
+        uses_snapshot: false,
     }
 }
 
@@ -1356,7 +1359,9 @@ fn behind_acls_the_disks_say_which_server_a_voter_was() {
         .collect();
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
     let mut view = hidden(two_disks());
-    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
+    // Without a token, the version of Consul is unknown.
+    let (snapshot, lead) = (log_snapshot::snapshot(), log_snapshot::lead_with_snapshot());
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, lead]));
     // An address that two servers had names neither.
     disk(&mut view, 0)
         .members
@@ -1639,17 +1644,18 @@ pub(crate) fn compare_with_manual(command: &str, output: &str) {
     }
 }
 
+/// The runbook shows the plan without its commands.
 #[test]
 fn the_plan_in_the_runbook_is_up_to_date() {
-    let (view, request) = (two_disks(), Request::default());
+    let (view, request) = (log_snapshot::with_1_22(two_disks()), Request::default());
     let mut lines = vec![show::placed_picture(&view)];
     for (number, step) in (1..).zip(plan(&view, &request, &begin(&view, &request)).unwrap()) {
-        lines.push(text::step(number, &step, &commands(&view, &step.action)));
+        let text = text::step(number, &step, &commands(&view, &step.action));
+        assert!(
+            text.lines().all(|line| line.len() <= show::COLUMNS),
+            "{text}"
+        );
+        lines.push(text::step(number, &step, &[]));
     }
-    let text = lines.join("\n");
-    assert!(
-        text.lines().all(|line| line.len() <= show::COLUMNS),
-        "{text}"
-    );
-    compare_with_manual("convene rescue --namespace=consul", &text);
+    compare_with_manual("convene rescue --namespace=consul", &lines.join("\n"));
 }

@@ -12,7 +12,16 @@ use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::{Place, space_for_recovery};
+use convene_consul::survivors::{Place, recovery_drops_entries, space_for_recovery};
+
+/// The snapshot that keeps a forced leader from dropping entries of its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LogSnapshot {
+    NotNeeded,
+    Due,
+    Made,
+    Impossible,
+}
 
 pub fn force(situation: &Situation) -> Advice {
     let view = situation.view;
@@ -79,9 +88,26 @@ pub fn force(situation: &Situation) -> Advice {
         "only {count} of {all} voters have their data. {server} has the newest: make it the only \
          member. The others join it{warning}"
     );
-    let loss = Loss::Writes(lost.clone());
     steps.splice(..0, check_lead(situation, chosen, &steps, &lost));
-    steps.push(Action::Lead { server, lost }.because(reason).loses(loss));
+    let snapshot = log_snapshot(situation, chosen);
+    if snapshot == LogSnapshot::Due {
+        let reason = format!(
+            "as a forced leader, {server} would drop its newest intentions, proxies and \
+             configuration entries: first make a snapshot of a copy of its log"
+        );
+        steps.insert(0, Action::SnapshotLog(server.clone()).because(reason));
+    }
+    let loss = if snapshot == LogSnapshot::Impossible {
+        Loss::WritesAndIntentions(lost.clone())
+    } else {
+        Loss::Writes(lost.clone())
+    };
+    let lead = Action::Lead {
+        server,
+        lost,
+        uses_snapshot: matches!(snapshot, LogSnapshot::Due | LogSnapshot::Made),
+    };
+    steps.push(lead.because(reason).loses(loss));
     match lack_of_space(chosen) {
         Some(obstacle) => Err(Obstacle {
             by_hand: steps,
@@ -89,6 +115,30 @@ pub fn force(situation: &Situation) -> Advice {
         }),
         None => Ok(steps),
     }
+}
+
+/// Says whether the forced leader gets a snapshot of its log. A leader may have changed that log, so
+/// a snapshot from before the last leader does not count.
+fn log_snapshot(situation: &Situation, chosen: &Server) -> LogSnapshot {
+    // `convene recover` keeps the entries by itself.
+    if chosen.uses_convene() || !recovery_drops_entries(chosen.version()) {
+        return LogSnapshot::NotNeeded;
+    }
+    let action = Action::SnapshotLog(chosen.name.clone());
+    if situation.history.is_done_since_leader(&action) {
+        return LogSnapshot::Made;
+    }
+    if situation.history.is_spent(&action) || has_room_for_copy(chosen) == Some(false) {
+        return LogSnapshot::Impossible;
+    }
+    LogSnapshot::Due
+}
+
+/// Whether a copy of the Raft data fits onto the disk, and can be recovered there.
+fn has_room_for_copy(server: &Server) -> Option<bool> {
+    let disk = server.disk.get()?;
+    let size = disk.raft_size?;
+    Some(disk.free? >= size + space_for_recovery(size, &disk.snapshot_sizes))
 }
 
 /// A forced leader that cannot write its snapshot crashes at each start.

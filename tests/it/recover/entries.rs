@@ -1,0 +1,215 @@
+//! Tests that a recovery keeps every kind of data, however the server is started.
+
+use super::recover;
+use crate::init::{init, start_agent};
+use crate::run::cluster::{three, until_ready, until_voters};
+use crate::support::server::{Server, descendants};
+use crate::support::skip::needs_consul;
+use crate::support::whole_state::WholeState;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// How convene starts an agent.
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Run,
+    Exec,
+    Init,
+}
+
+struct Cluster {
+    servers: [Server; 3],
+    options: [String; 2],
+    consul: PathBuf,
+    way: Way,
+    state: Option<WholeState>,
+}
+
+impl Cluster {
+    /// Three servers have stored the whole state, and then two have stopped.
+    fn without_quorum(consul: &Path, way: Way) -> Self {
+        let (servers, options) = three();
+        let consul = consul.to_owned();
+        let mut this = Self {
+            servers,
+            options,
+            consul,
+            way,
+            state: None,
+        };
+        (0..3).for_each(|number| this.start(number));
+        this.servers.iter().for_each(until_ready);
+        let [first, others @ ..] = &mut this.servers;
+        let state = first.store_whole_state();
+        first.assert_has(&state);
+        this.state = Some(state);
+        others.iter_mut().for_each(Server::kill);
+        first.until("the loss of the leader", || {
+            first.leader().is_none().then_some(())
+        });
+        this
+    }
+
+    fn start(&mut self, number: usize) {
+        let server = &mut self.servers[number];
+        let command = server.consul(&self.consul, &["-server"]);
+        let [expect, discover] = self.options.each_ref().map(String::as_str);
+        match self.way {
+            Way::Run => server.run(&[expect, discover], &command),
+            Way::Exec => server.run(&[expect, discover, "--exec"], &command),
+            Way::Init => {
+                assert_eq!(init(server, &[expect, discover], &command), 0);
+                start_agent(server, &command);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn recover(&self) {
+        let [first, second, third] = &self.servers;
+        let lost = format!("--lost={},{}", second.ip, third.ip);
+        assert_eq!(recover(first, &["--yes", &lost]), (0, vec![]));
+    }
+
+    /// Starts the lost servers without data. Asserts that each server gets the whole state.
+    #[track_caller]
+    fn assert_whole(&mut self) {
+        until_voters(&self.servers[0], 1);
+        for number in 1..3 {
+            self.servers[number].wipe();
+            self.start(number);
+        }
+        until_voters(&self.servers[0], 3);
+        for server in &self.servers {
+            server.assert_has(self.state.as_ref().unwrap());
+        }
+    }
+
+    /// Returns the names in a directory of the first server's volume.
+    fn files(&self, directory: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.servers[0].data.join(directory));
+        let entries = entries.into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).collect()
+    }
+
+    /// Puts a program `consul` on the first server's PATH.
+    fn set_consul_on_path(&mut self, program: Option<&Path>) {
+        let directory = self.servers[0].file("bin");
+        fs::create_dir_all(&directory).unwrap();
+        if let Some(program) = program {
+            std::os::unix::fs::symlink(program, directory.join("consul")).unwrap();
+        }
+        self.servers[0].set("PATH", directory.to_str().unwrap());
+    }
+}
+
+#[test]
+fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() {
+    let Some(consul) = needs_consul("run_keeps_all_entries") else {
+        return;
+    };
+    for way in [Way::Run, Way::Exec] {
+        let mut cluster = Cluster::without_quorum(&consul, way);
+        cluster.servers[0].kill();
+        cluster.recover();
+        // With this variable, Consul's own client fails before it sends a request.
+        cluster.servers[0].set("CONSUL_CAPATH", "/missing");
+        cluster.start(0);
+        cluster.assert_whole();
+        let environments: String = descendants(cluster.servers[0].pid())
+            .iter()
+            .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/environ")).ok())
+            .collect();
+        assert!(environments.contains("CONSUL_CAPATH"), "{way:?}");
+        assert!(!environments.contains("CONSUL_HTTP_ADDR"), "{way:?}");
+    }
+}
+
+#[test]
+fn after_init_a_restart_of_the_container_keeps_all_entries() {
+    let Some(consul) = needs_consul("after_init_a_restart_of_the_container_keeps_all") else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.recover();
+    assert!(!cluster.servers[0].data.join("convene/log-copy").exists());
+    // Kubernetes does not run the init container again.
+    let first = &mut cluster.servers[0];
+    first.kill();
+    start_agent(first, &first.consul(&consul, &["-server"]));
+    cluster.assert_whole();
+}
+
+#[test]
+fn after_init_a_server_that_does_not_run_keeps_all_entries() {
+    let Some(consul) = needs_consul("after_init_a_server_that_does_not_run_keeps_all") else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(Some(&consul));
+    cluster.recover();
+    cluster.start(0);
+    cluster.assert_whole();
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+#[test]
+fn without_consul_beside_recover_init_warns_and_archives_the_log() {
+    let Some(consul) = needs_consul("without_consul_beside_recover_init_warns") else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(None);
+    cluster.recover();
+    cluster.start(0);
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 1);
+    until_voters(&cluster.servers[0], 1);
+
+    // The archive has everything.
+    cluster.servers[0].kill();
+    let [archive] = cluster.files("convene/archive").try_into().unwrap();
+    let raft = cluster.servers[0].data.join("raft");
+    fs::remove_dir_all(&raft).unwrap();
+    fs::rename(archive.join("raft"), raft).unwrap();
+    cluster.way = Way::Run;
+    cluster.start(0);
+    cluster.assert_whole();
+}
+
+#[test]
+fn a_snapshot_that_fails_changes_nothing() {
+    let Some(consul) = needs_consul("a_snapshot_that_fails_changes_nothing") else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(Some(Path::new("/bin/false")));
+    let [first, second, third] = &cluster.servers;
+    let before = (cluster.files("raft"), first.json("convene/state.json"));
+    let lost = format!("--lost={},{}", second.ip, third.ip);
+    assert_eq!(recover(first, &["--yes", &lost]), (78, vec![]));
+    let after = (cluster.files("raft"), first.json("convene/state.json"));
+    assert_eq!(after, before);
+    assert!(!first.data.join("convene/log-copy").exists());
+}
+
+/// That snapshot can have entries which the next leader replaces.
+#[test]
+fn a_cancelled_recovery_takes_its_snapshot_with_it() {
+    let Some(consul) = needs_consul("a_cancelled_recovery_takes_its_snapshot_with_it") else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.recover();
+    let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
+    assert!(cluster.files("raft/snapshots").iter().any(is_marked));
+    cluster.servers[0].kill();
+    (1..3).for_each(|number| cluster.start(number));
+    until_voters(&cluster.servers[1], 3);
+    cluster.start(0);
+    assert_eq!(cluster.servers[0].count("RecoveryVoid"), 1);
+    assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
+    cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
+}
