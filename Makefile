@@ -49,14 +49,14 @@ bench-inject: ## take over the Consul servers of MANIFESTS="FILE..." with `conve
 bench-sync: static ## measure what users of Consul notice while applications and Consul's clients are replaced
 	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench sync
 
-bench-secure: ## try what deploy/components/secure promises: refusals, lost disks, new certificates, and more
-	$(ON_CLUSTER) tests/trials/secure
+bench-secure: ## run only the tests of `make e2e` for secure servers: refusals, lost disks, new certificates, and more
+	$(ON_CLUSTER) $(E2E) life::security life::upkeep secrets::
 
-bench-backup: ## save backups while a client writes, delete all volumes, and restore the newest backup
-	$(ON_CLUSTER) tests/trials/backup
+bench-backup: ## run only the tests of `make e2e` that save backups, delete all volumes, and restore
+	$(ON_CLUSTER) $(E2E) life::upkeep backups::
 
-bench-helm: ## install, change and uninstall the Helm chart three times each, while a client writes
-	$(ON_CLUSTER) benches/helm
+bench-helm: ## run only the tests of `make e2e` that install, change and uninstall the Helm chart
+	$(ON_CLUSTER) $(E2E) life:: helm::
 
 bench-long-log: ## restart servers that must first apply a log of 1 GB, while clients write and read
 	$(ON_CLUSTER) benches/long-log

@@ -38,6 +38,8 @@ jobs:
       CLUSTER_FAMILIES: ${{ matrix.families }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        # One test installs the manifests of an earlier commit.
+        with: {fetch-depth: 0}
       - run: .github/rust
       # This version runs Kubernetes 1.37. The machine's own can be older.
       - run: go install sigs.k8s.io/kind@v0.33.0 && echo "$HOME/go/bin" >>"$GITHUB_PATH"

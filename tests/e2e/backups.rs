@@ -1,6 +1,7 @@
 //! Tests the commands of `docs/backups.md`.
 
-use crate::support::Servers;
+use crate::support::{Servers, consul_upgrade};
+use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -8,14 +9,18 @@ use serde_json::{Value, json};
 fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     let (servers, _) = Servers::formed_with(&["backup", "backup-volume"]);
     let run = |page: &str, heading: &str| servers.run_commands(page, heading).unwrap();
-    let keys = || servers.ask_any(Method::GET, "/v1/kv/?keys&consistent", "");
+    let keys = || servers.ask_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");
     servers.ask_any(Method::PUT, "/v1/kv/a", "1");
-    run("backups.md", "Back up");
+    let state = servers.store_whole_state(Acls::Off);
+    servers.run_block("backups.md", "Back up", "job/backup", &[]);
     run("runbook.md", "All volumes are lost");
     servers.formed(3);
     servers.ask_any(Method::PUT, "/v1/kv/b", "2");
-    run("backups.md", "Restore a backup");
-    assert_eq!(keys(), json!(["a"]));
+    for job in ["job/preview", "job/restore"] {
+        servers.run_block("backups.md", "Restore a backup", job, &[]);
+    }
+    servers.assert_whole(&state);
+    assert_eq!(keys(), json!(["a", "whole/"]));
     // The snapshot brings back the old servers' entries in the catalog, which have the same names
     // but other IDs. Wait until the new servers have replaced them.
     let after = servers.formed(3);
@@ -39,9 +44,11 @@ fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     assert_eq!(servers.get("pvc").len(), 4);
     servers.apply("server", json!([]));
     servers.formed(3);
-    assert_eq!(keys(), json!(["a"]));
-    // The next backup is newer than the restored one. Its test runs with another version of Consul.
-    let version = [("IMAGE", "hashicorp/consul:1.22.6")];
+    assert_eq!(keys(), json!(["a", "whole/"]));
+    servers.assert_whole(&state);
+    // The next backup is newer than the restored one. An older Consul could refuse it.
+    let (_, newest) = consul_upgrade();
+    let version = [("IMAGE", newest.as_str())];
     let rehearsed = servers.run_commands_with("upgrade.md", "Upgrade Consul", &version);
     rehearsed.unwrap();
     let log = servers.kubectl("logs job/rehearsal");

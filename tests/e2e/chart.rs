@@ -2,6 +2,7 @@
 //! Then `deploy/hashicorp-chart` is added. At the end, both changes are undone.
 
 use crate::support::{SERVERS, Servers, TOKEN, Voter, addresses, is_ready, run};
+use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::json;
 use std::net::TcpStream;
@@ -131,6 +132,7 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
     let ids =
         |voters: &[Voter]| -> Vec<String> { voters.iter().map(|voter| voter.id.clone()).collect() };
     let before = ids(&servers.formed(3));
+    let state = servers.store_whole_state(Acls::On);
 
     // The image alone is enough. The rights and Services may come later.
     for update in ["image", "services"] {
@@ -147,4 +149,5 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
         ids(&server_by_server(&servers, "CONSUL_IMAGE", "back")),
         before
     );
+    servers.assert_whole(&state);
 }

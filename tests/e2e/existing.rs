@@ -1,8 +1,8 @@
 //! Tests the steps of `docs/migrate.md`, which put convene into servers that already run.
 //! This test takes longest, so its module has a name that lets it start first.
 
-use crate::support::{Servers, address};
-use std::path::Path;
+use crate::support::{SERVERS, Servers, address};
+use crate::whole_state::Acls;
 
 /// Three servers as people write them. The tests find them by the label `component`.
 pub const MANIFEST: &str = "
@@ -54,13 +54,11 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     servers.kubectl(&format!("apply -f {}", file.display()));
     let before = servers.formed(3);
 
-    let convene = Path::new(env!("CARGO_BIN_EXE_convene")).parent().unwrap();
-    let path = format!("{}:{}", convene.display(), std::env::var("PATH").unwrap());
+    let state = servers.store_whole_state(Acls::Off);
     let mut after = Vec::new();
     let writes = servers.under_writes(|| {
-        let variables = [("PATH", path.as_str())];
         servers
-            .run_commands_with("migrate.md", "Your own StatefulSet", &variables)
+            .run_commands("migrate.md", "Your own StatefulSet")
             .unwrap();
         after = servers.formed(3);
     });
@@ -82,4 +80,34 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     // request can wait for 7 s when the leader changes.
     writes.assert_kept();
     assert_eq!(writes.fewest_voters, 3);
+    servers.assert_whole(&state);
+}
+
+#[test]
+fn a_statefulset_of_ones_own_gives_convene_back() {
+    let servers = Servers::new(&[]);
+    allow_root(&servers);
+    let image = std::env::var("CONSUL_IMAGE").unwrap();
+    let patient = "  replicas: 3\n  minReadySeconds: 30";
+    let manifest = MANIFEST
+        .replace("CONSUL_IMAGE", &image)
+        .replace("  replicas: 3", patient);
+    std::fs::write(servers.directory.path().join("consul.yaml"), manifest).unwrap();
+    servers.sh("convene inject consul.yaml | kubectl apply -f -");
+    servers.formed(3);
+    let state = servers.store_whole_state(Acls::Off);
+    let writes = servers.under_writes(|| {
+        servers
+            .run_commands("migrate.md", "Remove convene")
+            .unwrap();
+        servers.formed(3);
+    });
+    writes.assert_kept();
+    assert!(writes.fewest_voters >= 2);
+    servers.assert_whole(&state);
+    let pods = servers.pods(SERVERS);
+    assert!(
+        pods.iter()
+            .all(|pod| pod["spec"]["initContainers"].is_null())
+    );
 }

@@ -11,18 +11,23 @@ fn helm(servers: &Servers, arguments: &[&str]) -> Result<String, String> {
     run(Command::new("helm").args(arguments).args(namespace))
 }
 
-/// Installs or upgrades a release with backups, and with the images of the test cluster.
-fn apply(servers: &Servers, command: &str, release: &str, values: &str) -> Result<String, String> {
+/// Returns the values that name the images of the test cluster.
+fn images() -> String {
     let image = |value: &str, variable: &str| {
         let image = std::env::var(variable).unwrap();
         let (repository, tag) = image.rsplit_once(':').unwrap();
         format!("{value}.repository={repository},{value}.tag={tag}")
     };
-    let images = [
+    [
         image("conveneImage", "CONVENE_IMAGE"),
         image("image", "CONSUL_IMAGE"),
     ]
-    .join(",");
+    .join(",")
+}
+
+/// Installs or upgrades a release with backups, and with the images of the test cluster.
+fn apply(servers: &Servers, command: &str, release: &str, values: &str) -> Result<String, String> {
+    let images = images();
     let values = format!("backup.enabled=true,{values}");
     helm(
         servers,
@@ -86,4 +91,33 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
             .map(|voter: crate::support::Voter| voter.id)
     };
     assert!(ids(servers.formed(3)).eq(ids(voters)));
+}
+
+/// Installs the servers as Argo CD does.
+#[test]
+fn a_template_that_is_applied_twice_changes_nothing() {
+    for (components, secure) in [(&["secure"][..], true), (&[], false)] {
+        let servers = Servers::new(components);
+        let apply = format!(
+            "helm template consul '{DEPLOY}' --skip-tests --set-string={} \
+             --set=backup.enabled=true,secure={secure} >all.yaml; kubectl apply -f all.yaml",
+            images()
+        );
+        let generations = || {
+            let objects = servers
+                .get("statefulsets,deployments,cronjobs,jobs")
+                .into_iter();
+            objects
+                .map(|object| ["uid", "generation"].map(|key| object["metadata"][key].clone()))
+                .collect::<Vec<_>>()
+        };
+        servers.sh(&apply);
+        servers.formed(3);
+        // At the full hour, a scheduled backup would be a new object.
+        servers.kubectl(r#"patch cronjob consul-backup -p {"spec":{"suspend":true}}"#);
+        let before = (generations(), servers.containers());
+        servers.sh(&apply);
+        servers.formed(3);
+        assert_eq!((generations(), servers.containers()), before);
+    }
 }

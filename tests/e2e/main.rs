@@ -22,6 +22,8 @@ mod external;
 mod formation;
 mod helm;
 mod installed;
+mod life;
+mod manual;
 mod operations;
 mod recovery;
 mod rescue;
@@ -32,3 +34,5 @@ mod support;
 mod sync;
 mod tutorial;
 mod volumes;
+#[path = "../support/whole_state.rs"]
+mod whole_state;

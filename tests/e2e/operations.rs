@@ -2,6 +2,7 @@
 //! the cluster.
 
 use crate::support::{SERVERS, Servers};
+use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::json;
 
@@ -11,6 +12,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
     servers.apply("server", json!([]));
     servers.formed(3);
     servers.rolled_out("deployment/consul-secure");
+    let state = servers.store_whole_state(Acls::On);
     let situations = [
         ("runbook.md", "Not sure what is wrong"),
         ("runbook.md", "No leader"),
@@ -44,10 +46,13 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         if situation == "Not sure what is wrong" {
             // `doctor` also names what lasts only for a moment, such as an election.
             servers.repeat(situation, run);
+        } else if situation == "A bad rollout" {
+            servers.run_block(page, situation, "rollout undo", &[]);
         } else {
             run().unwrap();
         }
         servers.formed(3);
         servers.ask_any(Method::GET, &key, "");
+        servers.assert_whole(&state);
     }
 }

@@ -25,8 +25,10 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             # Without this variable, the image's entrypoint runs chown and su-exec, which only root may do.
             - {name: CONSUL_DISABLE_PERM_MGMT, value: "true"}
+          envFrom: [{configMapRef: {name: consul, optional: true}}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: data, mountPath: /consul/data}]
+          volumeMounts: [{name: data, mountPath: /consul/data}, {name: config, mountPath: /consul/config}]
+      volumes: [{name: config, secret: {secretName: consul, optional: true}}]
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}

@@ -1,26 +1,44 @@
 //! Tests `convene rescue` on servers that run without convene.
 
-use crate::support::Servers;
+use crate::support::{Servers, TOKEN};
+use crate::whole_state::{Acls, WholeState};
 use reqwest::Method;
 use serde_json::json;
 use std::process::Command;
 
 const MANIFEST: &str = include_str!("plain.yaml");
 
-/// Starts the servers, and writes a key.
-fn start() -> Servers {
-    let servers = Servers::new(&[]);
+/// Adds ACLs and TLS to the servers, and the variables that people set for Consul's command.
+const SECURE: &str = r#"
+consul tls ca create && consul tls cert create -server
+kubectl create secret generic consul --from-file=ca.pem=consul-agent-ca.pem \
+  --from-file=tls.crt=dc1-server-consul-0.pem --from-file=tls.key=dc1-server-consul-0-key.pem --from-literal=secure.hcl='
+  acl { enabled = true, default_policy = "deny", tokens { initial_management = "'$TOKEN'", agent = "'$TOKEN'" } }
+  ports { http = -1, https = 8501 }
+  tls {
+    defaults { ca_file = "/consul/config/ca.pem", cert_file = "/consul/config/tls.crt", key_file = "/consul/config/tls.key", verify_outgoing = true }
+    internal_rpc { verify_incoming = true, verify_server_hostname = true }
+  }'
+kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 --from-literal=CONSUL_HTTP_SSL=true \
+  --from-literal=CONSUL_CACERT=/consul/config/ca.pem
+"#;
+
+/// Starts the servers. Each has the whole state.
+fn start(acls: Acls) -> (Servers, WholeState) {
+    let servers = Servers::new(if acls == Acls::On { &["tls"] } else { &[] });
+    if acls == Acls::On {
+        servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
+    }
     let image = std::env::var("CONSUL_IMAGE").unwrap();
-    let file = servers.directory.path().join("consul.yaml");
-    std::fs::write(&file, MANIFEST.replace("CONSUL_IMAGE", &image)).unwrap();
-    servers.kubectl(&format!("apply -f {}", file.display()));
+    servers.apply_manifest(&MANIFEST.replace("CONSUL_IMAGE", &image));
     servers.formed(3);
-    servers.ask_any(Method::PUT, "/v1/kv/before", "x");
-    servers
+    let state = servers.store_whole_state(acls);
+    servers.assert_whole(&state);
+    (servers, state)
 }
 
 /// Waits until no server has a leader, and then rescues the cluster.
-fn rescue(servers: &Servers) {
+fn rescue(servers: &Servers, state: &WholeState) {
     servers.wait_for("the loss of the leader", || {
         let leader = |ip| servers.ask(Method::GET, ip, "/v1/status/leader", "");
         let leaders: Vec<_> = servers.addresses().into_iter().map(leader).collect();
@@ -28,21 +46,21 @@ fn rescue(servers: &Servers) {
     });
     let rescued = Command::new(env!("CARGO_BIN_EXE_convene"))
         .args(["rescue", "--yes", "--namespace", &servers.namespace])
+        .env("CONSUL_HTTP_TOKEN", TOKEN)
         .current_dir(servers.directory.path())
         .output()
         .unwrap();
     assert!(rescued.status.success(), "{rescued:?}");
     servers.all_vote(3);
-    let key = servers.ask_any(Method::GET, "/v1/kv/before", "");
-    assert_eq!(key[0]["Key"], "before");
+    servers.assert_whole(state);
 }
 
 #[test]
 fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_cluster() {
-    let servers = start();
+    let (servers, state) = start(Acls::On);
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
-    rescue(&servers);
+    rescue(&servers, &state);
 
     servers.kubectl("delete pvc --all --wait=false");
     servers.kubectl("delete pod --all --force --grace-period=0");
@@ -57,20 +75,23 @@ fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_c
     let archive = files
         .find_map(|it| Some(it.path().join("consul-0.tar")).filter(|file| file.exists()))
         .unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_convene"), directory.join("convene")).unwrap();
-    let variables = [("ARCHIVE", archive.to_str().unwrap())];
+    let variables = [
+        ("ARCHIVE", archive.to_str().unwrap()),
+        ("CONSUL_HTTP_TOKEN", TOKEN),
+    ];
     servers
         .run_commands_with("runbook.md", "Use saved data", &variables)
         .unwrap();
     assert_eq!(
-        servers.ask_any(Method::GET, "/v1/kv/?keys", ""),
-        json!(["before"])
+        servers.ask_any(Method::GET, "/v1/kv/?keys&separator=/", ""),
+        json!(["whole/"])
     );
+    servers.assert_whole(&state);
 }
 
 #[test]
 fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
-    let servers = start();
+    let (servers, state) = start(Acls::Off);
     // After a week, Consul refuses to start, and advises to delete the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;
     for server in ["consul-1", "consul-2"] {
@@ -79,5 +100,5 @@ fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
             .unwrap();
     }
     servers.kubectl("scale statefulset/consul --replicas=1");
-    rescue(&servers);
+    rescue(&servers, &state);
 }

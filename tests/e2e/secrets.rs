@@ -1,7 +1,7 @@
 //! Tests that the secrets of `deploy/components/secure` can be replaced.
 
 use crate::support::Servers;
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[test]
 fn replaced_secrets_stay_replaced() {
@@ -55,4 +55,51 @@ fn replaced_secrets_stay_replaced() {
         "{members}"
     );
     servers.formed(3);
+}
+
+/// The last commit whose component `secure` ran a shell script.
+const WITH_SCRIPT: &str = "108c6a7";
+
+#[test]
+fn secrets_that_the_earlier_script_made_stay_and_no_server_restarts() {
+    let servers = Servers::new(&["secure"]);
+    servers.customize("server", json!([]));
+    let root = env!("CARGO_MANIFEST_DIR");
+    servers.sh(&format!(
+        r#"mkdir earlier && git -C '{root}' archive {WITH_SCRIPT} deploy | tar x -C earlier
+        sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
+        kubectl apply -k earlier"#
+    ));
+    servers.formed(3);
+    servers.rolled_out("deployment/consul-secure");
+    let contents = || {
+        let made = servers.get("secrets,configmaps -l app.kubernetes.io/managed-by=consul-secure");
+        let content =
+            |object: &Value| [&object["metadata"]["uid"], &object["data"]].map(Value::clone);
+        (
+            made.iter().map(content).collect::<Vec<_>>(),
+            servers.containers(),
+        )
+    };
+    let before = contents();
+    let writes = servers.under_writes(|| {
+        servers.sh(&format!(
+            "rm -r earlier/deploy/components/secure
+            cp -R '{root}/deploy/components/secure' earlier/deploy/components
+            kubectl apply -k earlier"
+        ));
+        servers.rolled_out("deployment/consul-secure");
+    });
+    writes.assert_kept();
+    assert!(!before.0.is_empty() && contents() == before);
+    let ip = servers.pod_addresses()[0];
+    for name in ["management", "server", "client", "sync", "probe"] {
+        let token = servers.secret(&format!("consul-{name}-acl"), "token");
+        servers.answers(
+            200,
+            ip,
+            "https://IP:8501/v1/acl/token/self",
+            token.as_deref(),
+        );
+    }
 }

@@ -46,7 +46,7 @@ const KUSTOMIZATIONS: [(&str, &[&str]); 13] = [
     ("hashicorp-chart", &[]),
     ("migrate/own-statefulset", &[]),
     ("policies", &[]),
-    ("recover", &[]),
+    ("recover", &["consul-for-recovery"]),
     ("sync", &[]),
 ];
 

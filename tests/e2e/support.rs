@@ -4,7 +4,9 @@
 //! Every namespace enforces the Pod Security level `restricted`. If a test fails, the servers' logs
 //! stay in `target/tmp`.
 
+use crate::whole_state::{Acls, WholeState};
 use convene_kubernetes::Kube;
+use futures_util::FutureExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
@@ -46,6 +48,8 @@ pub struct Servers {
     pub directory: tempfile::TempDir,
     /// The components of `deploy/components` for everything that is applied from now on.
     pub components: &'static [&'static str],
+    /// The labels of the servers' objects.
+    pub selector: &'static str,
     client: Client,
     /// The management token of the component `secure`, until a server refuses it.
     token: Mutex<Option<String>>,
@@ -69,7 +73,7 @@ pub struct Voter {
 pub struct Writes {
     /// How many writes were acknowledged.
     pub acknowledged: usize,
-    /// The acknowledged keys that the cluster does not have any more.
+    /// The acknowledged keys that a server's own data lacks.
     pub lost: Vec<String>,
     /// The longest time without an acknowledged write.
     pub pause: Duration,
@@ -81,14 +85,9 @@ impl Servers {
     /// Creates the namespace. `components` are the components of `deploy/components` that the
     /// servers use.
     pub fn new(components: &'static [&'static str]) -> Self {
-        static NUMBER: AtomicUsize = AtomicUsize::new(1);
         offer_volumes();
         convene_network::tls::choose_provider();
-        let namespace = format!(
-            "e2e-{}-{}",
-            std::process::id(),
-            NUMBER.fetch_add(1, Ordering::Relaxed)
-        );
+        let namespace = format!("e2e-{}-{}", std::process::id(), new_number());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -104,6 +103,7 @@ impl Servers {
             namespace,
             directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
             components,
+            selector: SERVERS,
             client: client
                 .timeout(ANSWERS)
                 .pool_max_idle_per_host(0)
@@ -186,11 +186,16 @@ impl Servers {
     /// and these patches. The test's main kustomization then contains only this one.
     #[track_caller]
     pub fn customize(&self, base: &str, patches: Value) {
+        self.customize_with(base, self.components, patches);
+    }
+
+    /// Does the same as [`Self::customize`], with other components than the servers have.
+    #[track_caller]
+    pub fn customize_with(&self, base: &str, components: &[&str], patches: Value) {
         let base = format!("deploy/{base}");
         let directory = self.directory.path().join(&base);
         let deploy = relative_deploy(&directory);
-        let components: Vec<String> = self
-            .components
+        let components: Vec<String> = components
             .iter()
             .map(|name| format!("{deploy}/components/{name}"))
             .collect();
@@ -221,49 +226,12 @@ impl Servers {
         .unwrap();
     }
 
-    /// Runs the commands below a heading of a page in `docs/`, in the test's directory. Skips all
-    /// blocks without the mark `run`.
-    ///
-    /// # Errors
-    /// What the first failed command wrote to stderr.
-    pub fn run_commands(&self, page: &str, heading: &str) -> Result<(), String> {
-        self.run_commands_with(page, heading, &[])
-    }
-
-    /// Does the same as [`Self::run_commands`], with environment variables for the commands.
-    pub fn run_commands_with(
-        &self,
-        page: &str,
-        heading: &str,
-        variables: &[(&str, &str)],
-    ) -> Result<(), String> {
-        let page = std::fs::read_to_string(
-            Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("docs")
-                .join(page),
-        )
-        .unwrap();
-        let (_, section) = page
-            .split_once(&format!("\n## {heading}\n"))
-            .expect(heading);
-        let section = section.split("\n## ").next().unwrap();
-        let blocks = section
-            .split("```sh run\n")
-            .skip(1)
-            .map(|rest| rest.split("```").next().unwrap());
-        let script: String = blocks.collect();
-        assert!(!script.is_empty(), "{heading} has no commands");
-        let settings = self.directory.path().join("kubeconfig");
-        std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &settings).unwrap();
-        let script = format!(
-            "kubectl config set-context --current --namespace={}\n{script}",
-            self.namespace
-        );
-        let mut bash = Command::new("bash");
-        bash.args(["-exc", &script])
-            .current_dir(&self.directory)
-            .env("KUBECONFIG", &settings);
-        run(bash.envs(variables.iter().copied())).map(drop)
+    /// Applies objects that a test has written itself.
+    #[track_caller]
+    pub fn apply_manifest(&self, manifest: &str) {
+        let file = self.directory.path().join("manifest.yaml");
+        std::fs::write(&file, manifest).unwrap();
+        self.kubectl(&format!("apply -f {}", file.display()));
     }
 
     /// Deletes the data of a server that runs. Tries again if the server has just created a file.
@@ -332,7 +300,10 @@ impl Servers {
     }
 
     fn are_ready(&self, count: usize) -> bool {
-        let (sets, pods) = (self.list::<StatefulSet>(SERVERS), self.pods(SERVERS));
+        let (sets, pods) = (
+            self.list::<StatefulSet>(self.selector),
+            self.pods(self.selector),
+        );
         let Some(set) = sets.first() else {
             return false;
         };
@@ -348,12 +319,27 @@ impl Servers {
     /// Returns the addresses of the servers' own Services. If there are no such Services, returns
     /// the addresses of the Pods.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let services = self.list::<Service>(SERVERS);
+        let services = self.list::<Service>(self.selector);
         let services: Vec<IpAddr> = services.iter().filter_map(address).collect();
         if !services.is_empty() {
             return services;
         }
-        self.pods(SERVERS).iter().filter_map(address).collect()
+        self.pod_addresses()
+    }
+
+    /// Returns the addresses of the servers' Pods, by the Pods' names.
+    pub fn pod_addresses(&self) -> Vec<IpAddr> {
+        self.pods(self.selector)
+            .iter()
+            .filter_map(address)
+            .collect()
+    }
+
+    /// Returns the IDs of the servers' containers. A restart changes them.
+    pub fn containers(&self) -> Vec<Value> {
+        let pods = self.pods(self.selector);
+        let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+        pods.iter().map(id).collect()
     }
 
     /// Sends a request to an agent. Returns `None` if the agent does not answer with success.
@@ -453,6 +439,61 @@ impl Servers {
         })
     }
 
+    /// Repeats a GET request to one server until it answers with success.
+    #[track_caller]
+    pub fn get_from(&self, ip: IpAddr, path: &str) -> Value {
+        self.until(path, || self.ask(Method::GET, ip, path, ""))
+    }
+
+    /// Stores one object of each kind.
+    #[track_caller]
+    pub fn store_whole_state(&self, acls: Acls) -> WholeState {
+        self.store_whole_state_at(self.pod_addresses()[0], acls)
+    }
+
+    /// Does the same through one server.
+    #[track_caller]
+    pub fn store_whole_state_at(&self, ip: IpAddr, acls: Acls) -> WholeState {
+        self.until("the whole state", || {
+            WholeState::store(acls, self.sender(ip)).now_or_never()?
+        })
+    }
+
+    /// Asserts that each server's own data has the whole state.
+    #[track_caller]
+    pub fn assert_whole(&self, state: &WholeState) {
+        let ips = self.pod_addresses();
+        assert!(!ips.is_empty());
+        for ip in ips {
+            self.catch_up(ip);
+            // On a busy machine, a single answer can be too late.
+            let missing = || state.missing(self.sender(ip)).now_or_never().unwrap();
+            if !missing().is_empty() {
+                assert_eq!(missing(), [""; 0], "the server at {ip}");
+            }
+        }
+    }
+
+    /// Waits until a server has applied everything that was committed before.
+    #[track_caller]
+    fn catch_up(&self, ip: IpAddr) {
+        let path = format!("/v1/kv/whole/applied/{}", new_number());
+        self.until(&path, || self.ask(Method::PUT, ip, &path, "x"));
+        self.get_from(ip, &format!("{path}?stale"));
+    }
+
+    /// Returns the function that sends the requests of [`WholeState`] to one server.
+    fn sender(&self, ip: IpAddr) -> impl AsyncFn(Method, &str, &Value) -> Option<Value> {
+        async move |method, path, body| {
+            let body = if body.is_null() {
+                String::new()
+            } else {
+                body.to_string()
+            };
+            self.ask(method, ip, path, &body)
+        }
+    }
+
     /// Runs `disturb` while a client writes. Returns what the client noticed.
     #[track_caller]
     pub fn under_writes(&self, disturb: impl FnOnce() + Send) -> Writes {
@@ -465,13 +506,13 @@ impl Servers {
     }
 
     fn write_until(&self, is_over: impl Fn() -> bool) -> Writes {
-        let mut addresses = self.addresses();
+        let (prefix, mut addresses) = (format!("writes/{}/", new_number()), self.addresses());
         let (mut acknowledged, mut failed, mut fewest_voters) = (BTreeSet::new(), 0, usize::MAX);
         let (mut last, mut pause) = (Instant::now(), Duration::ZERO);
         while !is_over() {
             let begun = Instant::now();
             let ip = addresses[failed % addresses.len()];
-            let key = format!("writes/{}", acknowledged.len());
+            let key = format!("{prefix}{}", acknowledged.len());
             if self.ask(Method::PUT, ip, &format!("/v1/kv/{key}"), "x") == Some(json!(true)) {
                 acknowledged.insert(key);
                 pause = pause.max(last.elapsed());
@@ -484,27 +525,24 @@ impl Servers {
                 // Read the addresses again, since servers without their own Services have new
                 // addresses after a restart.
                 if failed % addresses.len() == 0 {
-                    addresses = self.addresses();
+                    let now = self.addresses();
+                    addresses = if now.is_empty() { addresses } else { now };
                 }
             }
             std::thread::sleep(WRITE_EVERY.saturating_sub(begun.elapsed()));
         }
-        let kept = self.ask_any(Method::GET, "/v1/kv/writes/?keys&consistent", "");
-        let kept: BTreeSet<&str> = kept
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        let lost = acknowledged
-            .iter()
-            .filter(|key| !kept.contains(key.as_str()))
-            .cloned()
-            .collect();
+        let pause = pause.max(last.elapsed());
+        let mut lost = BTreeSet::new();
+        for ip in self.pod_addresses() {
+            self.catch_up(ip);
+            let kept = self.get_from(ip, &format!("/v1/kv/{prefix}?keys&stale"));
+            let kept: BTreeSet<String> = serde_json::from_value(kept).unwrap();
+            lost.extend(acknowledged.difference(&kept).cloned());
+        }
         Writes {
             acknowledged: acknowledged.len(),
-            lost,
-            pause: pause.max(last.elapsed()),
+            lost: lost.into_iter().collect(),
+            pause,
             fewest_voters,
         }
     }
@@ -631,6 +669,24 @@ pub fn is_ready(pod: &Value) -> bool {
     let ready =
         conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     ready && pod["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// Returns the last upgrade of `CONSUL_UPGRADES`: the old image, and the new one. Secure servers
+/// need Consul 1.17, so without such an old image, both are the new one.
+pub fn consul_upgrade() -> (String, String) {
+    let images = std::env::var("CONSUL_UPGRADES").expect("CONSUL_UPGRADES is set by `make e2e`");
+    let mut images = images.rsplit(' ');
+    let new = images.next().unwrap();
+    let old = images
+        .next()
+        .filter(|old| !old.contains(":1.15") && !old.contains(":1.16"));
+    (old.unwrap_or(new).to_owned(), new.to_owned())
+}
+
+/// Returns a number that this process has not used yet.
+fn new_number() -> usize {
+    static NUMBER: AtomicUsize = AtomicUsize::new(1);
+    NUMBER.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Makes the volumes of earlier tests available again, without their data.

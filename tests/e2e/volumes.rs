@@ -1,12 +1,9 @@
 //! Tests what happens to a cluster when its StatefulSet, some volumes or all volumes are deleted.
 
 use crate::support::Servers;
+use crate::whole_state::Acls;
 use reqwest::Method;
-use serde_json::{Value, json};
-
-fn keys(servers: &Servers) -> Value {
-    servers.ask_any(Method::GET, "/v1/kv/?keys&consistent", "")
-}
+use serde_json::json;
 
 /// Deletes the StatefulSet of one cluster three times: alone, with one volume, and with all
 /// volumes.
@@ -14,11 +11,11 @@ fn keys(servers: &Servers) -> Value {
 fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
     let (servers, first) = Servers::formed_with(&[]);
     let delete = || servers.kubectl("delete statefulset consul-server --cascade=foreground");
-    servers.ask_any(Method::PUT, "/v1/kv/kept", "x");
+    let state = servers.store_whole_state(Acls::Off);
     delete();
     servers.apply("server", json!([]));
     assert_eq!(servers.formed(3), first);
-    assert_eq!(keys(&servers), json!(["kept"]));
+    servers.assert_whole(&state);
 
     delete();
     servers.kubectl("delete pvc data-consul-server-0");
@@ -37,7 +34,7 @@ fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
     let second = servers.formed(3);
     assert_ne!(second[0].id, first[0].id);
     assert_eq!(second[1..], first[1..]);
-    assert_eq!(keys(&servers), json!(["kept"]));
+    servers.assert_whole(&state);
 
     delete();
     servers.kubectl("delete pvc --all");
@@ -47,7 +44,7 @@ fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
         third.iter().zip(&second).all(|(new, old)| new.id != old.id),
         "{third:?}"
     );
-    let kept = servers.ask(Method::GET, third[0].ip, "/v1/kv/kept", "");
+    let kept = servers.ask(Method::GET, third[0].ip, "/v1/kv/whole/key", "");
     assert_eq!(kept, None);
 }
 

@@ -1,0 +1,135 @@
+//! One installation of the chart goes through what people do in a year, by the manual's own
+//! commands. After each step, all servers vote, each has the whole state, and `doctor` has no
+//! finding.
+//!
+//! There are three such lives, so that they can run at the same time.
+
+mod bitnami;
+mod security;
+mod upkeep;
+
+use crate::support::Servers;
+use crate::whole_state::WholeState;
+use serde_json::{Value, json};
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+/// The longest pause of writes in a planned step. A client that waits so long sees no error.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+struct Life {
+    servers: Servers,
+    /// The content of `my-values.yaml`.
+    values: Value,
+    state: WholeState,
+}
+
+/// What a client may notice of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    /// No write is lost, and writes hardly pause.
+    Continue,
+    /// No write is lost.
+    Pause,
+    /// The step gives up writes, so the client does not run.
+    Stop,
+}
+
+impl Life {
+    /// Creates a namespace. The test's directory has the chart `deploy`, with the images of the
+    /// test cluster as its defaults.
+    fn new(values: Value) -> Self {
+        let servers = Servers::new(&[]);
+        servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
+        let file = servers.directory.path().join("deploy/values.yaml");
+        let mut defaults: Value =
+            serde_saphyr::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
+        for (value, variable) in [("conveneImage", "CONVENE_IMAGE"), ("image", "CONSUL_IMAGE")] {
+            let image = std::env::var(variable).unwrap();
+            let (repository, tag) = image.rsplit_once(':').unwrap();
+            defaults[value]["repository"] = json!(repository);
+            defaults[value]["tag"] = json!(tag);
+        }
+        fs::write(file, defaults.to_string()).unwrap();
+        Self {
+            servers,
+            values,
+            state: WholeState::default(),
+        }
+    }
+
+    /// Takes one step, and checks the cluster afterwards. A failure names the step.
+    fn step(&mut self, name: &str, writes: Writes, take: impl FnOnce(&Self) + Send) {
+        eprintln!("step: {name}");
+        let begun = Instant::now();
+        let checked = catch_unwind(AssertUnwindSafe(|| {
+            self.take(writes, take);
+            self.servers.assert_whole(&self.state);
+            let token = self.servers.secret("consul-management-acl", "token");
+            self.servers.assert_no_findings(&token.unwrap_or_default());
+        }));
+        assert!(checked.is_ok(), "this step has failed: {name}");
+        eprintln!("{:.0?} for the step: {name}", begun.elapsed());
+    }
+
+    fn take(&self, writes: Writes, take: impl FnOnce(&Self) + Send) {
+        let count = self.values["replicaCount"].as_u64().unwrap_or(3);
+        let step = || {
+            take(self);
+            self.servers.formed(count.try_into().unwrap());
+        };
+        if writes == Writes::Stop {
+            return step();
+        }
+        let noticed = self.servers.under_writes(step);
+        noticed.assert_kept();
+        assert!(writes == Writes::Pause || noticed.pause < MAX_PAUSE);
+    }
+
+    fn write_values(&self) {
+        let file = self.servers.directory.path().join("my-values.yaml");
+        fs::write(file, self.values.to_string()).unwrap();
+    }
+
+    /// Installs the chart as `install.md` says, but into the test's namespace.
+    fn install(&self) {
+        self.write_values();
+        self.servers
+            .sh("helm install consul deploy -f my-values.yaml --wait");
+    }
+
+    fn apply_values(&self) {
+        self.write_values();
+        self.run("operate.md", "Settings, memory, restart", &[]);
+    }
+
+    /// Runs all commands below a heading of the manual.
+    #[track_caller]
+    fn run(&self, page: &str, heading: &str, variables: &[(&str, &str)]) {
+        if let Err(error) = self.servers.run_commands_with(page, heading, variables) {
+            panic!("{page}, {heading}: {error}");
+        }
+    }
+
+    /// Returns something that each server's agent says about itself.
+    fn of_each_agent(&self, pointer: &str) -> Vec<Value> {
+        let ips = self.servers.pod_addresses().into_iter();
+        ips.map(|ip| self.servers.get_from(ip, "/v1/agent/self"))
+            .map(|agent| agent.pointer(pointer).cloned().unwrap_or_default())
+            .collect()
+    }
+
+    /// Returns the status code with which Consul answers a token: 200 if it knows the token.
+    fn status_of(&self, token: &str) -> u16 {
+        let (ip, url) = (
+            self.servers.pod_addresses()[0],
+            "https://IP:8501/v1/acl/token/self",
+        );
+        self.servers.until("an answer for a token", || {
+            self.servers
+                .status(ip, url, Some(token))
+                .filter(|code| *code < 500)
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! The servers of Bitnami's chart give way to new ones, which then become secure.
+
+use super::{Life, Writes};
+use crate::manual::block;
+use crate::support::SERVERS;
+use crate::whole_state::Acls;
+use serde_json::json;
+use std::fs;
+
+/// The labels of the old servers.
+const OLD: &str = "app.kubernetes.io/instance=consul";
+
+fn commands(text: &str) -> String {
+    block("bitnami.md", "# From Bitnami's chart", text)
+}
+
+#[test]
+fn servers_move_from_bitnamis_chart_with_all_data() {
+    let mut life = Life::new(json!({}));
+    install_old_release(&life);
+    life.servers.selector = OLD;
+    life.servers.all_vote(3);
+    life.state = life.servers.store_whole_state(Acls::Off);
+
+    eprintln!("step: new servers join");
+    let writes = life.servers.under_writes(|| {
+        life.servers.sh(&commands("gossip-key"));
+        let with_key = "helm install --set extraConfig.encrypt_verify_outgoing=true";
+        life.servers
+            .sh(&commands("helm install").replace("helm install", with_key));
+    });
+    writes.assert_kept();
+
+    life.servers.selector = SERVERS;
+    life.step("the old servers leave", Writes::Continue, |life| {
+        life.servers.sh(&commands("kubectl scale"));
+        life.servers.sh(&commands("helm uninstall"));
+    });
+    life.step("security, step 2", Writes::Continue, |life| {
+        life.servers.sh(&commands("secure/step-2"));
+    });
+    life.servers.components = &["secure"];
+    life.state = life.servers.store_whole_state(Acls::On);
+    life.step("security, step 3", Writes::Continue, |life| {
+        life.servers.sh(&commands("--reset-values"));
+    });
+}
+
+fn install_old_release(life: &Life) {
+    let chart = life.servers.directory.path().join("old");
+    fs::create_dir_all(chart.join("templates")).unwrap();
+    let about = json!({"apiVersion": "v2", "name": "consul", "version": "11.4.27"});
+    fs::write(chart.join("Chart.yaml"), about.to_string()).unwrap();
+    let image = std::env::var("CONSUL_IMAGE").unwrap();
+    let manifest = include_str!("bitnami.yaml").replace("CONSUL_IMAGE", &image);
+    fs::write(chart.join("templates/all.yaml"), manifest).unwrap();
+    life.servers.sh("helm install consul ./old --wait");
+}

@@ -1,0 +1,130 @@
+//! Open servers become secure, change, lose a disk, and are installed again. At last, they run
+//! without convene.
+
+use super::{Life, Writes};
+use crate::manual::block;
+use crate::support::SERVERS;
+use crate::whole_state::Acls;
+use serde_json::json;
+
+#[test]
+fn open_servers_become_secure_and_change_with_all_data() {
+    let mut life = Life::new(json!({"secure": false}));
+    life.step("install open servers", Writes::Stop, Life::install);
+    life.state = life.servers.store_whole_state(Acls::Off);
+
+    turn_on_security(&mut life);
+    change_and_roll_back(&mut life);
+
+    life.step("a lost disk", Writes::Continue, |life| {
+        let lost = [("LOST", "consul-server-1")];
+        life.run("runbook.md", "A disk or node is gone for ever", &lost);
+    });
+    life.step("uninstall, and install again", Writes::Pause, |life| {
+        life.servers.sh("helm uninstall consul --wait");
+        life.servers.wait_for("the end of the Pods", || {
+            life.servers.pods(SERVERS).is_empty()
+        });
+        life.install();
+    });
+
+    remove_convene(&mut life);
+}
+
+fn turn_on_security(life: &mut Life) {
+    life.values = json!({"components": ["secure/step-1"]});
+    life.step("security, step 1", Writes::Continue, Life::apply_values);
+    life.values = json!({"components": ["secure/step-2"]});
+    life.step("security, step 2", Writes::Continue, Life::apply_values);
+    // Before step 3, applications begin to use tokens and port 8501.
+    life.servers.components = &["secure"];
+    life.state = life.servers.store_whole_state(Acls::On);
+    life.values = json!({});
+    life.step("security, step 3", Writes::Continue, Life::apply_values);
+    life.step("strangers are refused", Writes::Continue, refuse_strangers);
+}
+
+fn refuse_strangers(life: &Life) {
+    let servers = &life.servers;
+    for ip in servers.pod_addresses() {
+        servers.answers(403, ip, "https://IP:8501/v1/kv/whole/key", None);
+        assert_eq!(
+            servers.status(ip, "http://IP:8500/v1/status/leader", None),
+            None
+        );
+    }
+    let console = "kubectl exec deployment/consul-secure --";
+    let write = format!("{console} env -u CONSUL_HTTP_TOKEN_FILE consul kv put a b");
+    let refusal = servers.run_script(&write, &[]).unwrap_err();
+    assert!(refusal.contains("403"), "{refusal}");
+    let join = format!(
+        "{console} sh -c 'consul agent -data-dir=/tmp/stranger -advertise=192.0.2.1 \
+         -retry-join=consul-server -retry-interval=1s -retry-max=1 >&2'"
+    );
+    let refusal = servers.run_script(&join, &[]).unwrap_err();
+    assert!(
+        refusal.contains("encryption is not configured"),
+        "{refusal}"
+    );
+    life.run("security.md", "Secrets", &[]);
+}
+
+fn change_and_roll_back(life: &mut Life) {
+    let log_levels = |life: &Life| life.of_each_agent("/DebugConfig/Logging/LogLevel");
+    let before = log_levels(life);
+    life.values = json!({"extraConfig": {"log_level": "warn"}});
+    life.step("change a value", Writes::Continue, Life::apply_values);
+    assert_eq!(log_levels(life), ["warn"; 3]);
+
+    life.values = json!({"replicaCount": 5, "extraConfig": {"log_level": "error"}});
+    life.step(
+        "five servers, and another value",
+        Writes::Continue,
+        |life| {
+            life.write_values();
+            life.servers
+                .sh("helm upgrade consul deploy -f my-values.yaml");
+            take_for_not_ready(life);
+        },
+    );
+    assert_eq!(log_levels(life), ["error"; 5]);
+
+    life.values = json!({});
+    life.step("roll back to three servers", Writes::Continue, |life| {
+        // That is the revision of the third step to security.
+        let revision = [("REVISION", "4")];
+        life.servers
+            .run_block("runbook.md", "A bad rollout", "helm rollback", &revision);
+    });
+    assert_eq!(log_levels(life), before);
+}
+
+/// During a rollout, Kubernetes 1.37 deletes all old Pods at once that it takes for not ready, for
+/// example after it has lost their nodes. The servers must still restart one at a time.
+fn take_for_not_ready(life: &Life) {
+    let servers = &life.servers;
+    servers.wait_for("five Pods", || servers.pods(SERVERS).len() == 5);
+    let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    for number in 0..3 {
+        servers.kubectl(&format!(
+            "patch pod consul-server-{number} --subresource=status --patch={status}"
+        ));
+    }
+}
+
+fn remove_convene(life: &mut Life) {
+    let section = |text| block("runbook.md", "Start without convene", text);
+    life.step("remove convene", Writes::Pause, |life| {
+        life.servers.sh(&section("kubectl patch"));
+        life.servers.rolled_out("statefulset/consul-server");
+    });
+    let pods = life.servers.pods(SERVERS);
+    assert!(
+        pods.iter()
+            .all(|pod| pod["spec"]["initContainers"].is_null())
+    );
+    life.step("go back to convene", Writes::Pause, |life| {
+        life.servers.sh(&section("--cascade=orphan"));
+        life.apply_values();
+    });
+}

@@ -1,0 +1,202 @@
+//! Secure servers get new secrets and a new Consul. Then they lose everything, and return from
+//! their backups in an encrypted bucket.
+
+use super::{Life, Writes};
+use crate::manual::block;
+use crate::support::{SERVERS, Servers, consul_upgrade};
+use crate::whole_state::Acls;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+/// How many keys the last backup has, beside the whole state.
+const KEYS: usize = 100_000;
+/// The most operations that Consul accepts in one transaction.
+const TRANSACTION: usize = 64;
+/// The Secrets with a token that Consul must know.
+const TOKENS: [&str; 5] = ["management", "server", "client", "sync", "probe"];
+
+#[test]
+fn secure_servers_are_kept_up_and_return_from_their_backups() {
+    let (old, new) = consul_upgrade();
+    let tag = |image: &str| image.rsplit_once(':').unwrap().1.to_owned();
+    let backup = json!({"enabled": true, "secret": "consul-backup", "schedule": "* * * * *"});
+    let mut life = Life::new(json!({"image": {"tag": tag(&old)}, "backup": backup}));
+    life.servers.components = &["secure"];
+    create_bucket(&life.servers);
+    life.step("install secure servers", Writes::Stop, Life::install);
+    life.state = life.servers.store_whole_state(Acls::On);
+
+    life.step("a new certificate", Writes::Continue, renew_certificate);
+    life.values["backup"]["schedule"] = json!("0 0 29 2 *");
+    life.step("a backup each minute", Writes::Continue, |life| {
+        let count = || {
+            life.servers
+                .sh("kubectl exec bucket -- ls /data/backups/consul")
+        };
+        life.servers
+            .wait_for("three backups", || count().lines().count() >= 3);
+        life.apply_values();
+    });
+
+    let stolen = token(&life, "management");
+    life.step("a new management token", Writes::Continue, |life| {
+        life.run("security.md", "A lost or stolen management token", &[]);
+    });
+    let current = token(&life, "management");
+    life.step("a new gossip key", Writes::Continue, replace_gossip_key);
+
+    life.values["image"]["tag"] = json!(tag(&new));
+    life.step("upgrade Consul", Writes::Continue, |life| {
+        life.run("upgrade.md", "Upgrade Consul", &[("IMAGE", &new)]);
+        life.apply_values();
+    });
+    for version in life.of_each_agent("/Config/Version") {
+        let version = version.as_str().unwrap();
+        assert!(tag(&new).starts_with(version) || version.starts_with(&tag(&new)));
+    }
+
+    life.step("a backup", Writes::Continue, back_up);
+    life.step("restore some keys", Writes::Continue, restore_some_keys);
+    life.step("lose all volumes, and restore", Writes::Stop, lose_volumes);
+    life.step(
+        "lose the Secrets too, and restore",
+        Writes::Stop,
+        lose_secrets,
+    );
+    // No leader has created the stolen token again.
+    assert_eq!(
+        [&stolen, &current].map(|token| life.status_of(token)),
+        [403, 200]
+    );
+}
+
+/// Starts a server that has the API of S3, and creates the Secret that leads there.
+fn create_bucket(servers: &Servers) {
+    let values = std::fs::read_to_string(servers.directory.path().join("deploy/values.yaml"));
+    let values: Value = serde_json::from_str(&values.unwrap()).unwrap();
+    let image = format!(
+        "rclone/rclone:{}",
+        values["backup"]["image"]["tag"].as_str().unwrap()
+    );
+    servers.apply_manifest(&include_str!("bucket.yaml").replace("RCLONE_IMAGE", &image));
+    servers.sh(r#"
+        kubectl wait pod/bucket --for=condition=Ready --timeout=5m
+        kubectl exec bucket -- mkdir /data/backups
+        printf '%s\n' '[bucket]' 'type = s3' 'provider = Rclone' 'endpoint = http://bucket:8080' \
+          'access_key_id = key' 'secret_access_key = secret' \
+          '[backup]' 'type = crypt' 'remote = bucket:backups/consul' \
+          "password = $(kubectl exec bucket -- rclone obscure password)" >rclone.conf
+        kubectl create secret generic consul-backup --from-file=rclone.conf
+    "#);
+}
+
+fn token(life: &Life, name: &str) -> String {
+    let secret = format!("consul-{name}-acl");
+    life.servers
+        .until(&secret, || life.servers.secret(&secret, "token"))
+}
+
+/// Each server uses the new certificate, without a restart.
+fn renew_certificate(life: &Life) {
+    let servers = &life.servers;
+    let serials = || -> Vec<String> {
+        let serial = |ip| {
+            let address = std::net::SocketAddr::new(ip, 8501);
+            servers.sh(&format!(
+                "openssl s_client -connect '{address}' </dev/null | openssl x509 -noout -serial"
+            ))
+        };
+        servers.pod_addresses().into_iter().map(serial).collect()
+    };
+    let (old, containers) = (serials(), servers.containers());
+    life.run("security.md", "A new certificate or agent's token", &[]);
+    servers.wait_for("the new certificate", || {
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        serials().iter().all(|serial| !old.contains(serial))
+    });
+    assert_eq!(servers.containers(), containers);
+}
+
+fn replace_gossip_key(life: &Life) {
+    let servers = &life.servers;
+    let key = || {
+        let file = servers.secret("consul-gossip", "gossip.json").unwrap();
+        serde_json::from_str::<Value>(&file).unwrap()["encrypt"].take()
+    };
+    let old = key();
+    // Consul changes its keys only if every agent answers within 3 s.
+    servers.repeat("a new gossip key", || {
+        servers.run_commands("security.md", "A new gossip key")
+    });
+    let new = key();
+    assert_ne!(new, old);
+    let rings = servers.ask_any(Method::GET, "/v1/operator/keyring", "");
+    assert_eq!(rings[0]["Keys"], json!({new.as_str().unwrap(): 3}));
+}
+
+/// Writes many keys, and makes a backup. The key `app/late` is in no backup.
+fn back_up(life: &Life) {
+    let servers = &life.servers;
+    let value = "A".repeat(200);
+    let set =
+        |number| json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}});
+    let ip = servers.pod_addresses()[0];
+    for first in (0..KEYS).step_by(TRANSACTION) {
+        let operations: Value = (first..KEYS.min(first + TRANSACTION)).map(set).collect();
+        let body = operations.to_string();
+        servers.until("a transaction", || {
+            servers.ask(Method::PUT, ip, "/v1/txn", &body)
+        });
+    }
+    servers.ask_any(Method::PUT, "/v1/kv/app/last", "x");
+    life.run("backups.md", "Back up", &[]);
+    servers.ask_any(Method::PUT, "/v1/kv/app/late", "x");
+}
+
+fn keys(life: &Life, prefix: &str) -> Vec<Value> {
+    let path = format!("/v1/kv/{prefix}?keys&consistent");
+    serde_json::from_value(life.servers.ask_any(Method::GET, &path, "")).unwrap()
+}
+
+fn restore_some_keys(life: &Life) {
+    let servers = &life.servers;
+    servers.ask_any(Method::DELETE, "/v1/kv/app/last", "");
+    let some = block("backups.md", "Restore a backup", "KEYS=");
+    servers.run_script(&some, &[]).unwrap_err();
+    servers.run_script(&some, &[("KEYS", "app/")]).unwrap();
+    servers.kubectl("wait job/restore --for=condition=Complete --timeout=5m");
+    assert_eq!(keys(life, "app/"), ["app/last", "app/late"]);
+}
+
+fn lose_volumes(life: &Life) {
+    life.run("runbook.md", "All volumes are lost", &[]);
+    for job in ["job/preview", "job/restore"] {
+        life.servers
+            .run_block("backups.md", "Restore a backup", job, &[]);
+    }
+    assert_newest_backup(life);
+}
+
+/// Installs new servers with new Secrets, and restores a snapshot of the old ones by hand.
+fn lose_secrets(life: &Life) {
+    let servers = &life.servers;
+    let by_hand = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);
+    by_hand("snapshot save");
+    servers.sh("helm uninstall consul --wait");
+    servers.kubectl(&format!(
+        "delete pvc -l app.kubernetes.io/name=consul,{SERVERS}"
+    ));
+    servers.kubectl("delete secret,configmap -l app.kubernetes.io/managed-by=consul-secure");
+    life.install();
+    by_hand("snapshot restore");
+    for name in TOKENS {
+        servers.wait_for(name, || life.status_of(&token(life, name)) == 200);
+    }
+    by_hand("deregister");
+    assert_newest_backup(life);
+}
+
+fn assert_newest_backup(life: &Life) {
+    assert_eq!(keys(life, "many/").len(), KEYS);
+    assert_eq!(keys(life, "app/"), ["app/last"]);
+}

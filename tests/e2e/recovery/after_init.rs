@@ -1,0 +1,131 @@
+//! Servers that start after `convene init`. Nothing of convene runs when their agent applies
+//! `peers.json`.
+
+use super::{BOTH, lose_two_disks_and_recover_by_hand, recover_with, scale, secure};
+use crate::manual::block;
+use crate::support::Servers;
+use crate::whole_state::{Acls, WholeState};
+use reqwest::Method;
+use std::collections::BTreeSet;
+use std::fs;
+
+const COMPONENTS: &[&str] = &["secure", "init-container"];
+
+#[test]
+fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
+    let (servers, before, state) = secure(COMPONENTS);
+    lose_two_disks_and_recover_by_hand(&servers, &before);
+    servers.assert_whole(&state);
+
+    // Consul drops only entries that no snapshot has yet.
+    let state = store_again(&servers);
+    scale(&servers, 0);
+    let recovered = recover_with(&servers, &["consul-for-recovery"], &[BOTH, "--yes"]);
+    assert_eq!(recovered, (0, vec![]));
+    scale(&servers, 3);
+    servers.formed(3);
+    servers.assert_whole(&state);
+    let warnings = || servers.get("events --field-selector=reason=RecoveryDropsEntries");
+    assert_eq!(warnings().len(), 0);
+
+    let state = store_again(&servers);
+    scale(&servers, 0);
+    assert_eq!(recover_with(&servers, &[], &[BOTH, "--yes"]), (0, vec![]));
+    scale(&servers, 3);
+    servers.formed(3);
+    assert_eq!(warnings().len(), 1);
+    servers.sh("kubectl exec consul-server-0 -c consul -- \
+         sh -c 'tar c -C /consul/data/convene/archive/* raft' >old.tar");
+    servers.run_block(
+        "runbook.md",
+        "Use saved data",
+        "ARCHIVE",
+        &[("ARCHIVE", "old.tar")],
+    );
+    let heading = "Intentions are missing after a recovery";
+    servers.run_commands("runbook.md", heading).unwrap();
+    servers.assert_whole(&state);
+}
+
+/// Deletes an intention and a resolver, and stores them again.
+fn store_again(servers: &Servers) -> WholeState {
+    for entry in ["service-intentions/db", "service-resolver/web"] {
+        servers.ask_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
+    }
+    let state = servers.store_whole_state(Acls::On);
+    servers.assert_whole(&state);
+    state
+}
+
+#[test]
+fn of_two_clusters_one_stays_and_gets_the_data_of_the_other() {
+    let (servers, _, _) = secure(COMPONENTS);
+    let token = servers.secret("consul-management-acl", "token").unwrap();
+    let save = block("recovery.md", "The servers have different data", "SERVERS");
+    let all = ("SERVERS", "consul-server-0 consul-server-1 consul-server-2");
+    let sums = || -> Result<BTreeSet<String>, String> {
+        let script = format!("{{ {save} }} 2>&1");
+        let printed = servers.run_script(&script, &[all, ("CONSUL_HTTP_TOKEN", &token)])?;
+        let lines = printed.lines().filter(|line| line.starts_with("sum of "));
+        Ok(lines
+            .map(|line| line.split_once(": ").unwrap().1.to_owned())
+            .collect())
+    };
+
+    // Neither a missing token nor the Pod's own one makes an empty answer look good.
+    let own = servers.secret("consul-server-acl", "token").unwrap();
+    for token in ["", &own] {
+        servers
+            .run_script(&save, &[all, ("CONSUL_HTTP_TOKEN", token)])
+            .unwrap_err();
+        assert!(
+            !servers
+                .directory
+                .path()
+                .join("consul-server-0.snap")
+                .exists()
+        );
+    }
+    let same = servers.until("equal sums", || sums().ok().filter(|sums| sums.len() == 1));
+    servers.ask_any(Method::PUT, "/v1/kv/first", "x");
+    servers.until("another sum", || {
+        sums().ok().filter(|sums| sums.len() == 1 && *sums != same)
+    });
+
+    let state = split_off_the_last_server(&servers);
+    assert_eq!(servers.repeat("both sums", sums).len(), 2);
+    let snapshot = fs::metadata(servers.directory.path().join("consul-server-2.snap"));
+    assert!(snapshot.unwrap().len() > 0);
+    let variables = [("LOST", "consul-server-2"), ("CONSUL_HTTP_TOKEN", &token)];
+    servers.run_block("recovery.md", "Two clusters", "delete pvc", &variables);
+    servers.formed(3);
+    servers.ask_any(Method::GET, "/v1/kv/first", "");
+    servers.run_block("recovery.md", "Two clusters", "--restore", &variables);
+    servers.formed(3);
+    servers.assert_whole(&state);
+}
+
+/// Lets `consul-server-2` leave, and begin a cluster of its own. Returns what that one has stored.
+fn split_off_the_last_server(servers: &Servers) -> WholeState {
+    // A restart of the container does not run `convene init`.
+    let script = r#"cd /consul/data && mkdir old && mv raft serf node-id convene/state.json old &&
+        jq '.bootstrap = true | .retry_join = []' convene/agent.json >new.json &&
+        mv new.json convene/agent.json && consul leave"#;
+    let exec = [
+        "exec",
+        "consul-server-2",
+        "-c",
+        "consul",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
+    // The container ends while the command runs.
+    let _ = servers.try_kubectl(&exec);
+    let ip = servers.pod_addresses()[2];
+    servers.wait_for("a second cluster", || {
+        servers.voters(ip).is_some_and(|voters| voters.len() == 1)
+    });
+    servers.store_whole_state_at(ip, Acls::On)
+}

@@ -1,0 +1,112 @@
+//! Volumes that were moved to new claims, or copied into another namespace.
+
+use super::{recover, scale, secure};
+use crate::support::Servers;
+use serde_json::json;
+use std::path::Path;
+
+#[test]
+fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
+    let (servers, before, state) = secure(&["secure"]);
+    let archive = |number: usize| servers.directory.path().join(format!("{number}.tar"));
+    let move_volumes = |numbers: &[usize]| {
+        // A server knows that its volume is a copy by the claims that it has seen.
+        servers.wait_for("the claims of all servers", || knows_all_claims(&servers));
+        scale(&servers, 0);
+        for &number in numbers {
+            let save = format!("tar c -C /data . >{}", archive(number).display());
+            on_claim(&servers, number, &save);
+            servers.kubectl(&format!("delete pvc data-consul-server-{number}"));
+            create_claim(&servers, number, &archive(number));
+        }
+        scale(&servers, 3);
+    };
+    move_volumes(&[0, 1, 2]);
+    assert_eq!(servers.formed(3), before);
+    servers.assert_whole(&state);
+
+    move_volumes(&[1, 2]);
+    for server in ["consul-server-1", "consul-server-2"] {
+        until_logged(&servers, server, "VolumeOutdated");
+    }
+    // Once one of them has a leader, the other one would take that leader's data.
+    servers.kubectl("exec consul-server-1 -- /convene/convene recover --moved --yes");
+    assert_eq!(servers.formed(3)[..2], before[..2]);
+    servers.assert_whole(&state);
+
+    let copy = Servers::new(&["secure"]);
+    (0..2).for_each(|number| create_claim(&copy, number, &archive(number)));
+    let none = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
+    let none = json!([{"target": {"kind": "StatefulSet"}, "patch": none.to_string()}]);
+    copy.apply("server", none);
+    assert_eq!(recover(&copy, &["--adopt", "--yes"]), (0, vec![]));
+    copy.run_commands("recovery.md", "Adopt a copied volume")
+        .unwrap();
+    copy.formed(3);
+    copy.assert_whole(&state);
+    assert_eq!(servers.formed(3)[..2], before[..2]);
+}
+
+fn knows_all_claims(servers: &Servers) -> bool {
+    let claims = servers.get("pvc");
+    (0..3).all(|number| {
+        let file = "/consul/data/convene/state.json";
+        let state = servers.kubectl(&format!(
+            "exec consul-server-{number} -c consul -- cat {file}"
+        ));
+        let mut uids = claims
+            .iter()
+            .filter_map(|claim| claim["metadata"]["uid"].as_str());
+        uids.all(|uid| state.contains(uid))
+    })
+}
+
+fn until_logged(servers: &Servers, server: &str, reason: &str) {
+    servers.wait_for(reason, || {
+        let log = servers.try_kubectl(&["logs", server]);
+        log.is_ok_and(|log| log.contains(reason))
+    });
+}
+
+/// Creates a server's claim with the content of an archive.
+fn create_claim(servers: &Servers, number: usize, archive: &Path) {
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": format!("data-consul-server-{number}")},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    });
+    servers.apply_manifest(&claim.to_string());
+    on_claim(
+        servers,
+        number,
+        &format!("tar x -C /data <{}", archive.display()),
+    );
+}
+
+/// Runs a command in a Pod that mounts a server's claim at `/data`.
+fn on_claim(servers: &Servers, number: usize, command: &str) {
+    let claim = json!({"claimName": format!("data-consul-server-{number}")});
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "copy"},
+        "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "securityContext": {
+                "runAsNonRoot": true, "runAsUser": 100, "runAsGroup": 1000, "fsGroup": 1000,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "containers": [{
+                "name": "copy", "image": std::env::var("CONSUL_IMAGE").unwrap(),
+                "command": ["sleep", "600"],
+                "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+                "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+            }],
+            "volumes": [{"name": "data", "persistentVolumeClaim": claim}],
+        },
+    });
+    servers.apply_manifest(&pod.to_string());
+    servers.sh(&format!(
+        "kubectl wait pod/copy --for=condition=Ready --timeout=5m
+         kubectl exec -i copy -- {command}
+         kubectl delete pod copy --force --grace-period=0"
+    ));
+}
