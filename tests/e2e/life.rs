@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 
 /// The longest pause of writes in a planned step. A client that waits so long sees no error.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// A light load, since the lives run beside other tests.
+const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 struct Life {
     servers: Servers,
@@ -40,7 +42,8 @@ impl Life {
     /// Creates a namespace. The test's directory has the chart `deploy`, with the images of the
     /// test cluster as its defaults.
     fn new(values: Value) -> Self {
-        let servers = Servers::new(&[]);
+        let mut servers = Servers::new(&[]);
+        servers.write_every = WRITE_EVERY;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");
         let mut defaults: Value =

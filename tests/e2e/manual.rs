@@ -75,10 +75,15 @@ impl Servers {
         let settings = self.directory.path().join("kubeconfig");
         if !settings.exists() {
             std::fs::copy(std::env::var_os("KUBECONFIG").unwrap(), &settings).unwrap();
-            let (file, namespace) = (settings.display(), &self.namespace);
-            self.kubectl(&format!(
-                "--kubeconfig={file} config set-context --current --namespace={namespace}"
-            ));
+            let mut kubectl = Command::new("kubectl");
+            kubectl.args([
+                "config",
+                "set-context",
+                "--current",
+                "--namespace",
+                &self.namespace,
+            ]);
+            run(kubectl.env("KUBECONFIG", &settings))?;
         }
         let convene = Path::new(env!("CARGO_BIN_EXE_convene"));
         if script.contains("./convene rescue") {

@@ -38,6 +38,8 @@ const HANGS: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(500);
 /// How long a client waits for an answer before it tries another server.
 const ANSWERS: Duration = Duration::from_secs(2);
+/// An examination by `doctor` needs seconds of CPU time, and a finding can last for a minute.
+const EXAMINE_EVERY: Duration = Duration::from_secs(8);
 /// 20 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(50);
 
@@ -50,6 +52,8 @@ pub struct Servers {
     pub components: &'static [&'static str],
     /// The labels of the servers' objects.
     pub selector: &'static str,
+    /// How often the client of [`Self::under_writes`] writes.
+    pub write_every: Duration,
     client: Client,
     /// The management token of the component `secure`, until a server refuses it.
     token: Mutex<Option<String>>,
@@ -68,7 +72,7 @@ pub struct Voter {
     pub ip: IpAddr,
 }
 
-/// What a client noticed while it wrote 20 keys a second.
+/// What a client noticed while it wrote.
 #[derive(Debug)]
 pub struct Writes {
     /// How many writes were acknowledged.
@@ -104,6 +108,7 @@ impl Servers {
             directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
             components,
             selector: SERVERS,
+            write_every: WRITE_EVERY,
             client: client
                 .timeout(ANSWERS)
                 .pool_max_idle_per_host(0)
@@ -365,8 +370,14 @@ impl Servers {
     }
 
     /// Returns the management token. Reads its Secret as rarely as possible, since a slow
-    /// Kubernetes API would look like a slow Consul.
+    /// Kubernetes API would look like a slow Consul. Clients of open servers send no token.
     fn token(&self) -> String {
+        if !["secure", "tls", "acls"]
+            .iter()
+            .any(|it| self.components.contains(it))
+        {
+            return String::new();
+        }
         let mut token = self.token.lock().unwrap().clone();
         if token.is_none() && self.components.contains(&"secure") {
             token = self.secret("consul-management-acl", "token");
@@ -529,7 +540,7 @@ impl Servers {
                     addresses = if now.is_empty() { addresses } else { now };
                 }
             }
-            std::thread::sleep(WRITE_EVERY.saturating_sub(begun.elapsed()));
+            std::thread::sleep(self.write_every.saturating_sub(begun.elapsed()));
         }
         let pause = pause.max(last.elapsed());
         let mut lost = BTreeSet::new();
@@ -587,7 +598,11 @@ impl Servers {
             let findings = report["findings"].as_array()?;
             assert_eq!(output.status.success(), findings.is_empty());
             let mut reasons = findings.iter().map(|finding| &finding["reason"]);
-            reasons.all(|reason| reason == "WritesFail").then_some(())
+            let is_well = reasons.all(|reason| reason == "WritesFail");
+            if !is_well {
+                std::thread::sleep(EXAMINE_EVERY);
+            }
+            is_well.then_some(())
         });
     }
 
