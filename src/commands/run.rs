@@ -37,7 +37,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     spawn_probes(args.probe_port, &context.config, context.obstacle.clone());
     if args.exec {
         return match prepare_start(&mut signals, &context, &command).await? {
-            Preparation::Done(prepared) => Err(exec(
+            Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.with_flag(&prepared.config_argument),
                 Launch::Prepared,
             )),

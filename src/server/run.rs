@@ -6,6 +6,7 @@ pub mod probes;
 pub mod process;
 pub mod recovery_agent;
 mod restart_cause;
+mod stand_in;
 mod stuck;
 mod watch;
 
@@ -23,6 +24,7 @@ use nix::sys::signal::Signal;
 use process::{Launch, Process, Signals, exit_code_of};
 use recovery_agent::{Recovery, apply_peers_json};
 use restart_cause::RestartCause;
+use stand_in::StandIn;
 use std::ffi::OsString;
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -45,6 +47,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The agent's process, and the signals that convene receives while it runs.
 struct Supervisor<'a> {
     process: Process,
+    launch: Launch,
     signals: &'a mut Signals,
     /// Whether convene was asked to stop while the agent was already being stopped. It then exits
     /// instead of starting the agent again.
@@ -68,6 +71,8 @@ enum Next {
 /// How the preparation of a start has ended.
 pub enum Preparation {
     Done(Prepared),
+    /// The same, and a recovery is complete. The server has no log to apply then.
+    Recovered(Prepared),
     /// A signal has stopped convene, or the agent of a recovery has failed.
     Exit(ExitCode),
 }
@@ -89,7 +94,7 @@ pub async fn prepare_start(
         let words = command.with_flag(&prepared.config_argument);
         Ok(
             match apply_peers_json(&words, &context.data, &context.config).await? {
-                Recovery::Complete => Preparation::Done(prepared),
+                Recovery::Complete => Preparation::Recovered(prepared),
                 Recovery::Failed(code) => Preparation::Exit(code.into()),
             },
         )
@@ -160,13 +165,18 @@ async fn run_once(
     let begun = Instant::now();
     // `prepared` also has the lock of the data directory, which convene must hold as long as the
     // agent may run.
-    let prepared = match prepare_start(signals, context, command).await? {
-        Preparation::Done(prepared) => prepared,
+    let (prepared, stand_in) = match prepare_start(signals, context, command).await? {
+        Preparation::Done(prepared) => {
+            (prepared, StandIn::for_start(command, &context.config).await)
+        }
+        Preparation::Recovered(prepared) => (prepared, None),
         Preparation::Exit(code) => return Ok(Next::Exit(code)),
     };
     let words = command.with_flag(&prepared.config_argument);
+    let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
     let mut agent = Supervisor {
-        process: Process::start(&words, Launch::Prepared)?,
+        process: Process::start(&words, launch)?,
+        launch,
         signals,
         must_exit: false,
     };
@@ -282,7 +292,7 @@ impl Supervisor<'_> {
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
-            self.process = Process::start(words, Launch::Prepared)?;
+            self.process = Process::start(words, self.launch)?;
             let answers = timeout_at(until, until_answering(&context.config.agent_client));
             if self.finish(pin!(answers)).await.is_err() {
                 break;

@@ -144,6 +144,7 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
     }
     update_steadily(&servers);
     servers.kubectl("label services --all app.kubernetes.io/component-");
+    servers.snapshot_logs();
     servers.kubectl("annotate pods -l component=server convene.dev/leave=always");
     assert_eq!(
         ids(&server_by_server(&servers, "CONSUL_IMAGE", "back")),

@@ -96,6 +96,7 @@ fn a_statefulset_of_ones_own_gives_convene_back() {
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.formed(3);
     let state = servers.store_whole_state(Acls::Off);
+    servers.snapshot_logs();
     let writes = servers.under_writes(|| {
         servers
             .run_commands("migrate.md", "Remove convene")

@@ -15,8 +15,9 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-/// The longest pause of writes in a planned step. A client that waits so long sees no error.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// The longest pause of writes in a planned step. A longer one means that the quorum was lost. The
+/// tests of `restarts` have a tighter limit, and run on a calmer machine.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A light load, since the lives run beside other tests.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 

@@ -92,6 +92,7 @@ fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_c
 #[test]
 fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
     let (servers, state) = start(Acls::Off);
+    servers.snapshot_logs();
     // After a week, Consul refuses to start, and advises to delete the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;
     for server in ["consul-1", "consul-2"] {

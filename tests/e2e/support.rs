@@ -349,6 +349,10 @@ impl Servers {
 
     /// Sends a request to an agent. Returns `None` if the agent does not answer with success.
     pub fn ask(&self, method: Method, ip: IpAddr, path: &str, body: &str) -> Option<Value> {
+        serde_json::from_slice(&self.send(method, ip, path, body)?).ok()
+    }
+
+    fn send(&self, method: Method, ip: IpAddr, path: &str, body: &str) -> Option<Vec<u8>> {
         let base = if self.components.contains(&"secure") || self.components.contains(&"tls") {
             format!("https://{}", SocketAddr::new(ip, 8501))
         } else {
@@ -364,8 +368,7 @@ impl Servers {
             if answer.status() == StatusCode::FORBIDDEN {
                 *self.token.lock().unwrap() = None;
             }
-            let body = answer.error_for_status().ok()?.bytes().await.ok()?;
-            serde_json::from_slice(&body).ok()
+            Some(answer.error_for_status().ok()?.bytes().await.ok()?.to_vec())
         })
     }
 
@@ -482,6 +485,18 @@ impl Servers {
             if !missing().is_empty() {
                 assert_eq!(missing(), [""; 0], "the server at {ip}");
             }
+        }
+    }
+
+    /// Lets each server put its log into a snapshot, as `limits.md` advises before agents start
+    /// without `convene run`. Consul itself could drop entries of the log then.
+    #[track_caller]
+    pub fn snapshot_logs(&self) {
+        for ip in self.pod_addresses() {
+            self.until("a snapshot", || {
+                self.catch_up(ip);
+                self.send(Method::GET, ip, "/v1/snapshot?stale", "")
+            });
         }
     }
 

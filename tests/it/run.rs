@@ -11,6 +11,7 @@ mod manifests;
 mod moved;
 mod old_data;
 pub mod pods;
+mod stand_in;
 mod stateful_sets;
 mod stuck;
 mod unchanged;

@@ -141,6 +141,20 @@ impl AgentCommand {
         ignored
     }
 
+    /// Whether programs of the user may inherit the command's environment: a wrapper, a watch, a
+    /// script check, or `consul exec`. The entrypoint of Consul's image does not count.
+    pub fn runs_other_programs(&self) -> bool {
+        let program_at = self.words.windows(2).position(starts_agent);
+        let mut wrappers = self.words.iter().take(program_at.unwrap_or_default());
+        let is_on = |key| self.config.boolean(key) == Some(true);
+        !self.unclear.is_empty()
+            || !wrappers.all(is_entrypoint)
+            || self.config.get("watches").is_some()
+            || is_on("enable_script_checks")
+            || is_on("enable_local_script_checks")
+            || self.config.boolean("disable_remote_exec") == Some(false)
+    }
+
     pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {
         [&self.words[..], &[last.to_owned()]].concat()
     }

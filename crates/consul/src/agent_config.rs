@@ -50,7 +50,10 @@ const NEEDED: &[&str] = &[
     "datacenter",
     "disable_host_node_id",
     "disable_keyring_file",
+    "disable_remote_exec",
     "domain",
+    "enable_local_script_checks",
+    "enable_script_checks",
     "encrypt",
     "encrypt_verify_incoming",
     "encrypt_verify_outgoing",
@@ -70,6 +73,7 @@ const NEEDED: &[&str] = &[
     "tls",
     "verify_outgoing",
     "verify_server_hostname",
+    "watches",
 ];
 
 /// The settings in `NEEDED` that are lists.

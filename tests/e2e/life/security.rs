@@ -114,6 +114,7 @@ fn take_for_not_ready(life: &Life) {
 
 fn remove_convene(life: &mut Life) {
     let section = |text| block("runbook.md", "Start without convene", text);
+    life.servers.snapshot_logs();
     life.step("remove convene", Writes::Pause, |life| {
         life.servers.sh(&section("kubectl patch"));
         life.servers.rolled_out("statefulset/consul-server");

@@ -208,6 +208,8 @@ fn a_cancelled_recovery_takes_its_snapshot_with_it() {
     cluster.servers[0].kill();
     (1..3).for_each(|number| cluster.start(number));
     until_voters(&cluster.servers[1], 3);
+    // Only `convene run` keeps an agent that joins a leader from dropping entries.
+    cluster.way = Way::Run;
     cluster.start(0);
     assert_eq!(cluster.servers[0].count("RecoveryVoid"), 1);
     assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
