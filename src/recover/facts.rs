@@ -82,7 +82,7 @@ pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     // of a Pod, DNS does not know their names.
     let saved = state.raft_peers.map(|peers| peers.len());
     let listed = is_in_pod().then_some(raft_peers.len() + 1);
-    config.expect = saved.or(listed).unwrap_or_default().try_into().ok();
+    config.expect = saved.max(listed).unwrap_or_default().try_into().ok();
     let hosts = raft_peers.iter().map(|peer| Host {
         name: peer.address.ip().to_string(),
         port: None,

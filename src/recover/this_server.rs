@@ -66,10 +66,12 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
             (described.raft_peers(), log_end)
         }
         None if data.has_raft_data()? => {
+            // After `convene init`, the state file can be five minutes older than the log.
             let saved = data.state()?.and_then(|state| state.raft_peers);
             let peers = match (saved, &files) {
+                (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
                 (Some(saved), _) => saved,
-                (None, Ok(files)) => files.peers.clone(),
+                (None, Ok(_)) => Vec::new(),
                 (None, Err(error)) => {
                     return Err(Failure::from_error(Reason::DataDirUnusable, error));
                 }

@@ -39,7 +39,7 @@ fn turn_on_security(life: &mut Life) {
     // Before step 3, applications begin to use tokens and port 8501.
     life.servers.components = &["secure"];
     life.state = life.servers.store_whole_state(Acls::On);
-    life.values = json!({});
+    life.values = json!({"components": []});
     life.step("security, step 3", Writes::Continue, Life::apply_values);
     life.step("strangers are refused", Writes::Continue, refuse_strangers);
 }
@@ -89,7 +89,7 @@ fn change_and_roll_back(life: &mut Life) {
     );
     assert_eq!(log_levels(life), ["error"; 5]);
 
-    life.values = json!({});
+    life.values = json!({"components": []});
     life.step("roll back to three servers", Writes::Continue, |life| {
         // That is the revision of the third step to security.
         let revision = [("REVISION", "4")];

@@ -6,6 +6,7 @@ use crate::run::cluster::{three, until_ready, until_voters};
 use crate::support::server::{Server, descendants};
 use crate::support::skip::needs_consul;
 use crate::support::whole_state::WholeState;
+use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -131,6 +132,13 @@ fn after_init_a_restart_of_the_container_keeps_all_entries() {
         return;
     };
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    // An agent that starts without a leader does not apply its log, so its own snapshot lacks it.
+    cluster.servers[0].kill();
+    cluster.start(0);
+    let first = &cluster.servers[0];
+    first.until("its API", || {
+        first.get("/v1/agent/self").as_object().map(drop)
+    });
     cluster.recover();
     assert!(!cluster.servers[0].data.join("convene/log-copy").exists());
     // Kubernetes does not run the init container again.
@@ -148,6 +156,13 @@ fn after_init_a_server_that_does_not_run_keeps_all_entries() {
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(&consul));
+    // The probe saves the Raft peers only every five minutes. The log has those of today.
+    let first = &cluster.servers[0];
+    let mut state = first.json("convene/state.json");
+    let id = fs::read_to_string(first.data.join("node-id")).unwrap();
+    state["raft_peers"] =
+        json!([{"id": id, "address": format!("{}:8300", first.ip), "voter": true}]);
+    fs::write(first.data.join("convene/state.json"), state.to_string()).unwrap();
     cluster.recover();
     cluster.start(0);
     cluster.assert_whole();
