@@ -66,7 +66,7 @@ fn refuse_strangers(life: &Life) {
         refusal.contains("encryption is not configured"),
         "{refusal}"
     );
-    life.run("security.md", "Secrets", &[]);
+    servers.run_block("security.md", "Secrets", "consul members", &[]);
 }
 
 fn change_and_roll_back(life: &mut Life) {
