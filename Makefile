@@ -52,8 +52,8 @@ bench-sync: static ## measure what users of Consul notice while applications and
 bench-secure: ## run only the tests of `make e2e` for secure servers: refusals, lost disks, new certificates, and more
 	$(ON_CLUSTER) $(E2E) life::security life::upkeep secrets::
 
-bench-backup: ## run only the tests of `make e2e` that save backups, delete all volumes, and restore
-	$(ON_CLUSTER) $(E2E) life::upkeep backups::
+bench-backup: ## run only the tests of `make e2e` that save backups, delete all volumes, and restore, with 100,000 keys
+	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) life::upkeep backups::
 
 bench-helm: ## run only the tests of `make e2e` that install, change and uninstall the Helm chart
 	$(ON_CLUSTER) $(E2E) life:: helm::

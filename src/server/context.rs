@@ -125,12 +125,14 @@ impl Context {
         let settings = RunningAgent::find(&self.data.path)
             .and_then(|agent| agent.all_settings())
             .unwrap_or_default();
+        let advertised = settings
+            .text("advertise_addr")
+            .and_then(|ip| ip.parse().ok());
         State {
             node_name: Some(self.config.node_name.clone()),
-            advertise: settings
-                .text("advertise_addr")
-                .and_then(|ip| ip.parse().ok()),
-            outlives_pod: self.config.namespace.is_none()
+            advertise: state.advertise.or(advertised),
+            outlives_pod: state.outlives_pod
+                || self.config.namespace.is_none()
                 || settings.boolean("skip_leave_on_interrupt") == Some(true),
             ..state
         }

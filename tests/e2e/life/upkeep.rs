@@ -8,8 +8,6 @@ use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// How many keys the last backup has, beside the whole state.
-const KEYS: usize = 100_000;
 /// The most operations that Consul accepts in one transaction.
 const TRANSACTION: usize = 64;
 /// The Secrets with a token that Consul must know.
@@ -134,6 +132,11 @@ fn replace_gossip_key(life: &Life) {
     assert_eq!(rings[0]["Keys"], json!({new.as_str().unwrap(): 3}));
 }
 
+/// How many keys the last backup has, beside the whole state. `make bench-backup` sets more.
+fn many() -> usize {
+    std::env::var("BACKUP_KEYS").map_or(5_000, |keys| keys.parse().unwrap())
+}
+
 /// Writes many keys, and makes a backup. The key `app/late` is in no backup.
 fn back_up(life: &Life) {
     let servers = &life.servers;
@@ -141,8 +144,8 @@ fn back_up(life: &Life) {
     let set =
         |number| json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}});
     let ip = servers.pod_addresses()[0];
-    for first in (0..KEYS).step_by(TRANSACTION) {
-        let operations: Value = (first..KEYS.min(first + TRANSACTION)).map(set).collect();
+    for first in (0..many()).step_by(TRANSACTION) {
+        let operations: Value = (first..many().min(first + TRANSACTION)).map(set).collect();
         let body = operations.to_string();
         servers.until("a transaction", || {
             servers.ask(Method::PUT, ip, "/v1/txn", &body)
@@ -197,6 +200,6 @@ fn lose_secrets(life: &Life) {
 }
 
 fn assert_newest_backup(life: &Life) {
-    assert_eq!(keys(life, "many/").len(), KEYS);
+    assert_eq!(keys(life, "many/").len(), many());
     assert_eq!(keys(life, "app/"), ["app/last"]);
 }

@@ -109,7 +109,7 @@ fn of_two_clusters_one_stays_and_gets_the_data_of_the_other() {
 fn split_off_the_last_server(servers: &Servers) -> WholeState {
     // A restart of the container does not run `convene init`.
     let script = r#"cd /consul/data && mkdir old && mv raft serf node-id convene/state.json old &&
-        jq '.bootstrap = true | .retry_join = []' convene/agent.json >new.json &&
+        jq '.bootstrap_expect = 1 | .retry_join = []' convene/agent.json >new.json &&
         mv new.json convene/agent.json && consul leave"#;
     let exec = [
         "exec",
