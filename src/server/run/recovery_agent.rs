@@ -1,6 +1,6 @@
 //! An agent that lives only to apply `peers.json`, so that the recovery keeps all entries.
 //!
-//! This agent asks a [`StandIn`], even if it has watches or script checks: it ends before it runs
+//! This agent asks a stand-in, even if it has watches or script checks: it ends before it runs
 //! them. The real agent starts afterwards, with the user's environment.
 
 use super::process::Process;
