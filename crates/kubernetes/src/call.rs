@@ -8,8 +8,7 @@ use convene_report::metrics::METRICS;
 use hyper::StatusCode;
 use kube::Resource;
 use std::time::{Duration, Instant};
-use tokio::time::error::Elapsed;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout};
 
 /// The API server itself, in contrast to a Pod that it forwards requests to.
 pub(super) const API_SERVER: &str = "";
@@ -19,6 +18,10 @@ const BUSY: [u16; 3] = [429, 503, 504];
 const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long [`SILENT_TIMEOUT`] applies. An API server that is only slow then gets more time again.
 const SILENT_FOR: Duration = Duration::from_secs(10);
+/// How much longer a write may take. Only writes pass admission webhooks, whose default timeout
+/// this is. The API server drops a write whose caller has gone.
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITES: [&str; 3] = ["create", "update", "patch"];
 /// The first pause before a call is repeated, if the API server is overloaded or restarts. The
 /// pause doubles each time.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -50,8 +53,12 @@ impl Kube {
         name: &str,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (limit, is_silent) = self.limit(target);
-        let answer = self.repeat(Instant::now() + limit, call).await;
+        let (mut limit, is_silent) = self.limit(target);
+        let repeat_until = Instant::now() + limit;
+        if WRITES.contains(&verb) && !is_silent {
+            limit += WEBHOOK_TIMEOUT;
+        }
+        let answer = timeout(limit, self.repeat(repeat_until, call)).await;
         if let Ok(mut since) = self.silent_since.lock() {
             match answer {
                 Ok(_) => _ = since.remove(target),
@@ -124,12 +131,12 @@ impl Kube {
         &self,
         until: Instant,
         call: impl Fn() -> F,
-    ) -> Result<kube::Result<T>, Elapsed> {
+    ) -> kube::Result<T> {
         let mut pause = RETRY_PAUSE;
         loop {
-            let answer = timeout_at(until.into(), call()).await;
+            let answer = call().await;
             match &answer {
-                Ok(Err(kube::Error::Api(status)))
+                Err(kube::Error::Api(status))
                     if self.retry
                         && BUSY.contains(&status.code)
                         && Instant::now() + pause < until =>
@@ -164,6 +171,10 @@ mod tests {
                     let request = String::from_utf8_lossy(&request[..length]);
                     let (status, body) = match () {
                         () if request.contains("silent") => return thread::park(),
+                        () if request.contains("webhook") => {
+                            thread::sleep(TIMEOUT);
+                            (200, "{}")
+                        }
                         () if request.contains("busy") => (429, "too many requests"),
                         () => (200, "yes"),
                     };
@@ -187,6 +198,16 @@ mod tests {
             assert!(kube.get_from_pod(pod, "/").await.is_err());
         }
         assert_eq!(kube.get_from_pod("other:1", "/").await.unwrap(), "yes");
+    }
+
+    #[tokio::test]
+    async fn only_a_write_waits_for_a_webhook() {
+        let (reader, writer, change) = (kube(false), kube(false), serde_json::json!({}));
+        let (read, written) = tokio::join!(
+            reader.get::<Pod>("webhook"),
+            writer.patch::<Pod>("webhook", &change)
+        );
+        assert!(read.is_err() && written.is_ok(), "{read:?} {written:?}");
     }
 
     #[tokio::test]

@@ -1,12 +1,13 @@
 //! Writes Events about a Pod. `kubectl describe pod` shows them.
 
-use crate::Kube;
+use crate::{Kube, TIMEOUT};
 use convene_report::{Code, Reason};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::{Resource, ResourceExt};
 use tokio::sync::OnceCell;
+use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// The longest message that the API server accepts, in bytes.
@@ -97,8 +98,13 @@ impl Events {
             count: Some(1),
             ..Event::default()
         };
-        if let Err(error) = kube.write(&event).await {
-            debug!(%reason, %error, "could not write an Event");
-        }
+        let kube = kube.clone();
+        let write = tokio::spawn(async move {
+            if let Err(error) = kube.write(&event).await {
+                debug!(%reason, %error, "could not write an Event");
+            }
+        });
+        // A slow write goes on, but delays no start and no stop any further.
+        let _ = timeout(TIMEOUT, write).await;
     }
 }

@@ -29,10 +29,11 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::time::timeout;
 
 pub use person::{Destination, LoginPlugins};
 
-/// How long one call to the Kubernetes API may take.
+/// How long one call to the Kubernetes API may take. A write gets more time: see `call.rs`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// For this long, convene assumes that an API server that refuses every call is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -303,6 +304,15 @@ impl Kube {
             .items)
     }
 
+    /// Whether the namespace has an object of a core resource, such as `limitranges`. This needs no
+    /// type for these objects, which would enlarge the program.
+    pub async fn has_any(&self, resource: &str) -> Result<bool, Error> {
+        let url = format!("/api/v1/namespaces/{}/{resource}?limit=1", self.namespace);
+        let list = self.get_text(API_SERVER, resource, &url).await?;
+        let list: Value = serde_json::from_str(&list).unwrap_or_default();
+        Ok(list.pointer("/items/0").is_some())
+    }
+
     /// Returns what a container logged in the last ten minutes, or in its last run if it waits for
     /// its next start after a crash.
     pub async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, Error> {
@@ -377,10 +387,12 @@ impl Kube {
             ..PostParams::default()
         };
         let api = self.api::<Event>();
-        let tried = self
-            .within::<Event, _, _>("create", pod, || api.create(&params, &event))
-            .await;
-        matches!(tried, Err(Error::NamespaceTerminating))
+        let tried = self.within::<Event, _, _>("create", pod, || api.create(&params, &event));
+        // The API server refuses before it calls any webhook.
+        matches!(
+            timeout(TIMEOUT, tried).await,
+            Ok(Err(Error::NamespaceTerminating))
+        )
     }
 
     /// Changes an object by a JSON merge patch.

@@ -7,7 +7,7 @@ use super::{KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT
 use crate::server::cluster::restart_lock;
 use convene_kubernetes as kubernetes;
 use convene_report::{Reason, chain};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
 
 /// How the wait for the restart lock has ended.
@@ -45,7 +45,12 @@ impl Shutdown<'_> {
                 .as_ref()
                 .filter(|holder| holder.since.elapsed() >= self.grace_period / 2)
                 .map(|holder| holder.server.as_str());
-            match lock.take(overdue).await {
+            // A write can be slower than a short grace period.
+            let limit = until.max(Instant::now() + QUICK_TIMEOUT);
+            let Ok(taken) = timeout_at(limit, lock.take(overdue)).await else {
+                return holder.map_or(Lock::Skipped, |_| Lock::HeldByAnother);
+            };
+            match taken {
                 Ok(None) => {
                     self.step("lock", "restart lock taken", begun);
                     self.remember(|state| state.restarting = true);
