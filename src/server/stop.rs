@@ -10,6 +10,7 @@ pub mod other_voters;
 mod restart;
 mod steps;
 
+use crate::server::cluster::confirm::keep_votes;
 use crate::server::cluster::record::remember;
 use crate::server::cluster::remove::voters_elsewhere;
 use crate::server::context::Context;
@@ -169,6 +170,10 @@ pub async fn shut_down(
             (Reason::Stopping, Ok(()))
         }
         Plan::Restart => {
+            // In a new cluster, the last try may have come before the token existed.
+            if shutdown.state.keeps_dead_servers {
+                let _ = timeout(POLL_INTERVAL * 2, keep_votes(&shutdown.agent)).await;
+            }
             shutdown.restart().await;
             (Reason::Restarting, Ok(()))
         }

@@ -11,11 +11,17 @@ use super::remove::{can_remove_peers, remove_scaled_away};
 use super::{if_allowed, pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::settings::Role;
-use convene_consul::{AgentClient, AgentSelf};
+use convene_consul::{self as consul, AgentClient, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::sleep;
 use tracing::info;
+
+/// How often to try a token that Consul does not know yet. After that, [`save_cluster`] runs again.
+const TOKEN_ATTEMPTS: u32 = 30;
+const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Releases the restart lock, and records that this server is part of a cluster.
 pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
@@ -32,15 +38,14 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
 pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
-    // If convene cannot remove the old Raft peer of a server that lost its volume, autopilot must
-    // do that. So ignore a failure, for example because the token lacks the right.
     let agent_client = &context.agent_client().await;
-    let described = agent_client.describe().await;
     if state.keeps_dead_servers
-        && can_remove_peers(agent_client, described.as_ref().ok())
-        && matches!(agent_client.keep_dead_servers().await, Ok(true))
+        && keep_votes(agent_client)
+            .await
+            .is_err_and(|error| error.is_unknown_token())
+        && !state.in_cluster
     {
-        info!("disabled autopilot's cleanup_dead_servers");
+        tokio::spawn(keep_votes_once_token_exists(agent_client.clone()));
     }
     if context.config.role == Role::Server {
         remove_scaled_away(context, agent_client).await;
@@ -56,6 +61,29 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     };
     record(context, |ledger| ledger.ready(&ready)).await?;
     Ok(())
+}
+
+/// Makes autopilot keep the votes of servers that do not run. But if convene cannot remove the old
+/// Raft peer of a server that lost its volume, autopilot must do that. So callers may ignore a
+/// failure, for example because the token lacks the right.
+pub async fn keep_votes(agent_client: &AgentClient) -> Result<(), consul::Error> {
+    let described = agent_client.describe().await;
+    if can_remove_peers(agent_client, described.as_ref().ok())
+        && agent_client.keep_dead_servers().await?
+    {
+        info!("disabled autopilot's cleanup_dead_servers");
+    }
+    Ok(())
+}
+
+/// In a new cluster, the servers' token is created only when there is a leader.
+async fn keep_votes_once_token_exists(agent_client: AgentClient) {
+    for _ in 0..TOKEN_ATTEMPTS {
+        sleep(TOKEN_INTERVAL).await;
+        if keep_votes(&agent_client).await.is_ok() {
+            return;
+        }
+    }
 }
 
 /// Whether a majority of the voters has the Raft peers that this server knows.
