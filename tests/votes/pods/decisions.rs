@@ -350,10 +350,10 @@ impl World {
                 _ => OtherPeers::Listed,
             },
             siblings: self.siblings(server),
-            leaving: if self.has_acls {
-                Leaving::Unknown
-            } else if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
+            leaving: if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
                 Leaving::Somebody
+            } else if self.has_acls {
+                Leaving::Unknown
             } else {
                 Leaving::Nobody
             },

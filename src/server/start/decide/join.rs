@@ -101,12 +101,15 @@ fn wait_for_removal(
     let views = || facts.discovery.in_cluster();
     let voters = view.possible_voters();
     if let Some((lister, _)) = views().find(|(_, view)| lists_this(facts, view)) {
+        let listed = facts.discovery.listed_id(facts.node_name);
+        let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
         return Decision::Wait(StartObstacle {
             reason: Reason::PredecessorListed,
             message: format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
                  starts without its earlier data. {} still lists that peer. If this takes longer \
-                 than a minute, remove the peer yourself: consul operator raft remove-peer -id=ID",
+                 than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
+                 operator raft remove-peer -id={id}",
                 lister.name
             ),
 

@@ -145,6 +145,7 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
     }
     let mut voters = voters(view);
     let count = voters.len();
+    forget_old_names(&mut voters, facts);
     let this = voters
         .iter()
         .position(|voter| voter.name == Some(facts.node_name))
@@ -158,6 +159,11 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
     let with_data: Vec<&View> = answering.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
+        _ if is_majority(with_data.len(), count) && view.servers.is_none() => Err(
+            "enough Raft peers have data to elect one if all of them vote, which convene cannot \
+             read. With ACLs, that needs a token"
+                .to_owned(),
+        ),
         _ if is_majority(with_data.len(), count) => {
             Err("enough voters have data to elect one".to_owned())
         }
@@ -190,6 +196,20 @@ fn voters(view: &View) -> Vec<Voter<'_>> {
             address,
         })
         .collect()
+}
+
+/// Outside of a StatefulSet, a successor has a new name. So the address stands for a name that no
+/// server has. In a StatefulSet, the server with that name may return with its data.
+fn forget_old_names(voters: &mut [Voter<'_>], facts: &StartFacts<'_>) {
+    if facts.identity.stateful_set.is_some() {
+        return;
+    }
+    for voter in voters {
+        voter.name = voter.name.filter(|name| {
+            let mut peers = facts.discovery.peers.iter();
+            *name == facts.node_name || peers.any(|peer| peer.node_name.as_deref() == Some(name))
+        });
+    }
 }
 
 /// Returns a server that has answered for each voter, and none twice.

@@ -6,14 +6,19 @@ use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::stop::Shutdown;
 use crate::server::stop::other_voters::other_voters;
+use convene_consul::gossip::{Member as GossipMember, State};
 use convene_consul::rpc::{Connection, connect};
 use convene_consul::{AgentClient, Error, Member};
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::{Ordinal, pod_names};
+use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+
+/// Consul's default for `ports.serf_wan`.
+const SERF_WAN_PORT: u16 = 8302;
 
 pub(super) struct Observer {
     /// The other Raft peers at the beginning.
@@ -58,13 +63,21 @@ impl Observer {
             stop.agent.wan_members(),
             stop.is_uninstalled(),
         );
+        let leaving = match wan {
+            // Without a token, the API lists nobody.
+            Ok(wan) if wan.is_empty() => {
+                let wan = wan_by_gossip(stop.context, &others.know_leader).await;
+                leaving_by_gossip(&others.know_leader, &wan)
+            }
+            wan => leaving(&others.know_leader, &wan.unwrap_or_default()),
+        };
         Seen {
             leader: match leader {
                 Ok(Some(leader)) if stop.own.contains(&leader) => Leader::This,
                 Ok(Some(_)) => Leader::Another,
                 Ok(None) | Err(_) => Leader::None,
             },
-            leaving: leaving(&others.know_leader, &wan.unwrap_or_default()),
+            leaving,
             others,
             other_peers,
             siblings,
@@ -112,7 +125,9 @@ async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> AllStopSign {
             Ok(None) | Err(_) => return AllStopSign::None,
         }
     }
-    lowest(&ordinal.stateful_set, peers, &names(stop).await)
+    let names = names(stop).await;
+    let own = stop.own.iter().find_map(|own| names.get(&own.ip()));
+    lowest(ordinal, own.unwrap_or(&config.node_name), peers, &names)
         .map_or(AllStopSign::None, AllStopSign::Lowest)
 }
 
@@ -141,14 +156,20 @@ async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
 }
 
 /// Returns the Raft peer with the lowest number. `None` if a peer may be outside of the StatefulSet.
+///
+/// The names in Consul must have the same text around the Pod's name as `own_name` has. A number
+/// alone proves nothing: the name of a node can have it by chance.
 fn lowest(
-    stateful_set: &str,
+    own: &Ordinal,
+    own_name: &str,
     peers: &[SocketAddr],
     names: &BTreeMap<IpAddr, String>,
 ) -> Option<SocketAddr> {
+    let (before, after) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
     let numbered = peers.iter().map(|peer| {
-        let pod = Ordinal::of_pod(names.get(&peer.ip())?)?;
-        (pod.stateful_set == stateful_set).then_some((pod.number, *peer))
+        let name = names.get(&peer.ip())?;
+        let pod = Ordinal::of_pod(name.strip_prefix(before)?.strip_suffix(after)?)?;
+        (pod.stateful_set == own.stateful_set).then_some((pod.number, *peer))
     });
     let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
     numbered.into_iter().min().map(|(_, peer)| peer)
@@ -193,6 +214,38 @@ fn leaving(servers: &BTreeSet<SocketAddr>, members: &[Member]) -> Leaving {
     }
 }
 
+/// Returns what these servers' gossip in the WAN says about themselves. The other servers learn of
+/// a leave half a second later.
+async fn wan_by_gossip(context: &Context, servers: &BTreeSet<SocketAddr>) -> Vec<GossipMember> {
+    let port = context.config.agent.number("ports.serf_wan");
+    let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
+        return Vec::new();
+    };
+    let asked = servers.iter().map(async |server| {
+        let own = SocketAddr::new(server.ip(), port);
+        let mut members = gossip::members(context, own).await.unwrap_or_default();
+        members.retain(|member| member.address() == Some(own));
+        members
+    });
+    join_all(asked).await.concat()
+}
+
+/// Gossip shows a leave up to a second later than the API. So it cannot show that nobody leaves.
+fn leaving_by_gossip(servers: &BTreeSet<SocketAddr>, members: &[GossipMember]) -> Leaving {
+    let has_left = |server: &SocketAddr| {
+        let here = members
+            .iter()
+            .filter(|member| member.address().map(|it| it.ip()) == Some(server.ip()));
+        here.clone().any(|member| member.state == State::Left)
+            && !here.clone().any(GossipMember::is_present)
+    };
+    if servers.iter().any(has_left) {
+        Leaving::Somebody
+    } else {
+        Leaving::Unknown
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -229,16 +282,48 @@ mod tests {
     }
 
     #[test]
+    fn gossip_alone_shows_only_that_a_server_leaves() {
+        let member = |(host, state): &(u8, State)| GossipMember {
+            name: String::new(),
+            addr: vec![10, 0, 0, *host].into(),
+            port: SERF_WAN_PORT,
+            meta: Vec::new().into(),
+            incarnation: 1,
+            state: *state,
+            vsn: Vec::new().into(),
+        };
+        for (members, expected) in [
+            (&[(1, State::Left)][..], Leaving::Somebody),
+            (&[(1, State::Alive), (2, State::Left)], Leaving::Unknown),
+            (&[(1, State::Left), (1, State::Alive)], Leaving::Unknown),
+            (&[(1, State::Dead)], Leaving::Unknown),
+        ] {
+            let listed: Vec<_> = members.iter().map(member).collect();
+            let found = leaving_by_gossip(&[at(1)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
     fn there_is_a_lowest_number_only_if_all_peers_are_of_this_stateful_set() {
         for (names, expected) in [
             (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
             (&["consul-1", "consul-2", "other-0"], None),
             (&["consul-1", "consul-2", "machine"], None),
             (&["consul-1", "consul-2"], None),
+            (
+                &["a-consul-2.b", "a-consul-10.b", "a-consul-1.b"],
+                Some(at(2)),
+            ),
+            (&["consul-2.a", "consul-1.a", "consul-0.b"], None),
+            // These are the names of nodes.
+            (&["node-2", "node-1", "node-0"], None),
         ] {
             let named = (0..).map(at).zip(names);
             let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
-            let found = lowest("consul", &[0, 1, 2].map(at), &named.collect());
+            let own = Ordinal::of_pod("consul-2").unwrap();
+            let own_name = names.iter().find(|name| name.contains('2')).unwrap();
+            let found = lowest(&own, own_name, &[0, 1, 2].map(at), &named.collect());
             assert_eq!(found, expected, "{names:?}");
         }
     }

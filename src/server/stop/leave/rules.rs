@@ -235,11 +235,14 @@ impl LeaveFacts {
         self.has_only(LEAVE_RESERVE + STOP_RESERVE)
     }
 
+    /// Whether a wait for the other servers can still succeed.
+    fn has_hope(&self) -> bool {
+        !self.seen.is_uninstalled && self.since(self.last_leader) < LEADERLESS_TIMEOUT
+    }
+
     /// Whether there is still time and hope for a wait for the other servers.
     fn may_wait(&self) -> bool {
-        !self.is_late()
-            && !self.seen.is_uninstalled
-            && self.since(self.last_leader) < LEADERLESS_TIMEOUT
+        !self.is_late() && self.has_hope()
     }
 
     fn must_offer(&self) -> bool {
@@ -371,7 +374,11 @@ fn by_voters_elsewhere(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep>
 fn by_quorum(facts: &LeaveFacts) -> Option<LeaveStep> {
     let others = &facts.seen.others;
     let keeps_quorum = others.keep_quorum_after_leave();
-    if facts.may_wait() && (!keeps_quorum || others.joining) {
+    // Without their votes, this server cannot leave, so it needs no time for that.
+    let needs_votes = others.joining && !keeps_quorum;
+    if facts.may_wait() && (!keeps_quorum || others.joining)
+        || needs_votes && facts.has_hope() && !facts.has_only(STOP_RESERVE)
+    {
         return Some(LeaveStep::Wait);
     }
     (!keeps_quorum).then_some(LeaveStep::GiveUp)

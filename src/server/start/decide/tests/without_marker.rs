@@ -100,6 +100,30 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
 }
 
 #[test]
+fn outside_of_a_stateful_set_the_address_stands_for_a_name_that_nobody_has() {
+    let with_old_names = |listed| {
+        with_view(naming(0, None, listed), |view| {
+            for server in view.servers.iter_mut().flatten() {
+                server.node += "-old";
+            }
+        })
+    };
+    let outside = |peers| World {
+        namespace: None,
+        ..beside(peers)
+    };
+    let at_same_addresses = || vec![with_old_names(&[0, 1, 2]), empty(1, 1)];
+    outside(at_same_addresses()).starts(Rule::Vote, None);
+    beside(at_same_addresses()).waits(Reason::NoLeader);
+    outside(vec![with_old_names(&[0, 1 + MOVED, 2]), empty(1, 1)]).waits(Reason::NoLeader);
+    // The server with that name is elsewhere, so the one at its address is another one.
+    let moved = vec![naming(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
+    let mut moved = outside(moved);
+    moved.peers[2].node_name = Some("consul-server-1".to_owned());
+    moved.waits(Reason::NoLeader);
+}
+
+#[test]
 fn only_a_server_that_votes_inherits_a_node_id() {
     let discovery = Discovery {
         peers: vec![naming(0, None, &[0, 1, 2])],

@@ -85,6 +85,10 @@ const TWO_VOTE: Change = |seen| seen.others.voters = at(&[0, 2]);
 fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
     let no_leader: Change = |seen| (seen.leader, seen.others.know_leader) = (Leader::None, at(&[]));
     let uninstalled: Change = |seen| seen.is_uninstalled = true;
+    let last: Change = |seen| {
+        (seen.others.voters, seen.others.know_leader) = (at(&[2]), at(&[]));
+        seen.others.joining = true;
+    };
     let returns: Change = |seen| *seen = healthy();
     let all_stop: Change = |seen| seen.siblings = AllStop;
     let cases: &[(_, &[_], _, _)] = &[
@@ -101,6 +105,13 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
         ),
         ("one votes soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
         ("one never votes", &[(0, JOINS)], Leave, 15),
+        (
+            "successors vote late",
+            &[(0, last), (22, returns)],
+            Leave,
+            22,
+        ),
+        ("successors never vote", &[(0, last)], GiveUp, 25),
         ("all stop", &[(1, all_stop)], Stay(WhyStay::AllStop), 2),
     ];
     assert_ends(&in_pod(), Lock::Taken, cases);
