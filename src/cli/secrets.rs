@@ -27,8 +27,8 @@ pub struct SecretsArgs {
         default_value = "/policies"
     )]
     pub policies: PathBuf,
-    /// The directory for ca.pem and management-token, which `consul` uses in this container. It
-    /// should be in memory
+    /// The directory for ca.pem, client.pem and management-token, which `consul` uses in this
+    /// container. It should be in memory
     #[arg(
         long,
         env = "CONVENE_FILES",

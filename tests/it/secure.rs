@@ -27,6 +27,8 @@ struct Cluster {
     kubernetes: Kubernetes,
     server: Server,
     process: Option<Child>,
+    /// Whether the server's API demands a certificate of its callers.
+    verifies_callers: bool,
 }
 
 impl Cluster {
@@ -46,6 +48,7 @@ impl Cluster {
             kubernetes,
             server,
             process: None,
+            verifies_callers: false,
         }
     }
 
@@ -117,10 +120,12 @@ impl Cluster {
         let file = |key: &str| mounted.join(key).display().to_string();
         let settings = format!(
             "ports {{ https = 8501 }} acl {{ enabled = true, default_policy = \"deny\" }} \
-             tls {{ defaults {{ ca_file = {:?}, cert_file = {:?}, key_file = {:?} }} }}",
+             tls {{ defaults {{ ca_file = {:?}, cert_file = {:?}, key_file = {:?} }} \
+             https {{ verify_incoming = {} }} }}",
             file("ca.pem"),
             file("tls.crt"),
             file("tls.key"),
+            self.verifies_callers,
         );
         fs::write(mounted.join("settings.hcl"), settings).unwrap();
         let directory = format!("-config-dir={}", mounted.display());

@@ -7,7 +7,7 @@ use crate::access::Secret;
 use crate::{Error, client, percent_encoded};
 use convene_network::dns::{Dns, Host};
 use reqwest::header::HeaderValue;
-use reqwest::{Certificate, Method};
+use reqwest::{Certificate, Identity, Method};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -51,8 +51,13 @@ struct AclToken {
 
 impl Acl {
     /// `name` is the name in the certificate of all servers, and `authorities` are those that may
-    /// have signed it.
-    pub async fn new(service: &Host, name: &str, authorities: &str) -> Result<Self, Error> {
+    /// have signed it. `identity` has a certificate and its key, in case that the API demands one.
+    pub async fn new(
+        service: &Host,
+        name: &str,
+        authorities: &str,
+        identity: &Secret,
+    ) -> Result<Self, Error> {
         let roots = Certificate::from_pem_bundle(authorities.as_bytes());
         let addresses: Vec<SocketAddr> = match service.name.parse() {
             Ok(ip) => vec![SocketAddr::new(ip, 0)],
@@ -65,12 +70,15 @@ impl Acl {
                 found.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
             }
         };
-        let builder = client::builder(None)?
+        let mut builder = client::builder(None)?
             .tls_certs_only(roots.map_err(|error| Error::Tls {
                 reason: error.to_string(),
             })?)
             .tls_danger_accept_invalid_certs(false)
             .resolve_to_addrs(name, &addresses);
+        if let Ok(identity) = Identity::from_pem(identity.0.as_bytes()) {
+            builder = builder.identity(identity);
+        }
         let port = service.port.unwrap_or(super::access::HTTPS_PORT);
         Ok(Self(Api::new(
             client::build(builder)?,

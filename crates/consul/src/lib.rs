@@ -99,6 +99,12 @@ impl Error {
         matches!(self, Self::Status { message, .. } | Self::Call { message, .. } if message.contains("ACL not found"))
     }
 
+    /// Whether TLS failed since one side refused the certificate of the other.
+    pub fn is_about_certificate(&self) -> bool {
+        matches!(self, Self::Unreachable { reason, .. }
+            if reason.contains("peer certificate") || reason.contains("received fatal alert"))
+    }
+
     /// Whether gossip failed since the two agents have different encryption keys.
     pub fn is_about_encryption(&self) -> bool {
         matches!(self, Self::Status { message, .. } if log::is_about_gossip_key(message))

@@ -11,6 +11,7 @@ mod acls;
 #[doc(hidden)]
 pub mod authority;
 mod certificates;
+mod gossip;
 mod objects;
 mod tokens;
 
@@ -23,11 +24,8 @@ use convene_network::certificate;
 use convene_network::dns::{Dns, Host};
 use convene_report::log::Limit;
 use convene_report::{Failure, Reason, chain};
-use k8s_openapi::ByteString;
 use k8s_openapi::jiff::Timestamp;
-use objects::{Entries, Store};
-use ring::rand::{SecureRandom, SystemRandom};
-use serde_json::json;
+use objects::Store;
 use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -38,10 +36,6 @@ use tokens::Tokens;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// The Secret with the gossip key.
-const GOSSIP: &str = "consul-gossip";
-/// The length of a gossip key, in bytes.
-const GOSSIP_KEY: usize = 32;
 /// The pause before the next attempt after something did not answer.
 const RETRY: Duration = Duration::from_secs(1);
 /// How often to ask Consul for a leader before convene looks at the Secrets again.
@@ -49,6 +43,7 @@ const ATTEMPTS: u32 = 60;
 
 /// Files in memory, for people who run `consul` in this container, and for the startup probe.
 const AUTHORITIES_FILE: &str = "ca.pem";
+const IDENTITY_FILE: &str = "client.pem";
 const TOKEN_FILE: &str = "management-token";
 const COMPLETE_FILE: &str = "complete";
 
@@ -101,6 +96,8 @@ struct Credentials {
     /// The servers' name in their certificate.
     name: String,
     authorities: String,
+    /// The servers' certificate and key, for an API that demands a certificate of its callers.
+    identity: consul::access::Secret,
     policies: Policies,
     tokens: Tokens,
 }
@@ -136,6 +133,10 @@ impl Secrets {
                     if must_end {
                         return Failure::from_error(reason, &error);
                     }
+                    // `convene doctor` reads only the last minutes of the log.
+                    if self.waiting.allows() {
+                        self.said.clear();
+                    }
                     self.warn(reason, chain(&error));
                     sleep(retry).await;
                 }
@@ -147,18 +148,29 @@ impl Secrets {
     async fn kubernetes(&mut self) -> Result<Credentials, Error> {
         let names = self.names()?;
         let name = names.first().cloned().unwrap_or_default();
-        if self.objects.secret(GOSSIP).await?.is_none() {
-            let data = Entries::from([("gossip.json".to_owned(), gossip_settings()?)]);
-            self.objects.create_secret(GOSSIP, &data).await?;
+        if let Some(problem) = gossip::ensure(&self.objects).await? {
+            // New servers wait for their token, so they never start without encryption. Servers
+            // that run still need their certificate renewed.
+            if self.objects.secret(tokens::SERVERS).await?.is_none() {
+                return Err(Error::Unusable(problem));
+            }
+            self.warn(Reason::SecretUnusable, problem);
         }
         let authorities = certificates::ensure(&self.objects, &names).await?;
+        let certificate = certificates::read(&self.objects).await?;
+        if let Some(problem) = certificates::problem(&certificate, &authorities, &name) {
+            self.warn(Reason::SecretUnusable, problem);
+        }
+        let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
         self.warn_of_end(&authorities);
         let policies = acls::read(&self.settings.policies)?;
         let tokens = tokens::ensure(&self.objects, policies.keys()).await?;
         let valid = tokens.replaced.as_ref().unwrap_or(&tokens.management);
         self.write(AUTHORITIES_FILE, &authorities)?;
+        self.write(IDENTITY_FILE, &identity)?;
         self.write(TOKEN_FILE, &valid.0)?;
         Ok(Credentials {
+            identity: consul::access::Secret(identity),
             name,
             authorities,
             policies,
@@ -212,7 +224,8 @@ impl Secrets {
     /// Creates what is missing in Consul. Returns false if Consul did not accept the management
     /// token in time.
     async fn consul(&mut self, found: &Credentials, retry: Duration) -> Result<bool, Error> {
-        let acl = Acl::new(&self.settings.consul, &found.name, &found.authorities).await?;
+        let service = &self.settings.consul;
+        let acl = Acl::new(service, &found.name, &found.authorities, &found.identity).await?;
         if !self.is_accepted(&acl, &found.tokens, retry).await? {
             return Ok(false);
         }
@@ -240,6 +253,10 @@ impl Secrets {
                 return Ok(true);
             };
             refusal = error.is_denied().then(|| error.to_string());
+            if error.is_about_certificate() {
+                // The next round reads the certificates again.
+                return Err(error.into());
+            }
             if refusal.is_none() {
                 if self.waiting.allows() {
                     let text = format!("waiting until Consul has a leader: {error}");
@@ -261,6 +278,17 @@ impl Secrets {
         // servers' Secret.
         if let Some(old) = &tokens.replaced {
             tokens::replace_management(&self.objects, &old.0, &tokens.management.0).await?;
+        }
+        if !tokens.has_initial {
+            let text = format!(
+                "Consul refuses the token in the Secret {}, and your own Secret {} does not make \
+                 the servers create it. Write it into the entry token.hcl there, as \
+                 acl.tokens.initial_management, and restart the servers",
+                tokens::MANAGEMENT,
+                tokens::SERVERS
+            );
+            warn!(reason = %Reason::SecretUnusable, "{text}");
+            return Ok(false);
         }
         self.warn(
             Reason::ManagementTokenUnknown,
@@ -356,18 +384,10 @@ impl Error {
             Self::Consul(consul::Error::Status { status, .. }) if *status < 500 => {
                 (Reason::AclRefused, false)
             }
+            Self::Consul(error) if error.is_about_certificate() => (Reason::SecretUnusable, false),
             Self::Consul(_) => (Reason::AgentUnavailable, false),
             Self::SecretsConfig(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
             Self::Certificate(_) | Self::Unusable(_) => (Reason::SecretUnusable, true),
         }
     }
-}
-
-/// The agent's settings with a new gossip key.
-fn gossip_settings() -> io::Result<String> {
-    let mut key = vec![0; GOSSIP_KEY];
-    let filled = SystemRandom::new().fill(&mut key);
-    filled.map_err(|_| io::Error::other("no random numbers"))?;
-    // In JSON, these bytes become base64, as Consul expects it.
-    Ok(json!({"encrypt": ByteString(key)}).to_string())
 }

@@ -201,8 +201,8 @@ reasons! {
     /// in the message names.
     AclRefused => Unavailable,
     /// A Secret or ConfigMap lacks something, or convene cannot use its content. convene never
-    /// replaces such an object. To do: Correct the object as the message says. To get a new one,
-    /// delete it.
+    /// replaces such an object. Or TLS between `convene secrets` and the servers fails. To do:
+    /// Correct the object as the message says. To get a new one, delete it.
     SecretUnusable => NeedsPerson,
 
     // Reasons for which `convene inject` prints no manifest.

@@ -187,3 +187,42 @@ fn a_secret_without_a_token_creates_none() {
         assert_eq!(cluster.value(SERVER, "token.hcl"), own);
     }
 }
+
+#[test]
+fn a_gossip_secret_without_a_key_stops_only_a_new_cluster() {
+    let mut cluster = Cluster::new();
+    cluster.write("secrets/consul-gossip", "key", "a2V5");
+    cluster.secure();
+    assert_eq!(cluster.end(), 78);
+    assert_eq!(cluster.kubernetes.get(SERVER), Value::Null);
+
+    cluster.write(SERVER, "token.hcl", "");
+    cluster.secure();
+    until("a certificate", || {
+        Some(cluster.value(CERTIFICATE, "tls.crt")).filter(|text| !text.is_empty())
+    });
+    assert!(cluster.log().contains("SecretUnusable"));
+}
+
+#[test]
+fn an_api_that_demands_a_certificate_gets_one() {
+    let Some(consul) = needs_consul("an_api_that_demands_a_certificate_gets_one") else {
+        return;
+    };
+    let mut cluster = Cluster::new();
+    cluster.verifies_callers = true;
+    cluster.secure();
+    cluster.restart(&consul);
+    cluster.round();
+    assert!(!cluster.log().contains("SecretUnusable"));
+
+    // With the Secrets of another authority, convene does not trust the running server.
+    cluster.stop();
+    for name in [AUTHORITY, TRUSTED, CERTIFICATE] {
+        cluster.kubernetes.delete(name);
+    }
+    cluster.secure();
+    until("a warning about TLS", || {
+        cluster.log().contains("SecretUnusable").then_some(())
+    });
+}

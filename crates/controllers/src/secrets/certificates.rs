@@ -79,6 +79,31 @@ pub async fn ensure(objects: &Store, names: &[String]) -> Result<String, Error> 
     Ok(trusted)
 }
 
+/// Returns the servers' certificate and key. They are empty if the Secret lacks them.
+pub async fn read(objects: &Store) -> Result<Pair, Error> {
+    Ok(pair(&objects.secret(SERVERS).await?.unwrap_or_default()))
+}
+
+/// Says why the servers' certificate does not fit, as somebody's own may not. `servers_name` is the
+/// name that servers expect of each other.
+pub fn problem(servers: &Pair, authorities: &str, servers_name: &str) -> Option<String> {
+    if servers.certificate.is_empty() || servers.key.is_empty() {
+        return Some(format!(
+            "the Secret {SERVERS} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
+        ));
+    }
+    // Backups and `helm test` expect `localhost`, and `consul` in this container its Service.
+    let mut names = vec![servers_name, "localhost", "consul"];
+    let now = SystemTime::now();
+    names.retain(|name| !is_accepted(&servers.certificate, authorities, &[(*name).into()], now));
+    names.first()?;
+    Some(format!(
+        "the certificate in the Secret {SERVERS} is not valid for {}. It needs these names, must \
+         not have ended, and must be of the authority in the ConfigMap {TRUSTED}",
+        names.join(", ")
+    ))
+}
+
 /// Creates an authority. If agents already trust another one, they must trust both until all
 /// servers have new certificates.
 async fn new_authority(
@@ -125,4 +150,27 @@ fn data(pair: &Pair) -> Entries {
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_needs_its_names_and_its_authority() {
+        let now = SystemTime::now();
+        let [own, other] = [(); 2].map(|()| authority::create(now).unwrap());
+        let authority = Authority::read(&own.certificate, &own.key).unwrap();
+        for (names, trusted, fits) in [
+            (&["server.dc1.consul", "consul"][..], &own, true),
+            (&["server.dc1.consul", "consul"], &other, false),
+            (&["server.dc2.consul", "consul"], &own, false),
+            (&["server.dc1.consul"], &own, false),
+        ] {
+            let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+            let servers = authority.sign(&names, now).unwrap();
+            let found = problem(&servers, &trusted.certificate, "server.dc1.consul");
+            assert_eq!(found.is_none(), fits, "{names:?}");
+        }
+    }
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 pub const MANAGEMENT: &str = "consul-management-acl";
 /// The Secret with the servers' token. It also has the management token, which the first leader
 /// creates in Consul.
-const SERVERS: &str = "consul-server-acl";
+pub const SERVERS: &str = "consul-server-acl";
 /// The key of a token's text.
 const TOKEN: &str = "token";
 /// The key of the agent's settings with the same token.
@@ -21,6 +21,8 @@ const SETTINGS: &str = "token.hcl";
 
 pub struct Tokens {
     pub management: Secret,
+    /// Whether the servers' Secret has a management token, which their first leader creates.
+    pub has_initial: bool,
     /// The earlier management token, while the servers' Secret still has it. Somebody has replaced
     /// the one in the Secret `consul-management-acl`.
     pub replaced: Option<Secret>,
@@ -61,6 +63,7 @@ pub async fn ensure(
             token
         }
     };
+    let has_initial = servers.is_none() || old.is_some();
     let replaced = old.filter(|old| *old != management);
     if replaced.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
@@ -79,6 +82,7 @@ pub async fn ensure(
     }
     Ok(Tokens {
         management: Secret(management),
+        has_initial,
         replaced: replaced.map(Secret),
         agents,
     })
