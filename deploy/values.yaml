@@ -39,6 +39,8 @@ persistence:
 resources: {requests: {cpu: 100m, memory: 256Mi}}
 # Limits for all containers that have none, if a quota or policy demands them: `{cpu: "1", memory: 1Gi}`.
 limits: {}
+# The least that each container requests, if a LimitRange demands it: `{cpu: 50m, memory: 32Mi}`.
+requests: {}
 
 # `soft` lets servers share a node if there are too few nodes. `hard` never does.
 podAntiAffinityPreset: soft

@@ -92,7 +92,7 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{- /* Returns the fields that all containers have: `(list . IMAGE RESOURCES)`. */ -}}
+{{- /* Returns the fields that all containers have: `(list . IMAGE RESOURCES)`. A fourth item says that RESOURCES are from the values. */ -}}
 {{- define "convene.container" -}}
 {{- $values := (first .).Values -}}
 {{- $image := index . 1 -}}
@@ -105,17 +105,34 @@ image: {{ printf "%s%s%s" $repository (ternary "@" ":" (hasPrefix "sha256:" $ima
 {{- with $image.pullPolicy | default $values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
+{{- $resources := deepCopy (index . 2 | default dict) }}
+{{- if lt (len .) 4 }}
+  {{- /* No value sets these requests, so a lower limit lowers them. */ -}}
+  {{- range $name, $limit := $values.limits -}}
+    {{- if lt (include "convene.number" $limit | float64) (get $resources.requests $name | default 0 | include "convene.number" | float64) -}}
+      {{- $_ := set $resources.requests $name $limit -}}
+    {{- end -}}
+  {{- end -}}
+{{- end }}
 resources:
-  {{- include "convene.resources" (list (first .) (last .)) | nindent 2 }}
+  {{- include "convene.resources" (list (first .) $resources) | nindent 2 }}
 securityContext:
   {{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
   {{- include "convene.merge" (list $context $values.containerSecurityContext) | nindent 2 }}
 {{- end -}}
 
-{{- /* Returns the resources of a container, with the limits that it lacks: `(list . RESOURCES)`. */ -}}
+{{- /* Returns the resources of a container, with the least requests, and with the limits that it lacks: `(list . RESOURCES)`. */ -}}
 {{- define "convene.resources" -}}
 {{- $resources := deepCopy (last . | default dict) -}}
 {{- $own := $resources.limits | default dict -}}
+{{- range $name, $least := (first .).Values.requests -}}
+  {{- $requests := $resources.requests | default dict -}}
+  {{- /* Without a request, Kubernetes takes the limit. */ -}}
+  {{- $request := get $requests $name | default (get $own $name) | default 0 -}}
+  {{- if lt (include "convene.number" $request | float64) (include "convene.number" $least | float64) -}}
+    {{- $_ := set $resources "requests" (set $requests $name $least) -}}
+  {{- end -}}
+{{- end -}}
 {{- with (first .).Values.limits }}{{ $_ := set $resources "limits" (include "convene.merge" (list . $own) | fromYaml) }}{{ end -}}
 {{- range $name, $limit := $resources.limits -}}
   {{- with get ($resources.requests | default dict) $name -}}
@@ -128,10 +145,10 @@ securityContext:
 {{- toYaml $resources -}}
 {{- end -}}
 
-{{- /* Returns a container that somebody has written in the values, with the limits that it lacks: `(list . CONTAINER)`. */ -}}
+{{- /* Returns a container that somebody has written in the values, with `requests` and `limits`: `(list . CONTAINER)`. */ -}}
 {{- define "convene.extraContainer" -}}
 {{- $container := deepCopy (last .) -}}
-{{- if (first .).Values.limits }}{{ $_ := set $container "resources" (include "convene.resources" (list (first .) $container.resources) | fromYaml) }}{{ end -}}
+{{- if or (first .).Values.limits (first .).Values.requests }}{{ $_ := set $container "resources" (include "convene.resources" (list (first .) $container.resources) | fromYaml) }}{{ end -}}
 {{- toYaml $container -}}
 {{- end -}}
 

@@ -7,12 +7,20 @@ Returns what the servers run with, after `extraArgs` and `extraConfig` have over
 {{- $hasAcls := $on.acls -}}
 {{- $denies := and $on.acls (not $on.anyStep) -}}
 {{- $dataDir := "/consul/data" -}}
+{{- $verifiesCallers := false -}}
+{{- $ports := dict "server" 8300 "serf_lan" 8301 "serf_wan" 8302 "http" 8500 "https" 8501 "grpc" 8502 "grpc_tls" 8503 "dns" 8600 -}}
+{{- $closed := dict -}}
 
 {{- /* Each text is HCL or JSON, and the last one wins. Consul accepts keys in any case, and a list around a single value. */ -}}
 {{- $texts := list -}}
 {{- range $text := .Values.extraArgs -}}
   {{- range $.Values.extraEnvVars }}{{ if .value }}{{ $text = replace (printf "$(%s)" .name) (toString .value) $text }}{{ end }}{{ end -}}
   {{- $texts = append $texts $text -}}
+{{- end -}}
+{{- /* Flags come before all of these texts. */ -}}
+{{- range regexFindAll `(^| )--?[a-z-]+-port[= ]-?\d+` (join " " $texts) -1 | reverse -}}
+  {{- $name := regexFind `[a-z][a-z-]*-port` . | trimSuffix "-port" | replace "-" "_" -}}
+  {{- $texts = prepend $texts (printf "ports { %s = %s }" $name (regexFind `-?\d+$` .)) -}}
 {{- end -}}
 {{- $is := `"?\s*[=:]\s*\[?\s*"?` -}}
 {{- range $text := append $texts (include "convene.extraConfig" .) -}}
@@ -24,6 +32,17 @@ Returns what the servers run with, after `extraArgs` and `extraConfig` have over
   {{- end -}}
   {{- range regexFindAll (printf `(?i)\bdata_dir%s[^"]+` $is) $text -1 -}}
     {{- $dataDir = regexFind `[^"]+$` . | clean -}}
+  {{- end -}}
+  {{- range regexFindAll (printf `(?i)\bhttps"?\s*[=:]?\s*\[?\s*\{[^{}]*?\bverify_incoming%s\w+` $is) $text -1 -}}
+    {{- $verifiesCallers = regexMatch `(?i)\b(true|t|1)$` . -}}
+  {{- end -}}
+  {{- range regexFindAll `(?i)\bports"?\s*[=:]?\s*\[?\s*\{[^{}]*` $text -1 -}}
+    {{- range regexFindAll (printf `\w+%s-?\d+` $is) . -1 -}}
+      {{- $name := regexFind `^\w+` . | lower -}}
+      {{- $port := regexFind `-?\d+$` . | atoi -}}
+      {{- $_ := set $closed $name (le $port 0) -}}
+      {{- if gt $port 0 }}{{ $_ := set $ports $name $port }}{{ end -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}
 
@@ -44,6 +63,14 @@ Returns what the servers run with, after `extraArgs` and `extraConfig` have over
 isOpen: {{ not (and $hasAcls $denies) }}
 dataDir: {{ toJson $dataDir }}
 keepsData: {{ has $volume.name $persistent }}
+verifiesCallers: {{ and $on.tls $verifiesCallers }}
+ports: {{ toJson $ports }}
+isApiClosed: {{ get $closed ($on.tls | ternary "https" "http") | default false }}
+{{- end -}}
+
+{{- /* Returns the fields of a Service's port that keeps its usual number, wherever the servers listen: `(list USUAL PORT)`. */ -}}
+{{- define "convene.port" -}}
+port: {{ first . }}{{ if ne (first .) (int (last .)) }}, targetPort: {{ last . }}{{ end }}
 {{- end -}}
 
 {{- /* Warns of values that open Consul or lose its data. Such values are not refused, since an upgrade must not fail because of them. */ -}}
@@ -67,6 +94,14 @@ Whoever reaches it can read and change its data.
 
 WARNING: Consul accepts requests without a token, since extraConfig or extraArgs overrides acl.enabled or acl.default_policy.
 Every Pod can read and change its data.
+{{- end }}
+{{- if $result.isApiClosed }}
+
+WARNING: extraConfig or extraArgs turns off ports.{{ $on.tls | ternary "https" "http" }}. The Service consul, backups and tests need this port.
+{{- end }}
+{{- if and $result.verifiesCallers (or (.Values.ingress).enabled .Values.monitoring.enabled) }}
+
+WARNING: With tls.https.verify_incoming, Consul refuses an Ingress and Prometheus, unless you give them a certificate of its authority.
 {{- end }}
 {{- if not $result.keepsData }}
 

@@ -1,5 +1,5 @@
 {{- /*
-Refuses what Kubernetes or Consul could not do with the objects that exist, before anything changes. What these templates read in the cluster
+Refuses what Kubernetes or Consul could not do with the objects that exist, before anything changes. What this file reads in the cluster
 never changes the output, since `helm template` and Argo CD read nothing there.
 */ -}}
 {{- define "convene.validateUpgrade" -}}
@@ -60,6 +60,19 @@ never changes the output, since `helm template` and Argo CD read nothing there.
     {{- fail (printf "external.loadBalancerClass: Kubernetes cannot change the class of a load balancer that exists. Set external.loadBalancerClass=%q." $class) -}}
   {{- else if and $on.external (gt (int $old.count) (int .Values.replicaCount)) -}}
     {{- fail (printf "replicaCount: Servers need their load balancers until they have left the cluster. First run this command, and wait until their Pods are gone: %s scale statefulset consul-server --replicas=%v" $kubectl .Values.replicaCount) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* Consul reads only files with these endings. Servers that already run without a key must stay able to upgrade. */ -}}
+{{- if and $on.gossipEncryption (not $old.parts.gossipEncryption) -}}
+  {{- with lookup "v1" "Secret" .Release.Namespace "consul-gossip" -}}
+    {{- $hasKey := false -}}
+    {{- range $name, $text := .data -}}
+      {{- if and (regexMatch `\.(json|hcl)$` $name) (b64dec $text | lower | contains "encrypt") }}{{ $hasKey = true }}{{ end -}}
+    {{- end -}}
+    {{- if not $hasKey -}}
+      {{- fail `Consul would find no key in the Secret consul-gossip, and would not encrypt its gossip. The Secret needs the entry gossip.json, with the content {"encrypt": "KEY"}: see docs/security.md#your-own-secrets.` -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}
 

@@ -32,6 +32,9 @@ spec:
     - {name: scripts, configMap: {name: consul-backup-scripts}}
     - {name: tmp, emptyDir: {}}
     - {name: ca, configMap: {name: consul-ca, optional: true}}
+    {{- if (include "convene.result" .context | fromYaml).verifiesCallers }}
+    - {name: tls, secret: {secretName: consul-server-tls}}
+    {{- end }}
     - name: tokens
       projected:
         sources:
@@ -42,6 +45,7 @@ spec:
 
 {{- /* A step that calls the servers. */ -}}
 {{- define "convene.backupServers" -}}
+{{- $needsCertificate := (include "convene.result" .context | fromYaml).verifiesCallers -}}
 name: {{ .name }}
 {{ include "convene.container" (list .context .context.Values.image (dict "requests" (dict "cpu" "10m" "memory" "64Mi"))) }}
 command: [sh, /scripts/{{ .script }}.sh{{ with .argument }}, {{ . }}{{ end }}]
@@ -51,6 +55,10 @@ env:
   - {name: CONSUL_HTTP_TOKEN_FILE, value: /tokens/consul-management-acl}
   - {name: CONSUL_CACERT, value: /ca/ca.pem}
   - {name: CONSUL_TLS_SERVER_NAME, value: localhost}
+  {{- if $needsCertificate }}
+  - {name: CONSUL_CLIENT_CERT, value: /tls/tls.crt}
+  - {name: CONSUL_CLIENT_KEY, value: /tls/tls.key}
+  {{- end }}
   {{- if .preview }}
   - {name: PREVIEW, value: "yes"}
   {{- end }}
@@ -60,6 +68,9 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
   - {name: tokens, mountPath: /tokens, readOnly: true}
   - {name: ca, mountPath: /ca, readOnly: true}
+  {{- if $needsCertificate }}
+  - {name: tls, mountPath: /tls, readOnly: true}
+  {{- end }}
 {{- end -}}
 
 {{- /* The step that restores the backup into an empty Consul. */ -}}
@@ -135,6 +146,7 @@ automountServiceAccountToken: false
 {{- end }}
 {{- if not .Values.backup.secret }}
 ---
+# `kubectl apply --prune` deletes this claim with the backups if you turn them off: see docs/backups.md#pruning.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -142,10 +154,12 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   {{- /* The command for uninstalling in docs/operate.md spares objects with this label. */}}
   {{- $labels := dict "convene.dev/keep" "true" }}
-  {{- /* These annotations keep the backups if Argo CD, Helm or Flux removes everything else. */}}
+  {{- /* These annotations keep the backups if Argo CD, Helm, Flux, kpt, Config Sync or kapp removes everything else. */}}
   {{- $annotations := dict
     "argocd.argoproj.io/sync-options" "Prune=false,Delete=false"
+    "client.lifecycle.config.k8s.io/deletion" "detach"
     "helm.sh/resource-policy" "keep"
+    "kapp.k14s.io/delete-strategy" "orphan"
     "kustomize.toolkit.fluxcd.io/prune" "disabled"
   }}
   {{- include "convene.metadata" (dict "context" . "component" "backup" "labels" $labels "annotations" $annotations) | nindent 2 }}

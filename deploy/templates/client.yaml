@@ -54,6 +54,11 @@ spec:
             {{- if $on.nodeAddress }}
             - -advertise=$(HOST_IP)
             {{- end }}
+            {{- with (include "convene.result" . | fromYaml).ports.serf_lan | int }}
+            {{- if ne . 8301 }}
+            - -retry-join=consul-server:{{ . }}
+            {{- end }}
+            {{- end }}
             {{- /* All agents must agree on these two. */}}
             {{- with pick $config "datacenter" "domain" }}
             - {{ include "convene.argument" . }}

@@ -1,5 +1,6 @@
 {{- if (.Values.networkPolicy).enabled }}
 {{- $on := include "convene.parts" . | fromYaml }}
+{{- $ports := (include "convene.result" . | fromYaml).ports }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -19,6 +20,11 @@ spec:
         - {port: 8301, protocol: UDP}
         - {port: 8302}
         - {port: 8302, protocol: UDP}
+        {{- /* Clients keep the usual ports. */}}
+        {{- range without (pick $ports "server" "serf_lan" "serf_wan" | values | toStrings | sortAlpha) "8300" "8301" "8302" }}
+        - {port: {{ . }}}
+        - {port: {{ . }}, protocol: UDP}
+        {{- end }}
       {{- /* Members outside of the cluster, and clients with their nodes' addresses, cannot be selected. */}}
       {{- if not (or $on.external $on.nodeAddress) }}
       from:
@@ -36,6 +42,10 @@ spec:
         - {port: 8510}
         - {port: 8600}
         - {port: 8600, protocol: UDP}
+        {{- range without (pick $ports "http" "https" "grpc" "grpc_tls" "dns" | values | toStrings | sortAlpha) "8500" "8501" "8502" "8503" "8600" }}
+        - {port: {{ . }}}
+        - {port: {{ . }}, protocol: UDP}
+        {{- end }}
         {{- /* An initContainer with `restartPolicy: Always` is a sidecar too. */}}
         {{- range concat (.Values.sidecars | default list) (.Values.initContainers | default list) }}
         {{- range .ports }}

@@ -80,6 +80,10 @@ spec:
             - {name: CONSUL_HTTP_ADDR, value: "https://consul:8501"}
             - {name: CONSUL_CACERT, value: /tmp/ca.pem}
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /tmp/management-token}
+            {{- if (include "convene.result" . | fromYaml).verifiesCallers }}
+            - {name: CONSUL_CLIENT_CERT, value: /tmp/client.pem}
+            - {name: CONSUL_CLIENT_KEY, value: /tmp/client.pem}
+            {{- end }}
             {{- with pick $config "datacenter" "domain" }}
             - {name: EXTRA_CONFIG, value: {{ toJson . | toJson }}}
             {{- end }}

@@ -1,4 +1,5 @@
 {{- $on := include "convene.parts" . | fromYaml -}}
+{{- $ports := (include "convene.result" . | fromYaml).ports -}}
 # The Service for applications and the UI. It selects only servers that are ready.
 apiVersion: v1
 kind: Service
@@ -23,17 +24,17 @@ spec:
   selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
   ports:
     {{- if $on.tls }}
-    - {name: https, port: 8501}
+    - {name: https, {{ include "convene.port" (list 8501 $ports.https) }}}
     {{- else }}
-    - {name: http, port: 8500}
+    - {name: http, {{ include "convene.port" (list 8500 $ports.http) }}}
     {{- end }}
     {{- /* Many load balancers do not accept TCP and UDP together. DNS has no tokens, so it stays inside the cluster. */}}
     {{- if ne $type "LoadBalancer" }}
-    - {name: dns-tcp, port: 8600}
-    - {name: dns-udp, port: 8600, protocol: UDP}
+    - {name: dns-tcp, {{ include "convene.port" (list 8600 $ports.dns) }}}
+    - {name: dns-udp, {{ include "convene.port" (list 8600 $ports.dns) }}, protocol: UDP}
     {{- end }}
     {{- if $on.anyStep }}
-    - {name: http, port: 8500}
+    - {name: http, {{ include "convene.port" (list 8500 $ports.http) }}}
     {{- end }}
 {{- if eq $type "LoadBalancer" }}
 ---
@@ -46,8 +47,8 @@ metadata:
 spec:
   selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
   ports:
-    - {name: dns-tcp, port: 8600}
-    - {name: dns-udp, port: 8600, protocol: UDP}
+    - {name: dns-tcp, {{ include "convene.port" (list 8600 $ports.dns) }}}
+    - {name: dns-udp, {{ include "convene.port" (list 8600 $ports.dns) }}, protocol: UDP}
 {{- end }}
 ---
 # The StatefulSet's headless Service. It includes servers that are not ready, since they must find each other to become ready.
@@ -62,13 +63,18 @@ spec:
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
   ports:
-    - {name: server, port: 8300}
-    - {name: serf-lan, port: 8301}
-    - {name: http, port: 8500}
+    - {name: server, port: {{ $ports.server }}}
+    - {name: serf-lan, port: {{ $ports.serf_lan }}}
+    - {name: http, port: {{ $ports.http }}}
 {{- /*
 Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod is
 replaced. There are always five, so that servers can be added without waiting for their addresses.
 */}}
+{{- /* With one family, these Services would lose the addresses that the running servers advertise. */}}
+{{- $needsSecondFamily := false }}
+{{- if $on.external }}
+{{- $needsSecondFamily = lookup "v1" "Service" .Release.Namespace "consul-server-0" | dig "spec" "ipFamilies" list | join "," | eq "IPv6,IPv4" }}
+{{- end }}
 {{- range $number := $on.podIp | ternary 0 5 | int | until }}
 {{- /* Only servers that exist need a load balancer. */}}
 {{- $isExternal := and $on.external (lt $number (int $.Values.replicaCount)) }}
@@ -88,22 +94,24 @@ spec:
   {{- end }}
   {{- else if $on.external }}
   type: ClusterIP
-  {{- else }}
-  {{- /* A server uses IPv4 if its Pod has it, also if IPv6 is the first family of the cluster. */}}
-  ipFamilyPolicy: PreferDualStack
   {{- end }}
+  {{- /*
+  A server uses IPv4 if its Pod has it, also if IPv6 is the first family of the cluster. But a cloud may replace a load balancer that gets a second
+  family. Kubernetes keeps a policy that is left out.
+  */}}
+  ipFamilyPolicy: {{ and $on.external (not $needsSecondFamily) | ternary "SingleStack" "PreferDualStack" }}
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: consul-server-{{ $number }}, convene.dev/reachable: "true"}
   ports:
-    - {name: server, port: 8300}
-    - {name: serf-lan, port: 8301}
-    - {name: serf-lan-udp, port: 8301, protocol: UDP}
-    - {name: serf-wan, port: 8302}
-    - {name: serf-wan-udp, port: 8302, protocol: UDP}
+    - {name: server, port: {{ $ports.server }}}
+    - {name: serf-lan, port: {{ $ports.serf_lan }}}
+    - {name: serf-lan-udp, port: {{ $ports.serf_lan }}, protocol: UDP}
+    - {name: serf-wan, port: {{ $ports.serf_wan }}}
+    - {name: serf-wan-udp, port: {{ $ports.serf_wan }}, protocol: UDP}
     {{- if not $on.external }}
-    - {name: http, port: 8500}
-    - {name: https, port: 8501}
-    - {name: grpc, port: 8502}
-    - {name: grpc-tls, port: 8503}
+    - {name: http, {{ include "convene.port" (list 8500 $ports.http) }}}
+    - {name: https, {{ include "convene.port" (list 8501 $ports.https) }}}
+    - {name: grpc, {{ include "convene.port" (list 8502 $ports.grpc) }}}
+    - {name: grpc-tls, {{ include "convene.port" (list 8503 $ports.grpc_tls) }}}
     {{- end }}
 {{- end }}

@@ -3,6 +3,8 @@
 {{- include "convene.validateUpgrade" . }}
 {{- $on := include "convene.parts" . | fromYaml }}
 {{- $config := include "convene.extraConfig" . | fromJson }}
+{{- $result := include "convene.result" . | fromYaml }}
+{{- $ports := $result.ports }}
 {{- $gracePeriod := .Values.terminationGracePeriodSeconds | default 120 | int }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -86,7 +88,7 @@ spec:
         {{- end }}
       containers:
         - name: consul
-          {{- include "convene.container" (list . .Values.image .Values.resources) | nindent 10 }}
+          {{- include "convene.container" (list . .Values.image .Values.resources "given") | nindent 10 }}
           command: [/convene/convene, run, --]
           args:
             - consul
@@ -103,15 +105,15 @@ spec:
             {{- end }}
           ports:
             {{- if $on.tls }}
-            - {name: https, containerPort: 8501}
+            - {name: https, containerPort: {{ $ports.https }}}
             {{- else }}
-            - {name: http, containerPort: 8500}
+            - {name: http, containerPort: {{ $ports.http }}}
             {{- end }}
-            - {name: server, containerPort: 8300}
-            - {name: serf-lan, containerPort: 8301}
-            - {name: serf-lan-udp, containerPort: 8301, protocol: UDP}
-            - {name: dns-tcp, containerPort: 8600}
-            - {name: dns-udp, containerPort: 8600, protocol: UDP}
+            - {name: server, containerPort: {{ $ports.server }}}
+            - {name: serf-lan, containerPort: {{ $ports.serf_lan }}}
+            - {name: serf-lan-udp, containerPort: {{ $ports.serf_lan }}, protocol: UDP}
+            - {name: dns-tcp, containerPort: {{ $ports.dns }}}
+            - {name: dns-udp, containerPort: {{ $ports.dns }}, protocol: UDP}
             - {name: convene, containerPort: 8510}
           env:
             {{- if not $on.kubernetesApi }}
@@ -124,8 +126,12 @@ spec:
             - {name: CONVENE_GRACE_PERIOD, value: {{ $gracePeriod }}s}
             {{- if $on.tls }}
             # For `kubectl exec consul-server-0 -- consul …`.
-            - {name: CONSUL_HTTP_ADDR, value: "https://localhost:8501"}
+            - {name: CONSUL_HTTP_ADDR, value: "https://localhost:{{ $ports.https }}"}
             - {name: CONSUL_CACERT, value: /consul/config/ca.pem}
+            {{- end }}
+            {{- if and $result.verifiesCallers (not (contains "CONSUL_CLIENT_CERT" (toJson .Values.extraEnvVars))) }}
+            - {name: CONSUL_CLIENT_CERT, value: /consul/config/tls.crt}
+            - {name: CONSUL_CLIENT_KEY, value: /consul/config/tls.key}
             {{- end }}
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}

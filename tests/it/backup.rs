@@ -408,7 +408,13 @@ fn no_tool_deletes_a_volume_that_a_manifest_contains() {
             "argocd.argoproj.io/sync-options",
             "Prune=false,Delete=false",
         ),
+        (
+            "annotations",
+            "client.lifecycle.config.k8s.io/deletion",
+            "detach",
+        ),
         ("annotations", "helm.sh/resource-policy", "keep"),
+        ("annotations", "kapp.k14s.io/delete-strategy", "orphan"),
         (
             "annotations",
             "kustomize.toolkit.fluxcd.io/prune",

@@ -32,7 +32,8 @@ api() {
   path=$1
   shift
   printf 'header = "X-Consul-Token: %s"\n' "$(cat "${CONSUL_HTTP_TOKEN_FILE:-/dev/null}")" |
-    curl -fsS -m 10 --retry 3 -K - ${CONSUL_CACERT:+--cacert "$CONSUL_CACERT"} --connect-to "::${CONSUL_HTTP_ADDR#*://}" "$@" \
+    curl -fsS -m 10 --retry 3 -K - ${CONSUL_CACERT:+--cacert "$CONSUL_CACERT"} --connect-to "::${CONSUL_HTTP_ADDR#*://}" \
+      ${CONSUL_CLIENT_CERT:+--cert "$CONSUL_CLIENT_CERT" --key "$CONSUL_CLIENT_KEY"} "$@" \
       "${CONSUL_HTTP_ADDR%%://*}://${CONSUL_TLS_SERVER_NAME:-consul}$path"
 }
 

@@ -23,7 +23,7 @@ echo "The backup $(cat fetched) is $((minutes / 60)) h $((minutes % 60)) min old
   "Consul has $now now."
 if [ -n "${PREVIEW:-}" ]; then exit; fi
 
-repeat consul snapshot restore backup.snap || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
+repeat timeout 600 consul snapshot restore backup.snap || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
   "all the same. The previous data is in the directory \`before-restore\` beside the backups."
 
 # The backup also contains the old servers. Until they are removed, Consul cannot add new servers with the same names to the catalog.

@@ -28,11 +28,15 @@ trap 'kill -KILL $agent 2>/dev/null || true; wait $agent 2>/dev/null || true; rm
 
 # The agent needs a few seconds until it is a leader. Until then, it refuses to restore.
 version=$(consul version | head -n 1)
+echo "testing the snapshot with $version"
 tries=0
-until output=$(consul snapshot restore backup.snap 2>&1); do
+end=$(($(date +%s) + 300))
+until output=$(timeout 300 consul snapshot restore backup.snap 2>&1); do
   kill -0 $agent 2>/dev/null || fail "$version cannot restore the snapshot: $(grep -m 1 panic agent.log || tail -n 1 agent.log)"
   tries=$((tries + 1))
-  if [ $tries = 60 ]; then fail "$version cannot restore the snapshot: $(last_line "$output")"; fi
+  if [ $tries = 60 ] || [ "$(date +%s)" -ge $end ]; then
+    fail "$version cannot restore the snapshot: $(last_line "${output:-It did not answer within 5 min.}") Its log ends with: $(tail -n 1 agent.log)"
+  fi
   sleep 1
 done
 

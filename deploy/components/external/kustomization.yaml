@@ -7,8 +7,8 @@ patches:
   - target: {kind: Service, name: "consul-server-[0-9]+"}
     patch: |
       - {op: add, path: /spec/type, value: LoadBalancer}
-      # A cloud may replace a load balancer that gets a second IP family.
-      - {op: remove, path: /spec/ipFamilyPolicy}
+      # A cloud may replace a load balancer that gets a second IP family. Kubernetes keeps a policy that is left out.
+      - {op: replace, path: /spec/ipFamilyPolicy, value: SingleStack}
       # Open only the ports that other agents need. So Consul's HTTP API cannot be reached from outside.
       - op: replace
         path: /spec/ports

@@ -1,6 +1,7 @@
 {{- /* `helm test` waits until all servers vote. */ -}}
 {{- define "convene.test" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
+{{- $needsCertificate := (include "convene.result" . | fromYaml).verifiesCallers -}}
 restartPolicy: Never
 automountServiceAccountToken: false
 {{ include "convene.pod" . }}
@@ -25,13 +26,23 @@ containers:
       - {name: CONSUL_CACERT, value: /ca/ca.pem}
       - {name: CONSUL_TLS_SERVER_NAME, value: localhost}
       {{- end }}
+      {{- if $needsCertificate }}
+      - {name: CONSUL_CLIENT_CERT, value: /tls/tls.crt}
+      - {name: CONSUL_CLIENT_KEY, value: /tls/tls.key}
+      {{- end }}
       {{- if $on.acls }}
       - {name: CONSUL_HTTP_TOKEN_FILE, value: /acl/token}
       {{- end }}
     volumeMounts:
       - {name: ca, mountPath: /ca, readOnly: true}
       - {name: acl, mountPath: /acl, readOnly: true}
+      {{- if $needsCertificate }}
+      - {name: tls, mountPath: /tls, readOnly: true}
+      {{- end }}
 volumes:
+  {{- if $needsCertificate }}
+  - {name: tls, secret: {secretName: consul-server-tls}}
+  {{- end }}
   - {name: ca, configMap: {name: consul-ca, optional: {{ not $on.tls }}}}
   # This token can only read.
   - {name: acl, secret: {secretName: {{ .Values.secure | ternary "consul-probe-acl" "consul-server-acl" }}, optional: {{ not $on.acls }}}}

@@ -47,6 +47,7 @@ fn upgrade(release: BTreeMap<String, Value>, values: &str) -> Result<String, Str
                 "DaemonSet",
                 "PersistentVolumeClaim",
                 "Pod",
+                "Secret",
                 "Service",
                 "StatefulSet",
             ]
@@ -120,6 +121,31 @@ fn an_upgrade_that_running_agents_would_not_survive_is_refused() {
             refused.contains(named),
             "{before:?} to {after:?}: {refused}"
         );
+    }
+}
+
+#[test]
+fn encryption_does_not_begin_with_a_secret_that_consul_would_ignore() {
+    if !needs_helm("encryption_does_not_begin_with_a_secret_that_consul_would_ignore") {
+        return;
+    }
+    let step = "components={secure/step-1}";
+    for (before, entry, is_accepted) in [
+        ("secure=false", "key", false),
+        ("secure=false", "gossip.json", true),
+        (step, "key", true),
+    ] {
+        let mut objects = release(before);
+        let text = k8s_openapi::ByteString(br#"{"encrypt": "a2V5"}"#.into());
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "consul-gossip"},
+            "data": {entry: text},
+        });
+        objects.insert("gossip".to_owned(), secret);
+        match upgrade(objects, step) {
+            Ok(_) => assert!(is_accepted, "{before} {entry}"),
+            Err(refused) => assert!(!is_accepted && refused.contains("gossip.json"), "{refused}"),
+        }
     }
 }
 

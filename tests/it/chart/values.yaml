@@ -224,6 +224,42 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/1/resources
     expected: {limits: {cpu: 1}, requests: {cpu: 100m}}
+  - values: {requests: {cpu: 50m, memory: "32Mi"}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/initContainers/0/resources/requests
+    expected: {cpu: 50m, memory: "32Mi"}
+  - values: {requests: {cpu: 200m, memory: "32Mi"}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/resources/requests
+    expected: {cpu: 200m, memory: "256Mi"}
+  - values: {limits: {memory: "128Mi"}, resources: {requests: {memory: "128Mi"}}, backup: {enabled: true}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/initContainers/1/resources/requests/memory
+    expected: "128Mi"
+  - values: {extraConfig: {ports: {dns: 8653}}}
+    object: Service consul
+    field: /spec/ports/2
+    expected: {name: dns-udp, port: 8600, targetPort: 8653, protocol: UDP}
+  - values: {extraArgs: [-https-port, "1", -https-port=9501, -dns-port=-1]}
+    object: Service consul
+    field: /spec/ports/0
+    expected: {name: https, port: 8501, targetPort: 9501}
+  - values: {extraArgs: ["-hcl=ports { serf_lan = 9301 }", -serf-lan-port=1]}
+    object: Service consul-server-0
+    field: /spec/ports/1
+    expected: {name: serf-lan, port: 9301}
+  - values: {extraConfig: {ports: {server: 9300}}, networkPolicy: {enabled: true}}
+    object: NetworkPolicy consul
+    field: /spec/ingress/0/ports/5
+    expected: {port: 9300}
+  - values: {extraConfig: {tls: {https: {verify_incoming: true}}}, backup: {enabled: true}}
+    object: CronJob consul-backup
+    field: /spec/jobTemplate/spec/template/spec/initContainers/0/env/3/name
+    expected: CONSUL_CLIENT_CERT
+  - values: {external: {enabled: true}}
+    object: Service consul-server-0
+    field: /spec/ipFamilyPolicy
+    expected: SingleStack
   - values: {persistence: {size: "1.1Gi"}}
     object: StatefulSet consul-server
     field: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
@@ -278,10 +314,10 @@ combined:
   - {serviceAccount: {annotations: {a: b}}}
   - {global: {imageRegistry: a}, image: {pullPolicy: Always}}
   - {podSecurityContext: {fsGroup: 5}, containerSecurityContext: {runAsUser: 5}}
-  - {limits: {cpu: 1, memory: "1Gi"}}
+  - {limits: {cpu: 1, memory: "1Gi"}, requests: {cpu: 50m}}
   - {backup: {enabled: true}}
   - {monitoring: {enabled: true, labels: {a: d}}}
   - {extraArgs: [-log-json], terminationGracePeriodSeconds: 60, podDisruptionBudget: {enabled: false}}
   - {client: {enabled: true}, sync: {enabled: true}}
-  - {ui: {enabled: false}, extraConfig: {datacenter: a}}
+  - {ui: {enabled: false}, extraConfig: {datacenter: a, ports: {dns: 8653}, tls: {https: {verify_incoming: true}}}}
   - {nodeSelector: {a: b}, tolerations: [{operator: Exists}]}
