@@ -84,6 +84,7 @@ impl Logged {
                 &["invalid value ", " for flag "],
                 &["==> failed to parse"],
                 &["==> config"],
+                &["bind: permission denied"],
             ],
         }
     }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | who leads, and who votes? | `raft.rs` |
 //! | when is a disk lost? | `loss.rs` |
+//! | is a Pod only slow? | `slow.rs` |
 //! | are these two clusters? | `split.rs` |
 
 mod known;
@@ -13,10 +14,11 @@ pub mod loss;
 pub mod objects;
 mod raft;
 mod server;
+pub mod slow;
 pub mod split;
 mod view;
 
-pub use crate::agent::settings::Settings;
+pub use crate::agent::settings::{KeyId, Settings};
 pub use crate::agent::stored::Stored;
 pub use crate::agent::{Agent, CatalogNode};
 pub use convene_consul::{Member, RaftServer};

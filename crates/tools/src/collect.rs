@@ -121,21 +121,17 @@ impl Collector {
         (objects.services, objects.budgets, objects.backups) =
             (more.services, more.budgets, more.backups);
         objects.ingresses = more.ingresses;
+        objects.prunable = kubernetes::read_prunable(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
         Ok(view)
     }
 
     async fn ask(&mut self, view: &mut ClusterView, is_asked: impl Fn(&Server) -> bool) {
-        let (asker, container) = (&self.asker, &view.objects.container);
+        let (asker, objects) = (&self.asker, &view.objects);
         let servers = view.servers.iter_mut().chain(&mut view.extra);
         let asked = servers.filter(|server| is_asked(server)).map(|server| {
             let link = self.links.remove(&server.name).unwrap_or_default();
-            async move {
-                (
-                    server.name.clone(),
-                    asker.ask(server, container, link).await,
-                )
-            }
+            async move { (server.name.clone(), asker.ask(server, objects, link).await) }
         });
         let links = join_all(asked).await;
         self.links.extend(links);

@@ -19,6 +19,7 @@ mod logs;
 mod manifests;
 mod pods;
 mod problem;
+mod secrets;
 mod services;
 mod setup;
 mod table;
@@ -32,6 +33,7 @@ pub use keys::KeySplit;
 pub use logged::last_errors;
 pub use pods::SIDECARS;
 pub use problem::Problem;
+pub use setup::is_convenes_init;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 
 #[cfg(test)]

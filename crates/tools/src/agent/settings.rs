@@ -3,8 +3,31 @@
 
 use convene_consul::access::{HTTP_PORT, HTTPS_PORT, Tls};
 use convene_consul::agent_command::with_flags;
-use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT};
+use convene_consul::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERF_PORT, SERVER_PORT};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
+
+const USUAL_PORTS: [(&str, u16); 5] = [
+    ("ports.server", SERVER_PORT),
+    ("ports.serf_lan", SERF_PORT),
+    ("ports.http", HTTP_PORT),
+    ("ports.https", HTTPS_PORT),
+    ("ports.dns", 8600),
+];
+
+/// Tells gossip keys apart, without having them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyId(u64);
+
+impl KeyId {
+    /// `key` is in base64, as in Consul's files.
+    pub fn of(key: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(key.as_bytes());
+        Self(hasher.finish())
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -16,8 +39,10 @@ pub struct Settings {
     pub bootstraps_alone: bool,
     /// Whether the agent has a token for requests that bring none (`acl.tokens.default`).
     pub has_default_token: bool,
-    /// Whether the agent has the setting `encrypt`.
-    pub has_gossip_key: bool,
+    /// The setting `encrypt`.
+    pub gossip_key: Option<KeyId>,
+    /// For each port that is not at its usual number: that number, and its own.
+    pub moved_ports: BTreeMap<u16, u16>,
     pub api_port: u16,
     /// The certificates of the HTTP API. `None` if it is open without TLS.
     pub api_tls: Option<Tls>,
@@ -54,7 +79,12 @@ impl Settings {
             advertise: agent.text("advertise_addr").and_then(|ip| ip.parse().ok()),
             bootstraps_alone: agent.bootstraps_alone(),
             has_default_token: agent.text("acl.tokens.default").is_some(),
-            has_gossip_key: agent.text("encrypt").is_some_and(|key| !key.is_empty()),
+            gossip_key: agent.text("encrypt").map(KeyId::of),
+            moved_ports: USUAL_PORTS
+                .into_iter()
+                .filter_map(|(setting, usual)| Some((usual, agent.port(setting)?)))
+                .filter(|(usual, port)| usual != port)
+                .collect(),
             api_port,
             api_tls: (!has_http).then(|| agent.tls("https")),
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
@@ -96,8 +126,10 @@ mod tests {
         assert_eq!((settings.server_port, settings.api_port), (8400, 3));
         assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
         assert_eq!(settings.data_dir, "/bitnami/consul");
-        assert!(!settings.has_gossip_key);
-        assert!(Settings::read(["agent", "-encrypt", "a2V5"], []).has_gossip_key);
+        assert_eq!(settings.moved_ports, [(8300, 8400), (8501, 3)].into());
+        assert_eq!(settings.gossip_key, None);
+        let with_key = Settings::read(["agent", "-encrypt", "a2V5"], []);
+        assert_eq!(with_key.gossip_key, Some(KeyId::of("a2V5")));
         assert_eq!(settings.advertise, "10.96.0.7".parse().ok());
         assert!(!settings.bootstraps_alone && settings.servers_tls.is_none());
     }

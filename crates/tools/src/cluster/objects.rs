@@ -4,12 +4,13 @@
 use super::known::Known;
 use crate::agent::settings::data_dir_of_hcl;
 use convene_consul::agent_config::{DEFAULT_DATA_DIR, SERVER_PORT};
+use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::TEMPORARY_VOLUMES;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
-    Container, Event, Node, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec,
-    Service, Volume, VolumeMount,
+    Container, Event, Node, PersistentVolume, PersistentVolumeClaim,
+    PersistentVolumeClaimVolumeSource, Pod, PodSpec, Service, Volume, VolumeMount,
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -44,6 +45,11 @@ pub struct Objects {
     pub storage_classes: Known<Vec<StorageClass>>,
     /// Whether deploy/components/secure creates the cluster's tokens and certificates.
     pub has_secure: bool,
+    /// Its Pod, and what that logged in the last ten minutes.
+    pub secure: Option<Pod>,
+    pub secure_log: Vec<LogLine>,
+    /// Whether the namespace has a LimitRange. `None` if that is unknown.
+    pub has_limit_range: Option<bool>,
     // Only `doctor` reads these.
     pub services: Known<Vec<Service>>,
     pub ingresses: Known<Vec<Ingress>>,
@@ -52,6 +58,8 @@ pub struct Objects {
     /// The Pods of all namespaces: clients, and applications that should be registered in Consul.
     pub all_pods: Known<Vec<Pod>>,
     pub backups: Known<Vec<CronJob>>,
+    /// The volume of the backups, if `kubectl apply --prune` manages its claim.
+    pub prunable: Option<PersistentVolume>,
 }
 
 impl Objects {

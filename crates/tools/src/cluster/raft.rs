@@ -223,6 +223,7 @@ impl ClusterView {
     /// Says what a server does, as the rest of a sentence that begins with its name.
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
+            RaftRole::Down if self.is_slow(server) => return server.progress(),
             RaftRole::Leader => "leads",
             RaftRole::Voter if server.is_leader_untracked() => {
                 "votes, but answers requests with the status 500"

@@ -2,7 +2,7 @@
 
 use super::known::Known;
 use crate::agent::Agent;
-use crate::agent::settings::Settings;
+use crate::agent::settings::{KeyId, Settings};
 use crate::agent::stored::Stored;
 use convene_consul::log::Logged;
 use convene_consul::rpc::LogEnd;
@@ -64,6 +64,8 @@ pub struct Server {
     pub service: Known<Option<Service>>,
     /// The warning Events of the Pod, the oldest first.
     pub events: Known<Vec<Event>>,
+    /// Its other Events.
+    pub notices: Vec<Event>,
 }
 
 /// Whether Consul's container runs. The texts say why not.
@@ -121,8 +123,9 @@ pub struct Disk {
     pub raft_size: Option<u64>,
     /// The size of each snapshot in that directory.
     pub snapshot_sizes: Vec<u64>,
-    /// Whether gossip has stored keys. The agent uses them also without the setting `encrypt`.
-    pub has_keyring: bool,
+    /// The keys that gossip has stored. The agent encrypts with the first one, whatever the setting
+    /// `encrypt` says.
+    pub keyring: Vec<KeyId>,
     /// Whether a rescue has moved earlier data aside.
     pub has_set_aside: bool,
     pub has_peers_json: bool,
@@ -147,6 +150,8 @@ pub struct Disk {
 #[derive(Debug, Clone, Default)]
 pub struct InitContainer {
     pub name: String,
+    /// Whether it runs `convene init`.
+    pub is_convenes: bool,
     /// The lines of the last ten minutes. Empty if they cannot be read.
     pub log: Vec<LogLine>,
 }
@@ -223,7 +228,7 @@ impl Server {
 
     /// Whether the agent encrypts its gossip. `None` if its files are unknown.
     pub fn has_gossip_key(&self) -> Option<bool> {
-        Some(self.disk.get()?.has_keyring || self.settings.has_gossip_key)
+        Some(!self.disk.get()?.keyring.is_empty() || self.settings.gossip_key.is_some())
     }
 
     /// Whether the data survives a new Pod.

@@ -1,6 +1,6 @@
 //! Reads files in a server's container, by a few short commands of its shell.
 
-use crate::cluster::{Disk, Settings};
+use crate::cluster::{Disk, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
 use convene_consul::survivors::{MEMBERS_FILE, remembered};
@@ -117,7 +117,7 @@ impl Shell<'_> {
                 "df -Pk .",
                 "du -sk raft",
                 "du -sk raft/snapshots/*",
-                "test -e serf/local.keyring",
+                "cat serf/local.keyring",
                 &find_convene,
             ])
             .await?
@@ -133,7 +133,7 @@ impl Shell<'_> {
             snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
                 .collect(),
-            has_keyring: keyring.is_some(),
+            keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
             members: remembered(&gossip.unwrap_or_default()),
             free: space.as_deref().and_then(available),
             has_set_aside: entries.contains("raft.before-rescue-"),
@@ -172,6 +172,12 @@ pub fn convene_program(container: &Container) -> &str {
         .flatten()
         .find(|word| word.ends_with("/convene"))
         .map_or("convene", String::as_str)
+}
+
+/// Reads Serf's keyring, which is a list in JSON.
+fn key_ids(keyring: &str) -> Vec<KeyId> {
+    let keys: Vec<String> = serde_json::from_str(keyring).unwrap_or_default();
+    keys.iter().map(|key| KeyId::of(key)).collect()
 }
 
 /// Returns the first word of a line of `du -k` or `df -k`, in bytes.

@@ -6,9 +6,10 @@
 use super::files::Shell;
 use super::pod::unfinished_init;
 use crate::agent::remote::Remote;
-use crate::cluster::objects::words;
+use crate::cluster::objects::{Objects, words};
 use crate::cluster::{Agent, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
+use crate::problems::is_convenes_init;
 use convene_consul::access::{Secret, Tls};
 use convene_consul::api::Api;
 use convene_consul::log::without_secrets;
@@ -56,8 +57,8 @@ impl Link {
 impl Asker {
     /// Fills in what the server's Pod answers. Takes the link of the last look, and returns the
     /// next.
-    pub async fn ask(&self, server: &mut Server, container: &Container, mut link: Link) -> Link {
-        let pod = server.name.clone();
+    pub async fn ask(&self, server: &mut Server, objects: &Objects, mut link: Link) -> Link {
+        let (pod, container) = (server.name.clone(), &objects.container);
         let runs = server.state == PodState::Running
             || server.started.is_some() && server.state != PodState::OutOfReach;
         if runs {
@@ -78,7 +79,11 @@ impl Asker {
         };
         if let Some(name) = unfinished_init(server) {
             let log = self.log(&pod, &name).await.unwrap_or_default();
-            server.init = Some(InitContainer { name, log });
+            server.init = Some(InitContainer {
+                is_convenes: is_convenes_init(objects, &name),
+                name,
+                log,
+            });
         }
         link
     }

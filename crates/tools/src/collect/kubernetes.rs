@@ -20,6 +20,11 @@ use std::collections::BTreeSet;
 /// deploy/components/secure.
 const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
 const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
+const SECURE_CONTAINER: &str = "secure";
+/// The label of the claim with the backups, and that by which `kubectl apply --prune --applyset`
+/// finds its objects.
+const KEEP_LABEL: &str = "convene.dev/keep";
+const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 /// The provisioner of a StorageClass whose volumes a person creates.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
@@ -70,7 +75,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
     let (selector, marker, of_name) = (
         objects.selector(),
         marker_name(name),
-        format!("name={name}"),
+        format!("involvedObject.name={name},type=Warning"),
     );
     let (pods, claims, revisions, marker, secure, events, headless, policies, classes) = tokio::join!(
         kube.list::<Pod>(&selector, ""),
@@ -78,7 +83,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
         kube.list::<ControllerRevision>(&selector, ""),
         kube.get::<ConfigMap>(&marker),
         kube.list::<Pod>(SECURE_LABEL, ""),
-        warnings(kube, &of_name),
+        events(kube, &of_name),
         kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
         kube.all(),
@@ -92,9 +97,16 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
             return Err(error.clone());
         }
     }
-    (objects.claims, objects.events, objects.headless) = (claims.into(), events, headless.into());
+    (objects.claims, objects.events, objects.headless) =
+        (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
-    objects.has_secure = secure.is_ok_and(|pods| !pods.is_empty());
+    objects.secure = secure.unwrap_or_default().pop();
+    objects.has_secure = objects.secure.is_some();
+    objects.has_limit_range = kube.has_any("limitranges").await.ok();
+    if let Some(pod) = &objects.secure {
+        let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;
+        objects.secure_log = log.unwrap_or_default();
+    }
     view.has_marker = marker.ok().map(|marker| marker.is_some());
     view.rollout.numbers = revisions
         .into_iter()
@@ -155,11 +167,15 @@ async fn read_server(
         return Ok(());
     };
     // Select by the UID, since an earlier Pod had the same name.
-    let of_uid = format!("uid={}", pod.uid().unwrap_or_default());
+    let of_uid = format!("involvedObject.uid={}", pod.uid().unwrap_or_default());
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let node = OptionFuture::from(node.map(|name| kube.get_global::<Node>(name)));
-    let (events, node) = tokio::join!(warnings(kube, &of_uid), node);
-    server.events = events;
+    let (events, node) = tokio::join!(events(kube, &of_uid), node);
+    let is_notice = |event: &mut Event| event.type_.as_deref() == Some("Normal");
+    server.events = events.into();
+    if let Known::Is(events) = &mut server.events {
+        server.notices = events.extract_if(.., is_notice).collect();
+    }
     pod::read(
         server,
         &objects.container.name,
@@ -169,14 +185,11 @@ async fn read_server(
     Ok(())
 }
 
-/// Returns the warning Events of the object that `field` selects, the oldest first.
-async fn warnings(kube: &Kube, field: &str) -> Known<Vec<Event>> {
-    let fields = format!("involvedObject.{field},type=Warning");
-    let mut events = kube.list::<Event>("", &fields).await;
-    if let Ok(events) = &mut events {
-        events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
-    }
-    events.into()
+/// Returns the Events that `fields` selects, the oldest first.
+async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
+    let mut events = kube.list::<Event>("", fields).await?;
+    events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+    Ok(events)
 }
 
 /// Finds out where the data of each server is. This needs the data directory, which an agent tells.
@@ -289,4 +302,13 @@ pub async fn read_more(kube: &Kube) -> Objects {
         all_pods: all_pods.into(),
         ..Objects::default()
     }
+}
+
+/// Returns the volume of a claim that is meant to stay, but that `kubectl` would prune.
+pub async fn read_prunable(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
+    let claim = objects.claims.seen().iter().find(|claim| {
+        claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)
+    })?;
+    let name = claim.spec.as_ref()?.volume_name.as_ref()?;
+    kube.get_global(name).await.ok()
 }

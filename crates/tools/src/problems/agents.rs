@@ -37,7 +37,7 @@ pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
     if !empty.is_empty() {
         details += &format!(". These servers have no data: {}", empty.join(" and "));
     }
-    Some(view.finding(details, view.rescue_command()))
+    Some(view.finding(details, view.wait_or_rescue()))
 }
 
 pub fn no_leader(view: &ClusterView) -> Option<Finding> {
@@ -57,14 +57,7 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
         view.agents()
             .filter_map(|(server, agent)| Some(format!("{} sees {}", server.name, agent.leader?))),
     );
-    let mut fix = view.rescue_command();
-    if !view.changing().is_empty() {
-        fix.insert_str(
-            0,
-            "# some servers have just started, so first wait a minute\n",
-        );
-    }
-    Some(view.finding(details.join("\n"), fix))
+    Some(view.finding(details.join("\n"), view.wait_or_rescue()))
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
@@ -190,10 +183,15 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
 pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
     view.best().filter(|(server, _)| server.sees_leader())?;
     let voters = view.voters().len();
-    let fix = format!(
-        "# check again after 25 s: a server does not vote at once after it has joined\n{}",
-        view.rescue_command()
-    );
+    let slow = view.slow();
+    let fix = if voters + slow.len() >= view.servers.len() {
+        view.wait_for(&slow)
+    } else {
+        format!(
+            "# check again after 25 s: a server does not vote at once after it has joined\n{}",
+            view.rescue_command()
+        )
+    };
     (voters < view.servers.len()).then(|| view.finding(format!("voters: {voters}"), fix))
 }
 

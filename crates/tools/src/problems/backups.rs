@@ -25,7 +25,8 @@ pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
         if runs || success >= Some(scheduled) {
             return None;
         }
-        let last = success.map_or("there is no backup".to_owned(), |time| {
+        // An earlier CronJob may have left backups.
+        let last = success.map_or("this CronJob has saved no backup yet".to_owned(), |time| {
             format!("the last backup is from {time}")
         });
         // The last line of a log says why that step failed.
@@ -37,4 +38,17 @@ pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
             view.kubectl(logs),
         ))
     })
+}
+
+/// Finds backups on a volume that goes with its claim. No annotation keeps `kubectl` from pruning.
+pub fn backups_prunable(view: &ClusterView) -> Option<Finding> {
+    let volume = view.objects.prunable.as_ref()?;
+    let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
+    let name = volume.name_any();
+    let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    let fix = format!(
+        "# keep the volume, even if its claim is deleted\n{} patch pv {name} -p '{retain}'",
+        view.plain_kubectl()
+    );
+    (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))
 }

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::diagnosis::probe_kills_servers;
 use super::fixes::doubled;
-use super::setup::is_convenes_init;
+use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterView, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_end};
 use convene_consul::log::Logged;
@@ -94,7 +94,7 @@ fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> 
         .then_some("no node has room for its Pod"),
         PodState::Down(_) if server.starts == 0 => match &server.init {
             // convene holds back a server whose disk is empty.
-            Some(init) if is_convenes_init(&view.objects, &init.name) => None,
+            Some(init) if init.is_convenes => None,
             Some(_) => Some("an init container does not end"),
             None => server.events.seen().iter().rev().find_map(why_not_set_up),
         },
@@ -104,9 +104,7 @@ fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> 
 
 fn why_not_set_up(event: &Event) -> Option<&'static str> {
     let message = event.message.as_deref()?;
-    let lacks =
-        |kind: &str| message.contains(&format!("{kind} \"")) && message.contains("not found");
-    if lacks("secret") || lacks("configmap") || message.contains("references non-existent") {
+    if missing_object(event).is_some() || message.contains("references non-existent") {
         return Some("its Pod waits for a Secret or a ConfigMap");
     }
     (event.reason.as_deref() == Some("FailedCreatePodSandBox")).then_some("its Pod gets no network")

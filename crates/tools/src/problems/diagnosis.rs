@@ -167,8 +167,9 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
              --field-selector metadata.name=consul-server-tls",
         );
         format!(
-            "# consul-secure creates a new certificate within a minute, and the servers load \
-             it\n{delete}\n\
+            "# if the Secret consul-server-tls is your own, write a valid certificate into it\n\
+             # otherwise consul-secure creates a new certificate within a minute, and the servers \
+             load it\n{delete}\n\
              # if this does not help: consul-secure says here what it waits for\n{}",
             view.secure_log()
         )
@@ -352,6 +353,7 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
         "command": ["chown", "-R", user.to_string(), objects.data_path()],
         "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
         "volumeMounts": [mount],
+        "resources": objects.container.resources.clone().unwrap_or_default(),
     });
     let fix = format!(
         "# an init container gives the files to this user. Remove it when all servers work\n{}",

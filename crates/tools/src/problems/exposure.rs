@@ -123,7 +123,7 @@ fn selects_servers(view: &ClusterView, service: &Service) -> bool {
 }
 
 /// Returns the Pod's port to which a Service's port leads.
-fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
+pub(super) fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
     let mut declared = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,

@@ -5,8 +5,10 @@
 
 use super::check::Finding;
 use crate::cluster::objects::own_claim;
+use crate::cluster::slow::PATIENCE;
 use crate::cluster::{ClusterView, Server, Writes};
 use crate::kubectl::quoted;
+use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
 use k8s_openapi::api::core::v1::Container;
 use serde_json::{Value, json};
@@ -151,6 +153,33 @@ impl ClusterView {
             "{} rescue{flags} --namespace={namespace} {}",
             program(),
             self.name
+        )
+    }
+
+    /// Returns the fix for servers on whose Pods Kubernetes is still working.
+    pub(super) fn wait_for(&self, slow: &[&Server]) -> String {
+        let pods: Vec<_> = slow.iter().map(|server| server.name.as_str()).collect();
+        format!(
+            "# wait: a new node, a disk or an image can take {} minutes. If the Pod still waits \
+             then, run this check again\n{}",
+            PATIENCE.as_mins(),
+            self.kubectl(&format!("describe pod {}", pods.join(" ")))
+        )
+    }
+
+    /// Returns the fix for servers that have no leader.
+    pub(super) fn wait_or_rescue(&self) -> String {
+        let slow = self.slow();
+        let others = self.servers.iter().filter(|server| !server.is_down());
+        if !slow.is_empty() && !is_majority(others.count(), self.servers.len()) {
+            return self.wait_for(&slow);
+        }
+        if self.changing().is_empty() {
+            return self.rescue_command();
+        }
+        format!(
+            "# some servers have just started, so first wait a minute\n{}",
+            self.rescue_command()
         )
     }
 

@@ -27,7 +27,10 @@ impl<'a> KeySplit<'a> {
     /// Returns the servers whose key only remains from a change that was taken back: no setting has
     /// a key, and the servers without one accept writes by themselves.
     pub fn left_over(&self) -> &[&'a Server] {
-        let is_set = self.view.all().any(|server| server.settings.has_gossip_key);
+        let is_set = self
+            .view
+            .all()
+            .any(|server| server.settings.gossip_key.is_some());
         let voting = self.without_key.iter().filter(|it| self.view.votes(it));
         let is_enough =
             self.view.accepts_writes() && is_majority(voting.count(), self.view.voters().len());

@@ -4,11 +4,12 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use super::keys::KeySplit;
+use super::secrets::key_shuts_out;
 use crate::cluster::ClusterView;
 use crate::cluster::objects::runs_consul;
 use convene_consul::log::{self, Logged, is_about_gossip_key, sender};
-use convene_kubernetes::pod::addresses;
-use k8s_openapi::api::core::v1::Pod;
+use convene_kubernetes::pod::{addresses, is_ready};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use std::net::IpAddr;
 
 /// The Secret of deploy/components/gossip-encryption. Its key `gossip.json` has the agents' setting
 /// `encrypt`.
-const GOSSIP_SECRET: &str = "consul-gossip";
+pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
 
 pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
     let (_, line) = refused_member(view, Logged::WrongDatacenter)?;
@@ -44,6 +45,10 @@ fn is_server(view: &ClusterView, address: IpAddr) -> bool {
 }
 
 pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
+    // This finding says more.
+    if key_shuts_out(view).is_some() {
+        return None;
+    }
     let line = view.refused_server(|line| {
         is_about_gossip_key(line) && sender(line).is_none_or(|address| is_server(view, address))
     })?;
@@ -60,8 +65,8 @@ pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(format!("{}\n{line}", split.text()), fix))
 }
 
-fn mounts_gossip_secret(view: &ClusterView) -> bool {
-    let volumes = json!(view.objects.pod_spec.volumes).to_string();
+pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
+    let volumes = json!(pod.volumes).to_string();
     volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
 }
 
@@ -77,10 +82,17 @@ pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
             continue;
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-        if mounts_gossip_secret(view) && namespace != view.kubectl.namespace {
+        if mounts_gossip_secret(&view.objects.pod_spec) && namespace != view.kubectl.namespace {
             copies.insert(copy_gossip_secret(view, &namespace));
         }
         objects.push(format!("pod/{name}"));
+        if has_no_secret(view, pod) {
+            restarts.push(format!(
+                "# {name} mounts no Secret. Give its agent the gossip key, and with TLS and ACLs \
+                 the authority and a token, as in deploy/examples/sidecar-secure"
+            ));
+            continue;
+        }
         restarts.push(format!(
             "{} -n {namespace} delete pod {name}",
             view.plain_kubectl()
@@ -106,17 +118,32 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
         .filter_map(|line| sender(&line.text))
         .collect();
     senders.retain(|from| {
-        let line = view.refused(client_at(view, *from), |line| {
+        let pod = client_at(view, *from);
+        let line = view.refused(pod, |line| {
             is_about_gossip_key(line) && sender(line) == Some(*from)
         });
-        !is_server(view, *from) && line.is_some()
+        // No wait gives such a client a key.
+        let is_hopeless = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
+        !is_server(view, *from) && (line.is_some() || is_hopeless)
     });
     senders
 }
 
+/// Whether the servers have their gossip key from a Secret, and this client's Pod uses none at all.
+fn has_no_secret(view: &ClusterView, client: &Pod) -> bool {
+    let spec = json!(client.spec).to_string();
+    mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
+}
+
 fn client_at(view: &ClusterView, address: IpAddr) -> Option<&Pod> {
     view.objects.all_pods.seen().iter().find(|pod| {
-        let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        // A sidecar can be an init container.
+        let mut containers = (pod.spec.iter()).flat_map(|spec| {
+            spec.init_containers
+                .iter()
+                .flatten()
+                .chain(&spec.containers)
+        });
         // With `hostNetwork`, several Pods have the node's address.
         addresses(pod).contains(&address) && containers.any(runs_consul)
     })

@@ -6,6 +6,7 @@ use super::diagnosis::{forbidden_data, shared_nodes};
 use super::fixes::commented_out;
 use super::logged::{LASTING, not_ready_since};
 use super::zones;
+use crate::cluster::slow::{STARTING, missing_object};
 use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
 use convene_consul::log::without_secrets;
 use convene_kubernetes::pod;
@@ -15,10 +16,8 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-/// The reasons for which a container waits during a normal start.
-const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 /// Parts of the messages of Kubernetes and of crashed containers, each with the fix.
-const KNOWN_ERRORS: [(&str, &str); 5] = [
+const KNOWN_ERRORS: [(&str, &str); 7] = [
     (
         "ImagePull",
         "set an image that the node can pull, such as the previous one",
@@ -32,6 +31,16 @@ const KNOWN_ERRORS: [(&str, &str); 5] = [
         "violates PodSecurity \"restricted",
         "copy the securityContext of the Pods and of their containers from \
          deploy/server/statefulset.yaml",
+    ),
+    (
+        " usage per ",
+        "give each container the requests and limits that the LimitRange of the namespace demands. \
+         In the chart of convene, set the values requests and limits",
+    ),
+    (
+        "bind: permission denied",
+        "choose a port above 1023, since only root may open a lower one. Or allow that in the \
+         securityContext of the Pods, by the sysctl net.ipv4.ip_unprivileged_port_start=0",
     ),
     (
         "permission denied",
@@ -74,12 +83,25 @@ pub fn not_running(view: &ClusterView) -> Option<Finding> {
             "volume node affinity conflict",
             "PersistentVolume's node affinity",
         ];
+        if why.contains(NO_VOLUME)
+            && let Some(missing) = missing_class(view)
+        {
+            return Some(missing);
+        }
+        let lacks = server.last_event().and_then(missing_object);
+        if lacks.is_some_and(|name| view.is_created_by_secure(name)) {
+            return Some(waits_for_secure(view, &why));
+        }
+        if view.is_slow(server) {
+            return Some((server.progress(), view.wait_for(&[server])));
+        }
         let fix = if why.contains("anti-affinity") {
             find_node(view)
         } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
             (*fix).to_owned()
         } else if why.contains(NO_VOLUME) {
-            return Some(why_no_volume(view));
+            let why = "no volume was created for the PersistentVolumeClaim".to_owned();
+            return Some((why, view.kubectl("describe pvc")));
         } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
             let empty = view.empty(&server.name);
             commented_out(&format!(
@@ -151,14 +173,25 @@ fn find_node(view: &ClusterView) -> String {
     steps.join("\n")
 }
 
-fn why_no_volume(view: &ClusterView) -> (String, String) {
-    let unknown = (
-        "no volume was created for the PersistentVolumeClaim".to_owned(),
-        view.kubectl("describe pvc"),
-    );
-    let Some(classes) = view.objects.storage_classes.get() else {
-        return unknown;
+/// Returns the details and the fix for a Pod that lacks an object of `consul-secure`.
+fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
+    let secure = view.objects.secure.as_ref();
+    let unscheduled = secure.and_then(|pod| pod::unmet(pod, "PodScheduled")?.message.as_ref());
+    let details = match unscheduled {
+        Some(message) => format!("{why}. The Pod of consul-secure finds no node: {message}"),
+        None => why.to_owned(),
     };
+    let fix = format!(
+        "# wait: consul-secure creates this object as soon as it runs. The kubelet then needs up to \
+         two minutes to notice that\n{}",
+        view.kubectl("describe pod -l app.kubernetes.io/component=secure")
+    );
+    (details, fix)
+}
+
+/// Returns the details and the fix if the claims are known to have no StorageClass.
+fn missing_class(view: &ClusterView) -> Option<(String, String)> {
+    let classes = view.objects.storage_classes.get()?;
     let has_default = classes.iter().any(|class| {
         class
             .annotations()
@@ -176,25 +209,22 @@ fn why_no_volume(view: &ClusterView) -> (String, String) {
         // With an empty name, a person creates the volume.
         Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
         None => !has_default,
-    });
-    let Some(missing) = missing else {
-        return unknown;
-    };
+    })?;
     let names: Vec<_> = classes.iter().map(ResourceExt::name_any).collect();
     let existing = format!("Existing StorageClasses: {}", names.join(", "));
     if let Some(name) = missing {
-        return (
+        return Some((
             format!("StorageClass {name} does not exist. {existing}"),
             "create this StorageClass, since a PersistentVolumeClaim cannot change to another one"
                 .to_owned(),
-        );
+        ));
     }
     let name = names.first().map_or("NAME", String::as_str);
     let fix = format!(
         "{} annotate storageclass {name} {DEFAULT_CLASS}=true --overwrite",
         view.plain_kubectl()
     );
-    (format!("no StorageClass is the default. {existing}"), fix)
+    Some((format!("no StorageClass is the default. {existing}"), fix))
 }
 
 fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
@@ -245,8 +275,12 @@ fn why_waiting(
     if STARTING.contains(&reason) {
         // These reasons are normal during a start. But a container can also have one of them
         // because a Secret or a ConfigMap is missing.
-        let said = server.events.seen().last()?.message.as_deref()?;
-        return (said.contains("\" not found") && !is_new).then(|| said.to_owned());
+        let event = server.last_event()?;
+        let said = event.message.as_deref()?;
+        // Other missing things, such as a disk that is not attached yet, can still appear.
+        let is_missing = missing_object(event).is_some()
+            || said.contains("\" not found") && !view.is_slow(server);
+        return (is_missing && !is_new).then(|| said.to_owned());
     }
     // How the last container ended does not say why the next one cannot be created.
     let last = ended
@@ -332,10 +366,18 @@ pub fn not_ready(view: &ClusterView) -> Option<Finding> {
             })
             .or(event)
             .unwrap_or_default();
+        let (why, fix) = if view.is_slow(server) && server.init.is_none() {
+            (
+                format!("It {}", server.progress()),
+                view.wait_for(&[server]),
+            )
+        } else {
+            (why, view.logs(&server.name))
+        };
         (waited > LASTING).then(|| {
             (
                 format!("not ready for {} min. {why}", waited.as_mins()),
-                view.logs(&server.name),
+                fix,
             )
         })
     })
@@ -366,20 +408,8 @@ pub fn unprotected(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// Whether convene waits for this reason before it starts the agent. Its last Event says so.
-fn waits_because(server: &Server, reason: Reason) -> bool {
-    let last = server.events.seen().iter().rfind(|event| {
-        event
-            .source
-            .iter()
-            .any(|source| source.component.as_deref() == Some("convene"))
-    });
-    server.agent.get().is_none()
-        && last.is_some_and(|event| event.reason == Some(reason.to_string()))
-}
-
 pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
-    let empty = view.names(|server| waits_because(server, Reason::ClusterMarkerExists));
+    let empty = view.names(|server| server.waits_because(Reason::ClusterMarkerExists));
     if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
     }

@@ -45,6 +45,7 @@ pub enum Problem {
     SameNode,
     SameNodeId,
     SameZone,
+    SecretUnusable,
     ServerAddress,
     ServerPortClosed,
     ServerService,

@@ -1,6 +1,7 @@
 //! Checks of the Services by which the servers find and reach each other.
 
 use super::check::Finding;
+use super::exposure::target;
 use super::manifests::{has_quorum, needs_leader, selects};
 use super::setup::{self, Setup};
 use crate::cluster::objects::words;
@@ -180,6 +181,38 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
                        only if the other servers can reach it";
         (!shows_not_ready(service))
             .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
+    })
+}
+
+/// Finds a Service that has not followed a port of the servers.
+pub fn moved_port(view: &ClusterView) -> Option<Finding> {
+    let (server, _) = view.agents().next()?;
+    let moved = &server.settings.moved_ports;
+    // A proxy beside the agent may listen at the usual port.
+    if view.objects.pod_spec.containers.len() > 1 {
+        return None;
+    }
+    view.objects.services.seen().iter().find_map(|service| {
+        let name = service.name_any();
+        // Through a headless Service, a caller chooses the port itself.
+        if is_headless(service) || !selects_servers(view, &name) && name != server.name {
+            return None;
+        }
+        let ports = service.spec.as_ref()?.ports.iter().flatten();
+        let targets: Vec<_> = ports
+            .filter_map(|port| Some((target(view, port)?, &port.protocol)))
+            .collect();
+        let (usual, port) = targets.iter().find_map(|(usual, protocol)| {
+            let port = moved.get(usual)?;
+            let is_used = moved.values().any(|other| other == usual);
+            (!is_used && !targets.contains(&(*port, protocol))).then_some((usual, port))
+        })?;
+        let fix = format!(
+            "# lead this Service to port {port}, also in your manifest\n{}",
+            view.kubectl(&format!("edit service {name}"))
+        );
+        let details = format!("port {usual} has moved to {port}");
+        Some(Finding::new(format!("service/{name}"), details, fix))
     })
 }
 

@@ -3,7 +3,7 @@
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::{
     Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign, logs,
-    manifests, pods, services, setup, zones,
+    manifests, pods, secrets, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -58,12 +58,19 @@ checks! {
         "The servers answer, but none of them has ever been part of a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they do not join each other.";
+    GossipKeyDiffers Error Cause [Files] secrets::key_shuts_out,
+        "The servers keep an old gossip key on their volumes. A server with a new volume has the \
+         key of the settings, so it cannot join.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
         "The servers have different gossip keys, or only some have one, so they do not join each other.";
     SameNodeId Error Cause [Logs] logs::same_node_id,
         "Two servers have the same node ID, so they do not join.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "Consul does not know the ACL token that its servers use.";
+    SecretUnusable Error Related [] secrets::secure_complains,
+        "`consul-secure` cannot use a Secret or a certificate.";
+    SecretUnusable Error Later [Files] secrets::gossip_not_encrypted,
+        "Gossip is not encrypted, since the servers find no key in their Secret.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
         "All volumes are empty, although a cluster had already formed. So the servers wait, and \
          do not form a new cluster.";
@@ -126,6 +133,8 @@ checks! {
         "The servers lose their data when their Pods are deleted.";
     ClaimsDeleted Warning Later [] manifests::claims_deleted,
         "Kubernetes deletes the volumes when the StatefulSet is scaled down or deleted.";
+    ClaimsDeleted Warning Later [Claims] backups::backups_prunable,
+        "`kubectl apply --prune` deletes the backups as soon as the manifests lack their claim.";
     ClaimTerminating Warning Related [Claims] pods::claim_terminating,
         "Somebody has deleted the PersistentVolumeClaim of a running server, which loses its data \
          when its Pod stops.";
@@ -139,10 +148,15 @@ checks! {
     ServiceNotAdvertised Warning Later [Services] services::service_not_advertised,
         "A server has a Service of its own, but advertises its Pod's address. So it leaves the \
          cluster at each restart.";
+    ServerService Warning Related [Services] services::moved_port,
+        "A Service leads to the usual port of Consul, but the servers listen at another one.";
     AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server only restarts.";
     GossipKeyDiffers Warning Later [Logs] logs::clients_gossip_key,
         "Clients have another gossip key than the servers, so they cannot join.";
+    GossipKeyDiffers Warning Later [Files] secrets::key_not_used,
+        "The servers keep an old gossip key on their volumes, and ignore that of their settings. \
+         So a client, or a server with a new volume, cannot join.";
     ClientsCrash Warning Later [AllPods] clients::clients_crash,
         "Clients of these servers crash again and again, so their applications cannot reach Consul.";
     WritesFail Warning Later [Token] agents::writes_fail,

@@ -22,8 +22,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 
+mod brought;
 mod by_hand;
 mod exposure;
+mod slow;
 
 const NOW: &str = "2026-01-01T12:00:00Z";
 const LONG_AGO: &str = "2026-01-01T11:50:00Z";
@@ -537,6 +539,11 @@ const CASES: &[(&str, Change, Change)] = &[
                 "agent.http: Request error: method=GET url=/v1/kv/a error=\"ACL not found\"",
             )
         },
+    ),
+    (
+        "SecretUnusable",
+        |view| brought::secure_warns(view, JUST_NOW),
+        |view| brought::secure_warns(view, LONG_AGO),
     ),
     (
         "SameNodeId",
@@ -1231,7 +1238,7 @@ fn client_with_other_key(view: &mut ClusterView) {
     let container = json!({"name": "consul", "args": ["consul", "agent"]});
     let pod = json!({
         "metadata": {"name": "consul-client-1", "namespace": "clients"},
-        "spec": {"containers": [container]},
+        "spec": {"containers": [container], "volumes": [{"name": "key", "secret": {}}]},
         "status": {"podIPs": [{"ip": "10.244.9.9"}]},
     });
     known(&mut view.objects.all_pods).push(typed(pod));
@@ -2195,7 +2202,14 @@ fn an_init_container_that_waits_is_told_by_its_last_line() {
         server.log.seen().to_vec(),
     );
     assert_eq!(name, "convene");
-    (server.init, server.probe) = (Some(crate::cluster::InitContainer { name, log }), None);
+    (server.init, server.probe) = (
+        Some(crate::cluster::InitContainer {
+            name,
+            log,
+            is_convenes: true,
+        }),
+        None,
+    );
     assert_eq!(reasons(&view), ["PodNotReady"]);
     assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
 }

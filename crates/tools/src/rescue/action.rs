@@ -1,5 +1,7 @@
 //! What a rescue can do, what that can lose, and what can stand in its way.
 
+use crate::cluster::Server;
+use crate::cluster::slow::PATIENCE;
 use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
@@ -313,6 +315,22 @@ impl Obstacle {
 
     pub(super) fn time(what: impl Into<String>) -> Self {
         Self::person(what, "").after(180, Needs::Time)
+    }
+
+    /// Kubernetes is still working on the Pods of these servers. `None` if there are none.
+    pub(super) fn slow(servers: &[&Server]) -> Option<Self> {
+        servers.first()?;
+        let mut what = "Kubernetes is still working on these Pods:".to_owned();
+        for server in servers {
+            what += &format!("\n  {} {}", server.name, server.progress());
+        }
+        Some(Self {
+            advice: format!(
+                "A new node, a disk or an image can take {} minutes. Try again later.",
+                PATIENCE.as_mins()
+            ),
+            ..Self::time(what)
+        })
     }
 
     pub(super) fn after(self, seconds: i64, needs: Needs) -> Self {

@@ -4,6 +4,7 @@ use super::action::Action;
 use super::history::{History, Request};
 use super::manager::Manager;
 use super::rules::with_expect;
+use crate::cluster::slow::PATIENCE;
 use crate::cluster::{ClusterView, Server};
 use crate::collect::convene_program;
 use crate::kubectl::quoted;
@@ -476,13 +477,8 @@ impl Commands<'_> {
         let create = view
             .kubectl
             .arguments(&["create", "-f", &file.to_string_lossy()]);
-        let wait = [
-            "wait",
-            "pod",
-            &helper,
-            "--for=condition=Ready",
-            "--timeout=90s",
-        ];
+        let timeout = format!("--timeout={}m", PATIENCE.as_mins());
+        let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
         let inside = |command| {
             view.kubectl
                 .shell(&helper, HELPER, &self.in_data(server, &[command]))
@@ -520,7 +516,13 @@ impl Commands<'_> {
     ) -> Option<Value> {
         let container = &self.view.objects.container;
         let (mount, volume) = self.view.objects.data_volume(spec)?;
-        let limits = json!({"cpu": "100m", "memory": "64Mi"});
+        // A LimitRange allows the server's own resources. But a small Pod also fits onto a full node.
+        let resources = match self.view.objects.has_limit_range {
+            Some(false) => {
+                json!({"requests": {"cpu": "1m"}, "limits": {"cpu": "100m", "memory": "64Mi"}})
+            }
+            Some(true) | None => json!(container.resources),
+        };
         // A sidecar would keep this Pod from ending.
         let no_sidecars: BTreeMap<_, _> = SIDECARS
             .iter()
@@ -533,14 +535,16 @@ impl Commands<'_> {
                 "nodeName": spec.node_name, "nodeSelector": spec.node_selector,
                 "tolerations": spec.tolerations, "volumes": [volume],
                 "securityContext": spec.security_context,
+                // The ServiceAccount can have more Secrets for the registry.
                 "imagePullSecrets": spec.image_pull_secrets,
+                "serviceAccountName": spec.service_account_name,
                 "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
                 "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
                 "containers": [{
                     "name": HELPER, "image": container.image, "imagePullPolicy": "IfNotPresent",
                     "command": ["sh", "-c", script],
                     "volumeMounts": [mount], "securityContext": container.security_context,
-                    "resources": {"requests": {"cpu": "1m"}, "limits": limits},
+                    "resources": resources,
                 }],
             },
         }))

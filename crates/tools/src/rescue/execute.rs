@@ -15,9 +15,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
-/// How long a command may take that moves a server's data, and any other command.
+/// How long a command may take that moves a server's data, and any other command. That is longer
+/// than the wait for a slow Pod.
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(660);
 /// How often to save data that arrives incomplete.
 const TRIES: usize = 5;
 /// The exit code of a command whose container has ended, as it does after the command has ended the

@@ -4,7 +4,7 @@ use super::action::{Consent, Loss, Needs, Obstacle, Step};
 use super::history::{History, Request};
 use super::rules::{missing, plan};
 use crate::cluster::ClusterView;
-use crate::problems::{causes, known_cause, last_errors};
+use crate::problems::{Problem, causes, known_cause, last_errors};
 use k8s_openapi::jiff::SignedDuration;
 
 /// After so long without an action, a rescue gives up, even if its obstacles keep changing.
@@ -109,10 +109,17 @@ fn first(
 pub(super) fn not_whole(view: &ClusterView, history: &History) -> Option<Obstacle> {
     let missing = missing(view, history);
     missing.first()?;
+    let causes = causes(view);
+    // A slow Pod can be reported as one that does not run.
+    if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
+        && let Some(obstacle) = Obstacle::slow(&view.slow())
+    {
+        return Some(obstacle);
+    }
     let mut advice = last_errors(view);
     advice.extend(view.best().and_then(|(_, agent)| agent.withheld.clone()));
     let obstacle = Obstacle::person(missing.join("; "), advice.join("\n"));
-    Some(if !causes(view).is_empty() {
+    Some(if !causes.is_empty() {
         let crashed = view
             .servers
             .iter()

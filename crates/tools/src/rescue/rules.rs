@@ -20,7 +20,7 @@ use crate::cluster::{ClusterView, names};
 use situation::{Advice, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Advice; 20] = [
+const RULES: [fn(&Situation) -> Advice; 21] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
@@ -32,6 +32,7 @@ const RULES: [fn(&Situation) -> Advice; 20] = [
     join::left_over_key,
     join::join,
     rollout::undo,
+    start::repair_by_hand,
     force::fence_named,
     force::force,
     force::new_cluster,

@@ -9,7 +9,7 @@ use super::{
     next, plan, text,
 };
 use crate::cluster::{
-    Agent, CatalogNode, Claim, ClusterView, Disk, InitContainer, Known, PodState, RaftRole,
+    Agent, CatalogNode, Claim, ClusterView, Disk, InitContainer, KeyId, Known, PodState, RaftRole,
     RaftServer, RescueNote, Server, Storage, Stored, Writes,
 };
 use crate::collect::pod::note_restart;
@@ -19,6 +19,8 @@ use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
+
+mod slow;
 
 /// Returns the time so many seconds before the view.
 fn ago(seconds: i64) -> Timestamp {
@@ -515,6 +517,8 @@ fn a_new_claim_that_no_pod_has_used_is_lost_unless_it_was_restored() {
     );
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
     claim(&mut view.servers[2]).has_source = true;
+    assert_eq!(outcome(&view), Err(Needs::Time));
+    view.now = ago(-600);
     assert_eq!(outcome(&view), Err(Needs::Person));
 }
 
@@ -1511,7 +1515,7 @@ fn convene_agrees_to_a_recovery_before_good_data_moves_aside() {
 #[test]
 fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
     let mut view = changed(healthy(3), |view| isolate(view, &[2]));
-    disk(&mut view, 2).has_keyring = true;
+    disk(&mut view, 2).keyring = vec![KeyId::of("a")];
     (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
     logs(
         &mut view,
@@ -1524,8 +1528,12 @@ fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
     let aside = Action::SetKeyAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
     for change in [
-        (|view| view.servers[2].settings.has_gossip_key = true) as fn(&mut ClusterView),
-        |view| (0..3).for_each(|number| disk(view, number).has_keyring = number < 2),
+        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut ClusterView),
+        |view| {
+            (0..3).for_each(|number| {
+                disk(view, number).keyring = Vec::from_iter((number < 2).then(|| KeyId::of("a")))
+            })
+        },
     ] {
         let (view, request) = (changed(view.clone(), change), Request::default());
         let mut history = begin(&view, &request);

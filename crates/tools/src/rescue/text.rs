@@ -174,12 +174,14 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// Names the servers that no node takes. Consul works without them.
+/// Names the servers that no node takes, although Kubernetes has had its time. Consul works
+/// without them.
 pub fn without_node(view: &ClusterView) -> Option<String> {
     let waiting = names(
         view.servers
             .iter()
-            .filter(|server| matches!(server.state, PodState::Unscheduled(_))),
+            .filter(|server| matches!(server.state, PodState::Unscheduled(_)))
+            .filter(|server| !view.is_slow(server)),
     );
     (!waiting.is_empty()).then_some(waiting)
 }

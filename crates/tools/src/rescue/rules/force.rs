@@ -6,7 +6,7 @@
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
 use super::rollout::with_expect;
-use super::situation::{Advice, ELECTION, Situation, owned};
+use super::situation::{Advice, ELECTION, START_TIME, Situation, owned};
 use super::start::{can_reach_disk, scale_by_hand};
 use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
@@ -345,7 +345,11 @@ fn may_have_data(situation: &Situation, server: &Server) -> bool {
 /// Returns the step that keeps a server's data from starting. `None` if there is no way.
 fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
     let name = server.name.clone();
-    if matches!(server.state, PodState::Changing(_)) {
+    // A Pod that starts at once keeps its volume. But a person need not wait for a slow one.
+    let is_given_up = situation.is_named(server)
+        && situation.view.is_slow(server)
+        && (server.created).is_some_and(|time| !situation.view.is_within(START_TIME, time));
+    if matches!(server.state, PodState::Changing(_)) && !is_given_up {
         return Err(Obstacle::time(format!("{name} {}", server.state.text())));
     }
     require_joins_empty(situation, server)?;
@@ -357,7 +361,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
         );
         return Ok(Some(aside.because(reason)));
     }
-    let step = if can_reach_disk(server) && !situation.history.is_spent(&aside) {
+    let step = if can_reach_disk(situation.view, server) && !situation.history.is_spent(&aside) {
         aside.because(format!(
             "you gave up the data of {name}: move it aside, so that it cannot return"
         ))

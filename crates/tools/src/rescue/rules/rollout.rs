@@ -25,8 +25,10 @@ pub fn undo(situation: &Situation) -> Advice {
     {
         return Ok(Vec::new());
     }
-    let fails =
-        |server: &&Server| matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_));
+    let fails = |server: &&Server| {
+        matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_))
+            && !view.is_slow(server)
+    };
     // With `OnDelete`, Kubernetes may never note that a rollout has ended.
     let is_under_way = rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
     let good = match old.iter().find(|server| view.votes(server)) {
@@ -44,6 +46,11 @@ pub fn undo(situation: &Situation) -> Advice {
         "out since the StatefulSet was changed: {}",
         names(new.iter().copied())
     );
+    let mut slow = new.clone();
+    slow.retain(|server| view.is_slow(server));
+    if let Some(obstacle) = Obstacle::slow(&slow) {
+        return Err(obstacle);
+    }
     let had_time = new.iter().all(|server| {
         let is_old = server
             .started

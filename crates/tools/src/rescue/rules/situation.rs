@@ -11,7 +11,7 @@ use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
 /// How long a container may run until its agent answers.
-const START_TIME: SignedDuration = SignedDuration::from_secs(30);
+pub const START_TIME: SignedDuration = SignedDuration::from_secs(30);
 /// How long servers that can elect a leader may need for that.
 pub const ELECTION: SignedDuration = SignedDuration::from_secs(30);
 
@@ -142,6 +142,11 @@ impl<'a> Situation<'a> {
             .into_iter()
             .filter(|server| self.data(server) == Data::Unknown)
             .collect();
+        let mut slow = unknown.clone();
+        slow.retain(|server| self.view.is_slow(server));
+        if let Some(obstacle) = Obstacle::slow(&slow) {
+            return Err(obstacle);
+        }
         let starting = names(
             unknown
                 .iter()

@@ -8,6 +8,7 @@ use crate::problems::sealed;
 use crate::rescue::action::{Action, Obstacle, Step};
 use crate::rescue::history::FailureKind;
 use convene_consul::log::Logged;
+use kube::ResourceExt;
 
 /// How many servers a new cluster has.
 const DEFAULT_REPLICAS: u32 = 3;
@@ -97,7 +98,7 @@ pub fn repair(situation: &Situation) -> Advice {
             || view.voter_names().contains(&server.name)
             || situation.history.has_voted(server);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
-        if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(server)) {
+        if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(view, server)) {
             let reason = format!(
                 "{} does not start because of {file}, which has no data: remove it",
                 server.name
@@ -113,10 +114,43 @@ pub fn repair(situation: &Situation) -> Advice {
 }
 
 /// Whether a command can change the server's files: in its container, or in a Pod beside it.
-pub fn can_reach_disk(server: &Server) -> bool {
+pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
     let has_mounted =
         server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
-    server.disk.get().is_some() || has_mounted && server.keeps_data()
+    server.disk.get().is_some()
+        || has_mounted && server.keeps_data() && !is_for_one_pod(view, server)
+}
+
+/// Whether no second Pod can mount the server's claim.
+fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
+    (view.objects.claims.seen().iter())
+        .filter(|claim| {
+            server
+                .claim()
+                .is_some_and(|own| own.name == claim.name_any())
+        })
+        .filter_map(|claim| claim.spec.as_ref()?.access_modes.as_ref())
+        .any(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
+}
+
+/// Names a file that [`repair`] cannot remove. Such a server has not lost its data.
+pub fn repair_by_hand(situation: &Situation) -> Advice {
+    let view = situation.view;
+    for server in &view.servers {
+        if server.is_down()
+            && server.disk.get().is_none()
+            && !situation.is_named(server)
+            && is_for_one_pod(view, server)
+            && let Some((_, file)) = FILES.iter().find(|(logged, _)| server.has_logged(*logged))
+        {
+            return Err(Obstacle::person(
+                format!("{} does not start because of {file}", server.name),
+                "Its claim is ReadWriteOncePod, so no Pod can mount the disk beside it. Stop this \
+                 server, and remove the file by another Pod: docs/operate.md#stop-one-server",
+            ));
+        }
+    }
+    Ok(Vec::new())
 }
 
 /// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
@@ -146,7 +180,8 @@ pub fn create_pods(situation: &Situation) -> Advice {
         .collect())
 }
 
-/// A Pod that only anti-affinity keeps from a node can start beside another server.
+/// A Pod that only anti-affinity keeps from a node can start beside another server, unless an
+/// autoscaler brings it a node of its own.
 pub fn place(situation: &Situation) -> Advice {
     let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
@@ -156,6 +191,9 @@ pub fn place(situation: &Situation) -> Advice {
         let PodState::Unscheduled(why) = &server.state else {
             continue;
         };
+        if view.is_slow(server) && server.expects_node() {
+            continue;
+        }
         let is_kept_apart = why.contains("anti-affinity") || why.contains("topology spread");
         let mut running = view
             .servers

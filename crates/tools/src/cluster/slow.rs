@@ -1,0 +1,132 @@
+//! When a Pod is only slow. A new node takes minutes, and a disk six minutes or more to attach. Such
+//! a wait says nothing about the server's data or its settings, and usually ends by itself.
+
+use super::server::{PodState, Server};
+use super::view::ClusterView;
+use convene_kubernetes::pod::is_over;
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use k8s_openapi::jiff::SignedDuration;
+
+/// How long after its creation a Pod counts as slow, and not as stuck.
+pub const PATIENCE: SignedDuration = SignedDuration::from_mins(10);
+/// The reasons for which a container waits during a normal start.
+pub const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+/// The reasons of the Events by which the cluster autoscaler and Karpenter announce a node.
+const NEW_NODE: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
+/// The reasons of the Events that only repeat the Pod's status.
+const IN_STATUS: [&str; 2] = ["Scheduled", "FailedScheduling"];
+/// The objects that the servers mount, and that `consul-secure` creates.
+const OF_SECURE: [&str; 4] = [
+    "consul-ca",
+    "consul-gossip",
+    "consul-server-acl",
+    "consul-server-tls",
+];
+
+impl ClusterView {
+    /// Whether Kubernetes is still working on a server's Pod: the Pod is new, and nothing in it has
+    /// failed or needs a person.
+    pub fn is_slow(&self, server: &Server) -> bool {
+        let is_new = server
+            .created
+            .is_some_and(|created| self.is_within(PATIENCE, created));
+        if !is_new || server.pod.as_ref().is_some_and(has_failed) {
+            return false;
+        }
+        if server.waits_because(Reason::LoadBalancerPending) {
+            return true;
+        }
+        match server.state {
+            PodState::Missing | PodState::Running | PodState::OutOfReach => false,
+            PodState::Unscheduled(_) => true,
+            PodState::Changing(_) | PodState::Down(_) => {
+                // convene holds back a server whose disk is empty.
+                let is_held = server.init.as_ref().is_some_and(|init| init.is_convenes);
+                let lacks = server.last_event().and_then(missing_object);
+                server.starts == 0
+                    && !is_held
+                    && lacks.is_none_or(|name| self.is_created_by_secure(name))
+            }
+        }
+    }
+
+    pub fn slow(&self) -> Vec<&Server> {
+        self.servers
+            .iter()
+            .filter(|server| self.is_slow(server))
+            .collect()
+    }
+
+    pub fn is_created_by_secure(&self, name: &str) -> bool {
+        self.objects.has_secure && OF_SECURE.contains(&name)
+    }
+}
+
+impl Server {
+    /// Returns the latest Event of the Pod that says more than its status.
+    pub fn last_event(&self) -> Option<&Event> {
+        (self.notices.iter().chain(self.events.seen()))
+            .filter(|event| !has_reason(event, &IN_STATUS))
+            .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
+    }
+
+    /// Returns the Pod's state, and the words of Kubernetes about it.
+    pub fn progress(&self) -> String {
+        let state = self.state.text();
+        let event = self.last_event();
+        match event.and_then(|event| event.reason.as_ref().zip(event.message.as_ref())) {
+            Some((reason, message)) => format!("{state} ({reason}: {})", message.trim()),
+            None => state.to_owned(),
+        }
+    }
+
+    /// Whether an autoscaler has announced a node for the Pod.
+    pub fn expects_node(&self) -> bool {
+        self.notices
+            .iter()
+            .any(|event| has_reason(event, &NEW_NODE))
+    }
+
+    /// Whether convene waits for this reason before it starts the agent. Its last Event says so.
+    pub fn waits_because(&self, reason: Reason) -> bool {
+        let last = self.events.seen().iter().rfind(|event| {
+            event
+                .source
+                .iter()
+                .any(|source| source.component.as_deref() == Some("convene"))
+        });
+        self.agent.get().is_none()
+            && last.is_some_and(|event| event.reason == Some(reason.to_string()))
+    }
+}
+
+/// Returns the name of the Secret or ConfigMap that a Pod cannot mount, according to an Event.
+pub fn missing_object(event: &Event) -> Option<&str> {
+    let message = event.message.as_deref()?;
+    ["secret \"", "configmap \""].into_iter().find_map(|kind| {
+        let (name, rest) = message.split_once(kind)?.1.split_once('"')?;
+        rest.starts_with(" not found").then_some(name)
+    })
+}
+
+fn has_reason(event: &Event, reasons: &[&str]) -> bool {
+    (event.reason.as_deref()).is_some_and(|reason| reasons.contains(&reason))
+}
+
+/// Whether the Pod ends, or one of its containers has crashed or cannot be created.
+fn has_failed(pod: &Pod) -> bool {
+    let mut containers = pod.status.iter().flat_map(|status| {
+        let init = status.init_container_statuses.iter();
+        init.chain(&status.container_statuses).flatten()
+    });
+    pod.metadata.deletion_timestamp.is_some() || is_over(pod) || containers.any(is_broken)
+}
+
+fn is_broken(container: &ContainerStatus) -> bool {
+    let state = container.state.clone().unwrap_or_default();
+    let reason = state.waiting.and_then(|waiting| waiting.reason);
+    container.restart_count > 0
+        || state.terminated.is_some_and(|ended| ended.exit_code != 0)
+        || reason.is_some_and(|reason| !STARTING.contains(&reason.as_str()))
+}

@@ -1,0 +1,94 @@
+//! Checks whether the servers really use the Secrets that they have.
+
+use super::check::Finding;
+use super::logs::{GOSSIP_SECRET, mounts_gossip_secret};
+use crate::cluster::{ClusterView, Server, names};
+use convene_kubernetes::pod::is_ready;
+use convene_report::Reason;
+use k8s_openapi::jiff::SignedDuration;
+
+/// `consul-secure` repeats a warning in each round, which takes two minutes at most.
+const REPEATED: SignedDuration = SignedDuration::from_secs(150);
+
+/// Quotes what `consul-secure` says about an object. It ends with the same reason if the servers
+/// cannot start.
+pub fn secure_complains(view: &ClusterView) -> Option<Finding> {
+    let (pod, reason) = (
+        view.objects.secure.as_ref()?,
+        Reason::SecretUnusable.to_string(),
+    );
+    let mut log = view.objects.secure_log.iter();
+    let line = log.rfind(|line| line.text.contains(&reason))?;
+    let fix = format!(
+        "# correct the object as the message says. consul-secure then reads it again\n{}",
+        view.secure_log()
+    );
+    (!is_ready(pod) || view.is_within(REPEATED, line.time))
+        .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
+}
+
+/// Finds servers that mount the Secret for gossip, and have no key. Consul ignores each file whose
+/// name ends neither with `.json` nor with `.hcl`.
+pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
+    view.agents().next()?;
+    let has_no_key = view
+        .agents()
+        .all(|(server, _)| server.has_gossip_key() == Some(false));
+    // While encryption is turned on, the Pods that run do not have the Secret yet.
+    let is_mounted = view
+        .agents()
+        .all(|(server, _)| (server.pod.iter().flat_map(|pod| &pod.spec)).any(mounts_gossip_secret));
+    (has_no_key && is_mounted).then(|| {
+        Finding::new(
+            format!("secret/{GOSSIP_SECRET}"),
+            "",
+            "write the key into this Secret as the file gossip.json. Running servers need three \
+             steps for that: docs/security.md#your-own-secrets",
+        )
+    })
+}
+
+/// Finds a key in the settings that the servers ignore, since their volumes have another one.
+pub fn key_not_used(view: &ClusterView) -> Option<Finding> {
+    stale_keys(view).filter(|_| !is_shut_out(view))
+}
+
+/// Finds the same after a server with a new volume has taken the key of the settings.
+pub fn key_shuts_out(view: &ClusterView) -> Option<Finding> {
+    stale_keys(view).filter(|_| is_shut_out(view))
+}
+
+/// Whether a server without a leader encrypts with a key that another server lacks.
+fn is_shut_out(view: &ClusterView) -> bool {
+    let disks = || view.servers.iter().filter_map(|server| server.disk.get());
+    (view.servers.iter())
+        .filter(|server| !server.sees_leader())
+        .filter_map(|server| server.disk.get()?.keyring.first())
+        .any(|key| disks().any(|disk| !disk.keyring.is_empty() && !disk.keyring.contains(key)))
+}
+
+fn has_stale_key(server: &Server) -> bool {
+    let used = server.disk.get().and_then(|disk| disk.keyring.first());
+    used.zip(server.settings.gossip_key)
+        .is_some_and(|(used, set)| *used != set)
+}
+
+fn stale_keys(view: &ClusterView) -> Option<Finding> {
+    let stale = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
+    stale.first()?;
+    let fix = if view.objects.has_secure {
+        let read = format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
+        let install = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
+        format!(
+            "# this makes all agents use the key of the Secret, without a restart\n\
+             {} | base64 -d | {}",
+            view.kubectl(&read),
+            view.kubectl(install)
+        )
+    } else {
+        "make all agents use the key of the setting encrypt, by consul keyring -install and \
+         consul keyring -use. Or write the key of serf/local.keyring into that setting"
+            .to_owned()
+    };
+    Some(view.finding(format!("old key on {}", names(stale)), fix))
+}
