@@ -27,11 +27,11 @@ test: ## run all tests that need no Kubernetes, and list those that this machine
 	@grep '^test result: ' $(TARGET)/test.log
 
 E2E = cargo test --locked --test e2e --
-# These tests measure how long writes pause, so only three of them run at a time.
-MEASURED = existing:: external:: formation:: restarts::
+# These tests measure how long writes pause, so only three of them run at a time, beside `away`, which begins first and mostly sleeps.
+MEASURED = away:: existing:: external:: formation:: restarts::
 
 e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of CLUSTER
-	$(ON_CLUSTER) $(E2E) --test-threads=3 $(MEASURED) && \
+	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED) && \
 	$(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED))
 
 # The benches mostly wait, so they are built with the dev profile, which compiles faster.

@@ -12,6 +12,7 @@
     clippy::indexing_slicing
 )]
 
+mod away;
 mod backups;
 mod chart;
 mod clients;

@@ -1,0 +1,65 @@
+//! Tests planned stops in a cluster whose Pods are as slow as in a cloud.
+
+use crate::support::{SERVERS, Servers};
+use serde_json::{Value, json};
+use std::thread::sleep;
+use std::time::Duration;
+
+/// How long each new Pod waits for its node. After 60 s, another server may take the restart lock.
+const AWAY: Duration = Duration::from_secs(90);
+
+fn is_gated(pod: &Value) -> bool {
+    pod["spec"]["schedulingGates"].is_array()
+}
+
+/// Waits for the next Pod that a scheduling gate keeps from its node, and returns its name.
+fn next_gated(servers: &Servers) -> String {
+    let pod = servers.until("a new Pod", || {
+        servers.pods(SERVERS).into_iter().find(is_gated)
+    });
+    pod["metadata"]["name"].as_str().unwrap().to_owned()
+}
+
+/// Gives a Pod its node, after it has been away for long.
+fn return_late(servers: &Servers, name: &str) {
+    sleep(AWAY);
+    let open = json!({"spec": {"schedulingGates": null}}).to_string();
+    servers.repeat("an open gate", || {
+        servers.try_kubectl(&["patch", "pod", name, "--type=merge", "--patch", &open])
+    });
+}
+
+fn evict(servers: &Servers, name: &str) -> Result<String, String> {
+    let file = servers.directory.path().join(name);
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+    std::fs::write(&file, eviction.to_string()).unwrap();
+    let namespace = &servers.namespace;
+    let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
+    servers.try_kubectl(&["create", "--raw", &path, "-f", file.to_str().unwrap()])
+}
+
+#[test]
+fn writes_go_on_while_each_pod_is_away_for_longer_than_the_lock_waits() {
+    let (servers, before) = Servers::formed_with(&[]);
+    let gate = json!({"spec": {"template": {"spec": {"schedulingGates": [{"name": "node"}]}}}});
+    let mut after = Vec::new();
+    let writes = servers.under_writes(|| {
+        servers.kubectl(&format!("patch statefulset consul-server --patch={gate}"));
+        for _ in 0..3 {
+            return_late(&servers, &next_gated(&servers));
+        }
+        servers.formed(3);
+        for [evicted, other] in [["0", "1"], ["1", "2"]] {
+            let [evicted, other] = [evicted, other].map(|number| format!("consul-server-{number}"));
+            servers.wait_for("an eviction", || evict(&servers, &evicted).is_ok());
+            assert_eq!(next_gated(&servers), evicted);
+            let refused = evict(&servers, &other).unwrap_err();
+            assert!(refused.contains("disruption budget"), "{refused}");
+            return_late(&servers, &evicted);
+        }
+        after = servers.formed(3);
+    });
+    assert_eq!(after, before);
+    writes.assert_steady();
+}
