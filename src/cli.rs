@@ -13,13 +13,14 @@ pub use mistake::Mistake;
 
 use crate::server::ready::Probe;
 use crate::server::run::probes::ProbePort;
-use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
+use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use convene_report::log::LogFormat;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tracing::Level;
 
 /// Environment variables that are not flags.
@@ -139,6 +140,16 @@ pub struct RunArgs {
         conflicts_with = "exec"
     )]
     pub probe_port: Option<ProbePort>,
+    /// End a leader's agent whose disk has stored nothing for this time, so that the other servers
+    /// elect a leader; 0: never. All servers need the same --probe-port
+    #[arg(
+        long,
+        env = "CONVENE_DISK_TIMEOUT",
+        value_name = "DURATION",
+        default_value = "20s",
+        value_parser = duration
+    )]
+    pub disk_timeout: Duration,
     /// The agent's command, such as: consul agent -server -data-dir=/consul/data
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,

@@ -2,7 +2,7 @@
 
 use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
-use convene::cli::{self, Audience, Mistake};
+use convene::cli::{self, Audience, Command, Mistake};
 use convene::commands;
 use convene_report::log::{self, LogFormat};
 use convene_report::{Code, Failure, Reason};
@@ -15,6 +15,8 @@ use tracing::{error, warn};
 const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The colour of errors. `anstream` removes it if the output is no terminal.
 const RED: Style = AnsiColor::Red.on_default().bold();
+/// The bytes of stack that each thread may use, as many as Linux gives the main thread.
+const STACK_SIZE: usize = 8 << 20;
 
 fn main() -> ExitCode {
     let arguments = match commands::entrypoint::arguments(std::env::args_os()) {
@@ -44,9 +46,18 @@ fn main() -> ExitCode {
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .thread_stack_size(STACK_SIZE)
         .build();
     let ended_with = match runtime {
-        Ok(runtime) => runtime.block_on(commands::dispatch(cli.command)),
+        Ok(runtime) => {
+            let has_threads = matches!(cli.command, Command::Run(_));
+            let ended_with = runtime.block_on(commands::dispatch(cli.command));
+            // The threads of `run` may wait for a disk, and need the runtime until the process ends.
+            if has_threads {
+                std::mem::forget(runtime);
+            }
+            ended_with
+        }
         Err(error) => Err(Failure::from_error(Reason::CommandNotStarted, &error)),
     };
     match ended_with {

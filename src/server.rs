@@ -16,11 +16,13 @@
 //! | What makes a server's data old? | [`cluster::marker::Marker::went_on_without`] |
 //! | Who may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
 //! | When does a server leave? | [`stop::cause`] plans it, and [`stop::leave::rules`] can still keep the server |
+//! | What happens if a disk hangs or fills? | `run::storage` |
 //! | What is on the volume? | [`crate::volume`] |
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;
 mod gossip;
+mod keep_up;
 #[doc(hidden)]
 pub mod peers;
 pub mod ready;

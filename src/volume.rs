@@ -52,6 +52,8 @@ pub const START_NOW: &str = "convene/start-now";
 /// Whether the server has applied its log since the agent's last start. Until then, it is not
 /// ready.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
+/// `convene run` writes this file each second, to see whether a server's disk works.
+const DISK_CHECK: &str = "convene/disk-check";
 /// Data that the server no longer uses, with one directory for each time that convene moved or
 /// copied data here. Delete these directories when you no longer need them.
 const ARCHIVE: &str = "convene/archive";
@@ -77,6 +79,13 @@ pub enum StateFile {
     Missing,
     Damaged(serde_json::Error),
     Read(Box<State>),
+}
+
+/// The bytes of a volume.
+#[derive(Debug, Clone, Copy)]
+pub struct Capacity {
+    pub free: u64,
+    pub size: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -147,14 +156,64 @@ impl DataDir {
         Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
     }
 
-    /// How many bytes can still be written. `None` if the file system does not tell.
-    pub fn free_bytes(&self) -> Option<u64> {
+    /// `None` if the file system does not tell.
+    pub fn capacity(&self) -> Option<Capacity> {
         let found = statvfs(&self.path)
             .ok()
             .filter(|found| found.blocks() > 0)?;
         // The type of a count differs between systems.
         #[allow(clippy::useless_conversion)]
-        Some(u64::from(found.blocks_available()) * found.fragment_size())
+        Some(Capacity {
+            free: u64::from(found.blocks_available()) * found.fragment_size(),
+            size: u64::from(found.blocks()) * found.fragment_size(),
+        })
+    }
+
+    /// Writes one byte, and waits until the disk has it. This needs no new space after the first time.
+    pub fn check_disk(&self) -> io::Result<()> {
+        let path = self.path.join(DISK_CHECK);
+        let is_new = !path.exists();
+        let mut file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)?;
+        if is_new {
+            self.share(&path);
+        }
+        file.write_all(b"\n")?;
+        file.sync_data()
+    }
+
+    /// The size of Consul's snapshots, also of one that it is writing or receiving.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshots()
+            .filter_map(|file| fs::metadata(file).ok())
+            .map(|file| file.len())
+            .sum()
+    }
+
+    /// When Consul last wrote to its log or to a snapshot.
+    pub fn last_raft_write(&self) -> Option<SystemTime> {
+        self.paths("raft/wal")
+            .chain([self.path.join("raft/raft.db")])
+            .chain(self.snapshots())
+            .filter_map(|file| fs::metadata(file).ok()?.modified().ok())
+            .max()
+    }
+
+    fn snapshots(&self) -> impl Iterator<Item = PathBuf> {
+        self.paths("raft/snapshots")
+            .map(|directory| directory.join("state.bin"))
+    }
+
+    /// The paths in a directory below the data directory, as far as they can be read.
+    fn paths(&self, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
+        let (directory, entries) = (self.path.join(name), self.entries(name));
+        entries
+            .into_iter()
+            .flatten()
+            .map(move |entry| directory.join(entry))
     }
 
     /// Moves all data into a directory below `convene/archive`, and returns the path of this

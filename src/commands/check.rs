@@ -10,7 +10,7 @@ use super::started;
 use crate::cli::CheckArgs;
 use crate::server::cluster::confirm::confirm_ready;
 use crate::server::context::Context;
-use crate::server::ready::{self, Probe};
+use crate::server::ready::{self, Probe, stall};
 use crate::server::rejoin::join_running_servers;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
@@ -39,7 +39,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     {
         config.agent_client = context.config.agent_client;
     }
-    match ready::check(args.what, &config).await {
+    match answer(args.what, &config, state.as_ref()).await {
         Ok(line) => {
             print_line!("{line}");
             if args.what == Probe::Ready {
@@ -61,6 +61,14 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
             Ok(Code::No.into())
         }
     }
+}
+
+async fn answer(what: Probe, config: &Config, state: Option<&State>) -> Result<String, Failure> {
+    let line = ready::check(what, config).await?;
+    if what == Probe::Ready {
+        stall::check_by_files(config, state.and_then(|state| state.advertise)).await?;
+    }
+    Ok(line)
 }
 
 async fn rejoin(config: Config) {

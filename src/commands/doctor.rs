@@ -52,6 +52,9 @@ pub(super) async fn collector(args: &ClusterArgs) -> Result<Collector, Failure> 
 async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Failure> {
     let mut view = Ok(collector.collect().await?);
     loop {
+        if let Ok(view) = &mut view {
+            collector.find_stalled(view).await;
+        }
         match (&view, output) {
             (Err(failure), _) => eprintln!("{failure}"),
             (Ok(view), Output::Json) => print_line!("{}", show::picture_json(view, &examine(view))),

@@ -4,11 +4,14 @@
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
 use crate::server::context::{Context, CurrentObstacle};
+use crate::server::run::disk::Disk;
 use crate::server::run::probes::{ProbePort, serve};
 use crate::server::run::process::{Launch, Signals, exec, find};
+use crate::server::run::storage::Storage;
+use crate::server::run::threads::Threads;
 use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is};
 use crate::settings::args::StartArgs;
-use crate::settings::{Config, Container};
+use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
 use convene_kubernetes::Kube;
@@ -17,6 +20,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
@@ -34,9 +38,9 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         return run_unchanged(signals, &command, args.exec, args.probe_port).await;
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
-    spawn_probes(args.probe_port, &context.config, context.obstacle.clone());
     if args.exec {
-        return match prepare_start(&mut signals, &context, &command).await? {
+        let (context, thread) = (Arc::new(context), Threads::new(1));
+        return match prepare_start(&mut signals, &context, &thread, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.with_flag(&prepared.config_argument),
                 Launch::Prepared,
@@ -44,7 +48,14 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
             Preparation::Exit(code) => Ok(code),
         };
     }
-    run_agent(signals, context, &command, &args.shutdown).await
+    let disk = match context.config.role {
+        Role::Server => Disk::watch(context.data.clone(), args.disk_timeout),
+        Role::Client => Disk::default(),
+    };
+    let storage = Storage::new(disk, args.probe_port.map(ProbePort::number));
+    let obstacle = context.obstacle.clone();
+    spawn_probes(args.probe_port, &context.config, obstacle, storage.clone());
+    run_agent(signals, context, &storage, &command, &args.shutdown).await
 }
 
 /// Reads the settings, and logs the warnings about them.
@@ -64,9 +75,14 @@ fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
 }
 
 /// Answers HTTP probes in the background, if `--probe-port` is set.
-fn spawn_probes(port: Option<ProbePort>, config: &Config, obstacle: CurrentObstacle) {
+fn spawn_probes(
+    port: Option<ProbePort>,
+    config: &Config,
+    obstacle: CurrentObstacle,
+    storage: Storage,
+) {
     if let Some(port) = port {
-        tokio::spawn(serve(port, config.clone(), obstacle));
+        tokio::spawn(serve(port, config.clone(), obstacle, storage));
     }
 }
 
@@ -92,7 +108,12 @@ async fn run_unchanged(
     // PID 1 must supervise the command, and so must convene if it answers probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
-        spawn_probes(probe_port, &config, CurrentObstacle::default());
+        spawn_probes(
+            probe_port,
+            &config,
+            CurrentObstacle::default(),
+            Storage::default(),
+        );
         return run_as_it_is(signals, &command.words).await;
     }
     // Become the command, so that signals for a whole process group reach it as without convene.

@@ -3,6 +3,7 @@
 
 mod catch_up;
 pub mod patience;
+pub mod stall;
 
 use crate::settings::Config;
 use crate::volume::{DataDir, State};

@@ -1,13 +1,18 @@
 //! Runs the agent: prepares its start, watches it while it runs, and does the steps before it
 //! stops.
+//!
+//! These three touch the volume, so they run on another thread: see [`threads`].
 
+pub mod disk;
 mod failover;
 pub mod probes;
 pub mod process;
 pub mod recovery_agent;
 mod restart_cause;
 mod stand_in;
+pub mod storage;
 mod stuck;
+pub mod threads;
 mod watch;
 
 use crate::server::cluster::peers_json;
@@ -29,7 +34,10 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::pin::{Pin, pin};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
+use storage::Storage;
+use threads::Threads;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -42,6 +50,10 @@ const MIN_RUN: Duration = Duration::from_secs(60);
 const MAX_MIN_RUN: Duration = Duration::from_secs(3600);
 /// How long a client that convene restarts may take to stop. It first leaves, which takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
+/// The pause before a leader whose disk has hung starts again. There is none the first time. Then it
+/// doubles, but stays short, since the cluster lacks a voter meanwhile.
+const MIN_DISK_PAUSE: Duration = Duration::from_secs(5);
+const MAX_DISK_PAUSE: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The agent's process, and the signals that convene receives while it runs.
@@ -49,6 +61,8 @@ struct Supervisor<'a> {
     process: Process,
     launch: Launch,
     signals: &'a mut Signals,
+    storage: &'a Storage,
+    thread: &'a Threads,
     /// Whether convene was asked to stop while the agent was already being stopped. It then exits
     /// instead of starting the agent again.
     must_exit: bool,
@@ -80,11 +94,13 @@ pub enum Preparation {
 /// Prepares the agent's start, and completes a recovery if `peers.json` asks for one.
 pub async fn prepare_start(
     signals: &mut Signals,
-    context: &Context,
+    context: &Arc<Context>,
+    thread: &Threads,
     command: &AgentCommand,
 ) -> Result<Preparation, Failure> {
     let steps = async {
-        let prepared = prepare(context).await?;
+        let shared = Arc::clone(context);
+        let prepared = thread.run(async move || prepare(&shared).await).await?;
         if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
@@ -125,7 +141,8 @@ pub async fn until_stopped<T>(
 /// with 1 after SIGTERM.
 pub async fn run(
     mut signals: Signals,
-    mut context: Context,
+    context: Context,
+    storage: &Storage,
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
@@ -134,8 +151,19 @@ pub async fn run(
         Role::Server => Duration::ZERO,
         Role::Client => MIN_RUN,
     };
+    let mut disk_pause = Duration::ZERO;
+    let (mut context, thread) = (Arc::new(context), Threads::new(1));
     loop {
-        match run_once(&mut signals, &context, command, args, min_run).await? {
+        let next = run_once(
+            &mut signals,
+            &context,
+            storage,
+            &thread,
+            command,
+            args,
+            min_run,
+        );
+        match next.await? {
             Next::Exit(code) => return Ok(code),
             Next::Restart(RestartCause::AddressChanged(_)) => {}
             Next::Restart(
@@ -144,19 +172,36 @@ pub async fn run(
                 | RestartCause::ServerMissesLeader { .. }
                 | RestartCause::VolumeHasSpace,
             ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
+            Next::Restart(RestartCause::DiskHangs { .. }) => {
+                let disk_answers = async {
+                    storage.disk.next_write().await;
+                    sleep(disk_pause).await;
+                };
+                if let Err(code) = until_stopped(&mut signals, disk_answers).await {
+                    return Ok(code);
+                }
+                disk_pause = (disk_pause * 2).clamp(MIN_DISK_PAUSE, MAX_DISK_PAUSE);
+            }
             // convene exits, and the container restarts.
             Next::Restart(restart @ RestartCause::ExpectChanged { .. }) => {
                 return Err(Failure::new(restart.reason(), restart.to_string()));
             }
         }
-        context = context.renewed().await?;
+        let renewed = thread.run(async move || Arc::unwrap_or_clone(context).renewed().await);
+        context = match until_stopped(&mut signals, renewed).await {
+            Ok(renewed) => Arc::new(renewed?),
+            Err(code) => return Ok(code),
+        };
+        storage.set_failure(None);
     }
 }
 
 /// Prepares one start of the agent, runs the agent, and stops it.
 async fn run_once(
     signals: &mut Signals,
-    context: &Context,
+    context: &Arc<Context>,
+    storage: &Storage,
+    thread: &Threads,
     command: &AgentCommand,
     args: &ShutdownArgs,
     min_run: Duration,
@@ -165,7 +210,7 @@ async fn run_once(
     let begun = Instant::now();
     // `prepared` also has the lock of the data directory, which convene must hold as long as the
     // agent may run.
-    let (prepared, stand_in) = match prepare_start(signals, context, command).await? {
+    let (prepared, stand_in) = match prepare_start(signals, context, thread, command).await? {
         Preparation::Done(prepared) => {
             (prepared, StandIn::for_start(command, &context.config).await)
         }
@@ -178,14 +223,17 @@ async fn run_once(
         process: Process::start(&words, launch)?,
         launch,
         signals,
+        storage,
+        thread,
         must_exit: false,
     };
     info!("started the agent");
     METRICS.enter("running");
-    let restart = match agent
-        .run_beside(pin!(monitor(context, begun, min_run)))
-        .await
-    {
+    // The watch must end before the shutdown, which needs its thread.
+    let end = agent
+        .run_beside(pin!(monitor(context, storage, thread, begun, min_run)))
+        .await;
+    let restart = match end {
         End::Done(restart) => restart,
         End::Exited(code) => return Ok(Next::Exit(code)),
         End::Stopped(signal) => {
@@ -197,6 +245,13 @@ async fn run_once(
     };
     let message = restart.to_string();
     match restart {
+        RestartCause::DiskHangs { .. } => {
+            // The agent's threads end, and with them its heartbeats. But one that waits for the disk
+            // remains, and keeps the ports open.
+            agent.process.kill();
+            storage.set_failure(Some(Failure::new(Reason::DiskHangs, message.clone())));
+            context.events.warn(restart.reason(), &message).await;
+        }
         RestartCause::ServerMissesLeader { .. } | RestartCause::VolumeHasSpace => {
             context.events.warn(restart.reason(), &message).await;
         }
@@ -212,6 +267,7 @@ async fn run_once(
         RestartCause::ClientSeesNoLeader { .. } | RestartCause::GossipEnded => {
             agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
         }
+        RestartCause::DiskHangs { .. } => agent.until_exited().await,
         RestartCause::ExpectChanged { .. }
         | RestartCause::ServerMissesLeader { .. }
         | RestartCause::VolumeHasSpace => {
@@ -225,11 +281,36 @@ async fn run_once(
 }
 
 /// Does what convene does while the agent runs. Returns why the agent must be restarted.
-async fn monitor(context: &Context, begun: Instant, min_run: Duration) -> RestartCause {
+async fn monitor(
+    context: &Arc<Context>,
+    storage: &Storage,
+    thread: &Threads,
+    begun: Instant,
+    min_run: Duration,
+) -> RestartCause {
+    let shared = Arc::clone(context);
+    let agent = thread.run(async move || {
+        tokio::select! {
+            restart = watch::watch(&shared, begun, min_run) => restart,
+            restart = stuck::until_stuck(&shared, begun + min_run) => restart,
+            never = failover::mark_silent_servers(&shared) => match never {},
+        }
+    });
     tokio::select! {
-        restart = watch::watch(context, begun, min_run) => restart,
-        restart = stuck::until_stuck(context, begun + min_run) => restart,
-        never = failover::mark_silent_servers(context) => match never {},
+        restart = agent => restart,
+        restart = storage.watch(context, begun + min_run) => restart,
+    }
+}
+
+/// Gives up the steps of a shutdown, which may wait for the disk for ever. A server whose disk hangs
+/// does not count for a majority anyway.
+fn without_steps() -> Outcome {
+    warn!(reason = %Reason::DiskHangs, "stopping the agent at once, since its disk hangs");
+    Outcome {
+        signal: Signal::SIGTERM,
+        kill_after: KILL_AFTER,
+        result: Ok(()),
+        complete_before: None,
     }
 }
 
@@ -280,7 +361,7 @@ impl Supervisor<'_> {
     /// to complete it: the other servers may have no quorum without this one.
     async fn shut_down_for_good(
         &mut self,
-        context: &Context,
+        context: &Arc<Context>,
         args: &ShutdownArgs,
         signal: Signal,
         words: &[OsString],
@@ -305,13 +386,21 @@ impl Supervisor<'_> {
     /// the agent has exited, and the steps did not end.
     async fn shut_down(
         &mut self,
-        context: &Context,
+        context: &Arc<Context>,
         args: &ShutdownArgs,
         begun: Instant,
         trigger: Trigger,
     ) -> Option<Outcome> {
         METRICS.enter("stopping");
-        let mut steps = pin!(shut_down(context, args, begun, trigger));
+        let (context, args) = (Arc::clone(context), args.clone());
+        let (thread, disk) = (self.thread, &self.storage.disk);
+        let steps = thread.run(async move || shut_down(&context, &args, begun, trigger).await);
+        let mut steps = pin!(async {
+            tokio::select! {
+                outcome = steps => outcome,
+                () = disk.until_hangs() => without_steps(),
+            }
+        });
         match self.finish(steps.as_mut()).await {
             Ok(outcome) => {
                 self.stop(outcome.signal, outcome.kill_after).await;
@@ -363,7 +452,11 @@ impl Supervisor<'_> {
         if takes_too_long {
             warn!(reason = %Reason::AgentKilled, "the agent did not stop in time: killing it");
             self.process.kill();
-            let _: Result<(), ExitCode> = self.finish(pin!(pending())).await;
+            self.until_exited().await;
         }
+    }
+
+    async fn until_exited(&mut self) {
+        let _: Result<(), ExitCode> = self.finish(pin!(pending())).await;
     }
 }

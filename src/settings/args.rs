@@ -98,7 +98,7 @@ fn expect(text: &str) -> Result<Option<u32>, String> {
 }
 
 /// A number alone means seconds, as in a Pod's terminationGracePeriodSeconds.
-fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
+pub fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
     let seconds = text.trim().parse().map(Duration::from_secs);
     seconds.or_else(|_| humantime::parse_duration(text))
 }

@@ -54,6 +54,21 @@ tests:
       - {series: 'convene_unprotected{namespace="unread", pod="1"}', values: 0x40}
       # The cluster elects a leader every four minutes.
       - {series: 'consul_raft_state_leader{namespace="unstable", pod="0"}', values: 1+0.25x40}
+      # One disk hangs, and one log stands still. In the healthy cluster, each does so for a short time.
+      - {series: 'convene_disk_wait_seconds{namespace="hangs", pod="0"}', values: 0+60x40}
+      - {series: 'convene_log_stalled_seconds{namespace="hangs", pod="0"}', values: 0x40}
+      - {series: 'convene_log_stalled_seconds{namespace="stalled", pod="0"}', values: 0+60x40}
+      - {series: 'convene_disk_wait_seconds{namespace="well", pod="0"}', values: 1x40}
+      - {series: 'convene_log_stalled_seconds{namespace="well", pod="0"}', values: 0x9 45 0x29}
+      # Volumes of 10 GB with 9 % free, of 1 GB with 12 %, and of 1 GB with half. The size of the last one is unknown.
+      - {series: 'convene_volume_free_bytes{namespace="fills", pod="0"}', values: 9e8x40}
+      - {series: 'convene_volume_size_bytes{namespace="fills", pod="0"}', values: 1e10x40}
+      - {series: 'convene_volume_free_bytes{namespace="small", pod="0"}', values: 1.2e8x40}
+      - {series: 'convene_volume_size_bytes{namespace="small", pod="0"}', values: 1e9x40}
+      - {series: 'convene_volume_free_bytes{namespace="well", pod="0"}', values: 5e8x40}
+      - {series: 'convene_volume_size_bytes{namespace="well", pod="0"}', values: 1e9x40}
+      - {series: 'convene_volume_free_bytes{namespace="well", pod="1"}', values: 0x40}
+      - {series: 'convene_volume_size_bytes{namespace="well", pod="1"}', values: 0x40}
       # One certificate expires in ten days, the other in a year.
       - {series: 'consul_agent_tls_cert_expiry{namespace="expires", pod="0"}', values: 864000x40}
       - {series: 'consul_agent_tls_cert_expiry{namespace="expires", pod="1"}', values: 31536000x40}
@@ -71,6 +86,10 @@ tests:
           - {labels: '{alertname="ConsulQuorumAtRisk", namespace="one-lost"}', value: 1}
           - {labels: '{alertname="ConsulServerUnhealthy", namespace="one-lost"}', value: 1}
           - {labels: '{alertname="ConsulServerUnhealthy", namespace="one-of-five"}', value: 1}
+          - {labels: '{alertname="ConsulServerNotStoring", namespace="hangs"}', value: 1}
+          - {labels: '{alertname="ConsulServerNotStoring", namespace="stalled"}', value: 1}
+          - {labels: '{alertname="ConsulVolumeFills", namespace="fills"}', value: 1}
+          - {labels: '{alertname="ConsulVolumeFills", namespace="small"}', value: 1}
           - {labels: '{alertname="ConsulLeaderUnstable", namespace="unstable"}', value: 1}
           - {labels: '{alertname="ConsulCertificateExpires", namespace="expires"}', value: 1}
           - {labels: '{alertname="ConsulCertificateExpires", namespace="expires-2"}', value: 1}

@@ -4,6 +4,7 @@
 mod clients;
 pub mod cluster;
 mod configuration;
+mod disks;
 mod failover;
 mod kubernetes;
 mod lost_write;

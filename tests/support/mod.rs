@@ -2,6 +2,7 @@
 //! simulated Kubernetes API.
 
 pub mod consul;
+pub mod disk;
 pub mod dns;
 pub mod http;
 pub mod kubernetes;

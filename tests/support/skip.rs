@@ -37,6 +37,23 @@ pub fn needs_unshare(test: &str) -> bool {
     needs(test, &["unshare", "-pfm", "--mount-proc", "true"], reason)
 }
 
+/// Returns whether `test` can mount a disk of its own. If not, reports the test as skipped.
+pub fn needs_disk(test: &str) -> bool {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = super::disk::Disk::mount(directory.path(), 8 << 20);
+    disk.and_then(|disk| disk.freeze().map(drop))
+        .map_err(|error| skip(test, &format!("a disk needs root: {error}")))
+        .is_ok()
+}
+
+/// Returns whether `test` can have a network of its own, with a firewall. If not, reports the test
+/// as skipped.
+pub fn needs_firewall(test: &str) -> bool {
+    let script = "ip link set lo up && iptables -A INPUT -j DROP";
+    let reason = "a firewall needs root, ip and iptables";
+    needs(test, &["unshare", "--net", "sh", "-c", script], reason)
+}
+
 /// Returns whether `test` can run `kubectl kustomize`. If not, reports the test as skipped.
 pub fn needs_kubectl(test: &str) -> bool {
     needs(

@@ -11,8 +11,12 @@ use std::error::Error as _;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+/// How many unused connections [`shared`] keeps, and for how long.
+const IDLE_CONNECTIONS: usize = 3;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Resolves host names without the C library.
 struct Resolver;
@@ -43,17 +47,41 @@ pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
         // an image without such files.
         .tls_certs_only([])
         .tls_danger_accept_invalid_certs(true);
-    let Some(Tls {
-        cert_file: Some(cert),
-        key_file: Some(key),
-        ..
-    }) = tls
-    else {
+    let Some((cert, pem)) = tls.map(identity).transpose()?.flatten() else {
         return Ok(builder);
     };
-    let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
     Ok(builder
         .identity(Identity::from_pem(&pem).map_err(|error| file_error(cert, innermost(&error)))?))
+}
+
+/// Returns the path of convene's own certificate, and the certificate with its key.
+fn identity(tls: &Tls) -> Result<Option<(&Path, Vec<u8>)>, Error> {
+    let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) else {
+        return Ok(None);
+    };
+    let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
+    Ok(Some((cert, pem)))
+}
+
+/// Returns the client for calls to this server's agent over TLS. It keeps its connections, since a
+/// handshake costs more than most calls. A new certificate gets a new client.
+pub(super) fn shared(tls: &Tls) -> Result<Client, Error> {
+    static LAST: Mutex<Option<(Option<Vec<u8>>, Client)>> = Mutex::new(None);
+    let pem = identity(tls)?.map(|(_, pem)| pem);
+    if let Ok(last) = LAST.lock()
+        && let Some((known, client)) = &*last
+        && *known == pem
+    {
+        return Ok(client.clone());
+    }
+    let builder = builder(Some(tls))?
+        .pool_max_idle_per_host(IDLE_CONNECTIONS)
+        .pool_idle_timeout(IDLE_TIMEOUT);
+    let client = build(builder)?;
+    if let Ok(mut last) = LAST.lock() {
+        *last = Some((pem, client.clone()));
+    }
+    Ok(client)
 }
 
 /// Accepts only certificates of the authorities that the user set, if there are any. The name in

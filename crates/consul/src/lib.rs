@@ -179,11 +179,12 @@ impl AgentClient {
             .is_err_and(|error| error.is_about_closed_connection())
     }
 
-    /// Whether this server says that it cannot pass a request on to a leader. Needs no token.
-    pub async fn misses_leader(&self) -> bool {
+    /// Whether this server cannot pass a request on, since its table of servers lacks the leader.
+    /// Needs no token.
+    pub async fn is_leader_untracked(&self) -> bool {
         // Any node will do. Consul itself tries for 7 s.
         let answer = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
-        matches!(answer.await, Err(Error::Status { status: 500, .. }))
+        matches!(answer.await, Err(Error::Status { message, .. }) if Logged::LeaderNotTracked.is_in(&message))
     }
 
     /// Whether the leader says that its ACLs are off, as while a rollout turns them on.
@@ -403,13 +404,11 @@ impl AgentClient {
                 None => client::build(client::builder(None)?)
                     .map(|client| PLAIN.get_or_init(|| client).clone()),
             },
-            Endpoint::Tcp { .. } => {
+            Endpoint::Tcp { .. } if self.is_remote => {
                 let builder = client::builder(Some(&self.tls))?;
-                if self.is_remote {
-                    return client::build(client::verify_authority(builder, &self.tls)?);
-                }
-                client::build(builder)
+                client::build(client::verify_authority(builder, &self.tls)?)
             }
+            Endpoint::Tcp { .. } => client::shared(&self.tls),
         }
     }
 }

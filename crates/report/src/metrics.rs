@@ -26,6 +26,12 @@ pub struct Metrics {
     pub kubernetes_failures: Counter,
     /// 1 if convene started the agent's command unchanged, since it could not read the settings.
     pub unprotected: Gauge,
+    /// In seconds.
+    pub disk_wait: Gauge,
+    /// In seconds.
+    pub log_stalled: Gauge,
+    volume_free: Gauge,
+    volume_size: Gauge,
 }
 
 impl Metrics {
@@ -51,6 +57,12 @@ impl Metrics {
         self.restart_step
             .get_or_create(&[("step", step.to_owned())])
             .set(seconds);
+    }
+
+    /// Sets the free bytes of a server's volume, and its size.
+    pub fn set_volume(&self, free: u64, size: u64) {
+        self.volume_free.set(free.cast_signed());
+        self.volume_size.set(size.cast_signed());
     }
 
     pub fn text(&self) -> String {
@@ -82,6 +94,14 @@ impl Metrics {
             help,
             self.kubernetes_failures.clone(),
         );
+        let help = "How long a server's log has stood still behind the leader's";
+        registry.register("log_stalled_seconds", help, self.log_stalled.clone());
+        let help = "How long a small write to a server's volume has been waiting for the disk";
+        registry.register("disk_wait_seconds", help, self.disk_wait.clone());
+        let help = "The free space on a server's volume";
+        registry.register("volume_free_bytes", help, self.volume_free.clone());
+        let help = "The size of a server's volume, or 0 if it is unknown";
+        registry.register("volume_size_bytes", help, self.volume_size.clone());
         let mut text = String::new();
         // Writing to a String does not fail.
         let _ = encode(&mut text, &registry);

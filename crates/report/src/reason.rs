@@ -145,6 +145,13 @@ reasons! {
     /// The server has not applied the leader's log yet, so its own answers lack data.
     /// To do: Wait. With 1 GB of data, this takes seconds.
     NotCaughtUp => No,
+    /// The server's log has stood still for 30 s, while a majority stores writes without it. To do:
+    /// See whether its disk [hangs](../runbook.md#a-disk-hangs) or [is
+    /// full](../runbook.md#the-disk-is-full).
+    NotStoring => No,
+    /// A write to the volume has not returned within `--disk-timeout`. To do: Repair [the
+    /// disk](../runbook.md#a-disk-hangs). The server then returns by itself.
+    DiskHangs => Unavailable,
     /// The client's member list has no live server. To do: Check whether the servers are ready. If
     /// only their addresses have changed, wait: convene finds the new addresses by itself.
     NoServerAlive => No,
@@ -264,9 +271,9 @@ reasons! {
     /// The agent did not stop in time, so it was killed.
     /// To do: Nothing: Consul sometimes hangs when it stops. Killing the agent then loses no data.
     AgentKilled => TryAgain,
-    /// Only a restart of the agent helps: it has lost the cluster, its volume was full, or its leave
-    /// broke off. To do: Nothing: convene restarts the agent. If that happens again and again, see
-    /// the agent's log.
+    /// Only a restart of the agent helps: it has lost the cluster, its volume was full, it leads
+    /// while its disk hangs, or its leave broke off. To do: Nothing: convene restarts the agent. If
+    /// that happens again and again, see the agent's log.
     AgentRestarted => TryAgain,
     /// The server's own Service was created again, and has another address. So the agent restarts
     /// with the new address, as soon as the other servers have a majority without this server.

@@ -21,9 +21,15 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::sleep;
 
 pub use files::convene_program;
 pub use kubernetes::view_of;
+
+/// The pauses before a server that is behind the leader is asked again. While clients write, most
+/// are behind for a moment.
+const STALL_PAUSES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(5)];
 
 /// Where the person's servers are. Whatever is `None` is found as `kubectl` would find it.
 #[derive(Debug, Clone, Copy)]
@@ -117,6 +123,7 @@ impl Collector {
         let kube = self.asker.kube.clone();
         let (view, more) = tokio::join!(self.collect(), kubernetes::read_more(&kube));
         let mut view = view?;
+        self.find_stalled(&mut view).await;
         let objects = &mut view.objects;
         (objects.services, objects.budgets, objects.backups) =
             (more.services, more.budgets, more.backups);
@@ -124,6 +131,32 @@ impl Collector {
         objects.prunable = kubernetes::read_prunable(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
         Ok(view)
+    }
+
+    /// Asks the servers that are behind the leader again, and notes those whose logs stand still.
+    pub async fn find_stalled(&mut self, view: &mut ClusterView) {
+        let Some(leaders_end) = view.leader().and_then(Server::log_end) else {
+            return;
+        };
+        let mut stalled: BTreeMap<_, _> = view
+            .all()
+            .filter_map(|server| Some((server.name.clone(), server.log_end()?)))
+            .filter(|(_, end)| *end < leaders_end)
+            .collect();
+        // In the view itself, later answers of followers would look newer than the leader's.
+        let mut later = view.clone();
+        for pause in STALL_PAUSES {
+            if stalled.is_empty() {
+                return;
+            }
+            sleep(pause).await;
+            self.ask(&mut later, |server| stalled.contains_key(&server.name))
+                .await;
+            stalled.retain(|name, end| later.server(name).and_then(Server::log_end) == Some(*end));
+        }
+        for server in view.servers.iter_mut().chain(&mut view.extra) {
+            server.is_stalled = stalled.contains_key(&server.name);
+        }
     }
 
     async fn ask(&mut self, view: &mut ClusterView, is_asked: impl Fn(&Server) -> bool) {

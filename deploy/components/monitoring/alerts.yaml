@@ -30,6 +30,23 @@ spec:
           annotations:
             summary: The start of {{ $labels.pod }} in {{ $labels.namespace }} waits, with the reason {{ $labels.reason }}.
             runbook: docs/monitoring.md#convenewaits
+        - alert: ConsulServerNotStoring
+          expr: max by (namespace, pod) (convene_log_stalled_seconds > 30 or convene_disk_wait_seconds > 30)
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.pod }} in {{ $labels.namespace }} stores no writes, so it does not count for a majority."
+            runbook: docs/monitoring.md#consulservernotstoring
+        - alert: ConsulVolumeFills
+          # Consul reserves 64 MiB for each file of its log.
+          expr: |
+            min by (namespace, pod) (convene_volume_free_bytes < clamp_min(convene_volume_size_bytes / 10, 128 * 2^20)
+            and convene_volume_size_bytes > 0)
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The volume of {{ $labels.pod }} in {{ $labels.namespace }} has only {{ $value | humanize1024 }}B free.
+            runbook: docs/monitoring.md#consulvolumefills
         # The next two alerts use the leader's metrics only, since the other servers report old values.
         - alert: ConsulQuorumAtRisk
           expr: |

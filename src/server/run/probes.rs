@@ -1,11 +1,14 @@
 //! The HTTP server of `convene run --probe-port`. `/ready`, `/live` and `/joined` return what
 //! `convene check` prints, but need no new process for each probe. While the start waits, `/ready`
 //! and `/joined` return the reason instead. `/serving` is `/ready` with the patience of
-//! [`crate::server::ready::patience`]. `/metrics` is for Prometheus.
+//! [`crate::server::ready::patience`]. `/metrics` is for Prometheus, and `/disk` for the other
+//! servers.
 //!
-//! Every answer comes within a second. If the agent is slower, the server repeats the last answer
-//! for this probe.
+//! Every answer to a probe comes within a second. If the agent or the volume is slower, the server
+//! repeats the last answer for this probe.
 
+use super::storage::{Storage, witnesses};
+use super::threads::Threads;
 use crate::server::context::CurrentObstacle;
 use crate::server::ready::patience::{CheckResult, Patience, ask_others};
 use crate::server::ready::{Probe, check};
@@ -36,7 +39,14 @@ use tracing::warn;
 /// How long an answer may take. Kubernetes waits 1 s for a probe, unless the manifest sets a longer
 /// time.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
+/// When to give up a check that still waits for the volume.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many checks may use the volume at the same time. A disk that hangs blocks them all.
+const CHECKS_AT_ONCE: usize = 8;
+/// How long `/serving` trusts a successful check while the agent names the same leader. The whole
+/// check costs the agent much more, and its failure would count only after 30 s.
+const CHECK_LASTS: Duration = Duration::from_secs(10);
 /// The pause before convene tries again to open a port that another process uses.
 const PORT_RETRY: Duration = Duration::from_secs(1);
 
@@ -54,6 +64,12 @@ type ProbeResult = Result<String, Failure>;
 pub struct ProbePort {
     ip: Option<IpAddr>,
     port: u16,
+}
+
+impl ProbePort {
+    pub fn number(self) -> u16 {
+        self.port
+    }
 }
 
 impl FromStr for ProbePort {
@@ -82,17 +98,35 @@ enum Question {
     Serving,
 }
 
+/// A successful check for `/serving`.
+struct Success {
+    at: Instant,
+    leader: SocketAddr,
+    line: String,
+}
+
 struct Probes {
-    config: Config,
+    config: Arc<Config>,
     obstacle: CurrentObstacle,
+    storage: Storage,
+    threads: Threads,
+    success: Mutex<Option<Success>>,
     last: Mutex<BTreeMap<Question, ProbeResult>>,
     patience: Mutex<Patience>,
 }
 
-pub async fn serve(port: ProbePort, config: Config, obstacle: CurrentObstacle) -> Infallible {
+pub async fn serve(
+    port: ProbePort,
+    config: Config,
+    obstacle: CurrentObstacle,
+    storage: Storage,
+) -> Infallible {
     let probes = Arc::new(Probes {
-        config,
+        config: Arc::new(config),
         obstacle,
+        storage,
+        threads: Threads::new(CHECKS_AT_ONCE),
+        success: Mutex::default(),
         last: Mutex::default(),
         patience: Mutex::default(),
     });
@@ -147,7 +181,15 @@ async fn respond(
     let (kind, answer) = match (path, Probe::from_str(path, false)) {
         (_, Ok(check)) => (TEXT, probes.answer(Question::Check(check)).await),
         ("serving", _) => (TEXT, probes.answer(Question::Serving).await),
-        ("metrics", _) => (METRICS_TYPE, Ok(METRICS.text())),
+        ("metrics", _) => {
+            let waited = probes.storage.disk.waited().as_secs();
+            METRICS.disk_wait.set(waited.cast_signed());
+            (METRICS_TYPE, Ok(METRICS.text()))
+        }
+        (witnesses::PATH, _) => {
+            let witness = witnesses::testify(&probes.storage, agent_client).await;
+            (JSON, witness.map(|witness| json!(witness).to_string()))
+        }
         (LEADER, _) => {
             // Without a leader, Consul answers with an empty text.
             let text = |leader: Option<SocketAddr>| leader.map(|leader| leader.to_string());
@@ -187,19 +229,42 @@ fn as_json<T: Serialize>(answer: Result<T, Error>) -> ProbeResult {
 impl Probes {
     async fn answer(self: Arc<Self>, question: Question) -> ProbeResult {
         let this = Arc::clone(&self);
-        let asked = tokio::spawn(async move {
-            let answer = match question {
-                Question::Check(what) => this.check(what).await,
-                Question::Serving => this.check_serving().await,
+        let asked = tokio::spawn(timeout(CHECK_TIMEOUT, async move {
+            let answer = match this.answer_of_storage(question).await {
+                Some(answer) => answer,
+                None => match question {
+                    Question::Check(what) => this.check(what).await,
+                    Question::Serving => this.check_serving().await,
+                },
             };
             this.last.lock().await.insert(question, answer.clone());
             answer
-        });
+        }));
         let answer = match timeout(ANSWER_TIMEOUT, asked).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(Ok(answer))) => answer,
             _ => self.last_answer(question).await,
         };
         answer.map(|line| line + "\n")
+    }
+
+    /// Returns the answer for a server that stores nothing, whatever its agent says.
+    async fn answer_of_storage(&self, question: Question) -> Option<ProbeResult> {
+        let failure = self.storage.failure();
+        match question {
+            Question::Check(Probe::Live) => {
+                let is_killed = failure.is_some_and(|it| it.reason == Reason::DiskHangs);
+                let line = "live: the disk hangs, and a restart would not help";
+                (is_killed || self.storage.disk.hangs()).then(|| Ok(line.to_owned()))
+            }
+            Question::Check(Probe::Joined) => None,
+            Question::Check(Probe::Ready) => failure.map(Err),
+            Question::Serving => {
+                let failure = failure?;
+                *self.patience.lock().await = Patience::Ended;
+                *self.success.lock().await = None;
+                Some(Err(failure))
+            }
+        }
     }
 
     async fn last_answer(&self, question: Question) -> ProbeResult {
@@ -218,17 +283,46 @@ impl Probes {
     async fn check(&self, what: Probe) -> ProbeResult {
         match self.obstacle.get() {
             Some(wait) if what != Probe::Live => Err(wait),
+            _ if what == Probe::Ready => {
+                let config = Arc::clone(&self.config);
+                self.threads
+                    .run(async move || check(what, &config).await)
+                    .await
+            }
             _ => check(what, &self.config).await,
         }
     }
 
+    /// Does the check of `/ready`, unless it has just succeeded with the same leader.
+    async fn check_ready_rarely(&self) -> ProbeResult {
+        let leader = self.config.agent_client.leader().await.ok().flatten();
+        let mut success = self.success.lock().await;
+        *success = success
+            .take()
+            .filter(|it| Some(it.leader) == leader && it.at.elapsed() < CHECK_LASTS);
+        if let Some(success) = &*success {
+            return Ok(success.line.clone());
+        }
+        drop(success);
+        let line = self.check(Probe::Ready).await?;
+        *self.success.lock().await = leader.map(|leader| Success {
+            at: Instant::now(),
+            leader,
+            line: line.clone(),
+        });
+        Ok(line)
+    }
+
     async fn check_serving(&self) -> ProbeResult {
-        let answer = self.check(Probe::Ready).await;
+        let answer = self.check_ready_rarely().await;
         let has_ended = *self.patience.lock().await == Patience::Ended;
         let result = match &answer {
             Ok(_) => CheckResult::Ready,
             Err(failure) if failure.reason == Reason::NoLeader && !has_ended => {
-                ask_others(&self.config).await
+                let config = Arc::clone(&self.config);
+                self.threads
+                    .run(async move || ask_others(&config).await)
+                    .await
             }
             Err(_) => CheckResult::NotReady,
         };

@@ -14,8 +14,10 @@ pub(super) enum RestartCause {
     GossipEnded,
     /// A server cannot pass requests on to the leader that the others have.
     ServerMissesLeader { waited_s: u64 },
-    /// A server sees no leader, and its volume was full.
+    /// A server has stored nothing since its volume was full.
     VolumeHasSpace,
+    /// A leader stores nothing, and cannot transfer leadership: that needs its disk too.
+    DiskHangs { waited_s: u64 },
     /// The StatefulSet was scaled before a cluster had formed.
     ExpectChanged { old: u32, new: u32 },
 }
@@ -27,6 +29,7 @@ impl RestartCause {
             Self::ClientSeesNoLeader { .. }
             | Self::GossipEnded
             | Self::ServerMissesLeader { .. }
+            | Self::DiskHangs { .. }
             | Self::VolumeHasSpace => Reason::AgentRestarted,
             Self::ExpectChanged { .. } => Reason::ExpectChanged,
         }
@@ -55,7 +58,13 @@ impl fmt::Display for RestartCause {
                  servers have a leader and a quorum"
             ),
             Self::VolumeHasSpace => f.write_str(
-                "restarting the agent: it sees no leader, and its volume was full and has space again",
+                "restarting the agent: it has stored nothing since its volume was full, although \
+                 there is space again",
+            ),
+            Self::DiskHangs { waited_s } => write!(
+                f,
+                "killed the agent, so that the other servers elect a leader: its disk has hung for \
+                 {waited_s} s. The agent starts again when the disk answers"
             ),
             Self::ExpectChanged { old, new } => write!(
                 f,

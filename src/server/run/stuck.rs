@@ -1,44 +1,31 @@
-//! Notices a server that only a restart of its agent can heal. There are two such cases:
-//!
-//! - Consul has forgotten the server that leads, since another member has failed at the same
-//!   address (hashicorp/consul#23533). The agent then answers each request with an error.
-//! - Consul could not begin a new file of its log, since the volume was full. It never tries again.
+//! Notices that Consul has forgotten the server that leads, since another member has failed at the
+//! same address (hashicorp/consul#23533). The agent then answers each request with an error, until
+//! it restarts.
 
 use super::restart_cause::RestartCause;
 use crate::server::context::Context;
 use crate::server::peers::discover;
 use crate::server::rejoin::is_leaving;
 use crate::settings::Role;
-use convene_report::Reason;
+use convene_consul::AgentClient;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
 /// How long a server must fail beside a working cluster. Gossip can need almost this long to accept
 /// a server at a new address.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
-const VOLUME_INTERVAL: Duration = Duration::from_secs(1);
-/// The bytes that Consul reserves for each file of its log. With less space, a volume is full.
-const LOG_FILE_SIZE: u64 = 64 << 20;
 
 /// Waits until a server's agent must be restarted, which is never before `earliest`.
 pub(super) async fn until_stuck(context: &Context, earliest: Instant) -> RestartCause {
     if context.config.role == Role::Client {
         return pending().await;
     }
-    tokio::select! {
-        restart = until_left_behind(context, earliest) => restart,
-        restart = until_space_returns(context, earliest) => restart,
-    }
-}
-
-async fn until_left_behind(context: &Context, earliest: Instant) -> RestartCause {
     let mut since = None;
     loop {
         sleep(REQUEST_INTERVAL).await;
-        if !is_left_behind(context).await {
+        if !is_stuck(context).await {
             since = None;
             continue;
         }
@@ -50,37 +37,24 @@ async fn until_left_behind(context: &Context, earliest: Instant) -> RestartCause
     }
 }
 
-/// Whether the agent says that it reaches no leader, while the others have a quorum without it. A
-/// server that waits for its vote, receives a snapshot or applies its log does reach the leader.
-async fn is_left_behind(context: &Context) -> bool {
+/// Whether the agent has forgotten a leader that has a quorum without it.
+async fn is_stuck(context: &Context) -> bool {
     let Context { config, kube, .. } = context;
-    config.agent_client.misses_leader().await
+    config.agent_client.is_leader_untracked().await
+        && is_leader_alive(&config.agent_client).await
         && !is_leaving(&config.agent_client).await
         && discover(config, kube.as_ref(), &context.own_addresses())
             .await
             .has_quorum()
 }
 
-async fn until_space_returns(context: &Context, earliest: Instant) -> RestartCause {
-    let mut was_full = false;
-    loop {
-        match context.data.free_bytes() {
-            Some(free) if free < LOG_FILE_SIZE => {
-                if !was_full {
-                    warn!(
-                        reason = %Reason::VolumeNotWritable, free,
-                        "the volume is almost full, so Consul may be unable to write its log"
-                    );
-                }
-                was_full = true;
-            }
-            Some(_) if was_full && Instant::now() >= earliest => {
-                if matches!(context.config.agent_client.leader().await, Ok(None)) {
-                    return RestartCause::VolumeHasSpace;
-                }
-            }
-            Some(_) | None => {}
-        }
-        sleep(VOLUME_INTERVAL).await;
-    }
+/// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new agent
+/// would miss the leader too, and would not even answer stale reads.
+async fn is_leader_alive(agent: &AgentClient) -> bool {
+    let (Ok(Some(leader)), Ok(servers)) = tokio::join!(agent.leader(), agent.servers()) else {
+        return false;
+    };
+    servers
+        .iter()
+        .any(|server| server.is_alive() && server.addr.parse() == Ok(leader.ip()))
 }

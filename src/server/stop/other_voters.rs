@@ -2,7 +2,8 @@
 //! directly, which needs no token. If the token of convene has `operator:read`, only voters count.
 //! Otherwise all servers count as voters.
 
-use convene_consul::quorum::is_majority;
+use crate::server::keep_up::compare;
+use convene_consul::quorum::{is_majority, needed};
 use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, voters};
 use futures_util::future::join_all;
@@ -14,6 +15,8 @@ use tokio::time::timeout;
 
 /// How long one server may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a server may take to store what the leader's log has.
+const KEEP_UP_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OtherVoters {
@@ -23,6 +26,8 @@ pub struct OtherVoters {
     pub includes_this: bool,
     /// The other voters that see a leader.
     pub know_leader: BTreeSet<SocketAddr>,
+    /// Those of them whose logs do not reach the end of the leader's. They count for no majority.
+    pub behind: BTreeSet<SocketAddr>,
     /// Whether another server has just joined, and does not vote yet.
     pub joining: bool,
 }
@@ -42,10 +47,22 @@ pub async fn other_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> Ot
             .await;
     OtherVoters {
         know_leader: answers.into_iter().flatten().collect(),
+        behind: BTreeSet::new(),
         includes_this: peers.iter().any(|peer| own.contains(peer)),
         joining: voters.len() < peers.len(),
         voters,
     }
+}
+
+/// Works like [`other_voters`], and also finds out which of them store no writes.
+pub async fn storing_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> OtherVoters {
+    let (mut others, leader) = tokio::join!(other_voters(agent, own), agent.leader());
+    if let Ok(Some(leader)) = leader {
+        let enough = needed(others.voters.len());
+        let found = compare(agent, leader, &others.know_leader, enough, KEEP_UP_TIME).await;
+        others.behind = found.behind;
+    }
+    others
 }
 
 async fn sees_leader(agent: &AgentClient, server: SocketAddr) -> bool {
@@ -54,19 +71,24 @@ async fn sees_leader(agent: &AgentClient, server: SocketAddr) -> bool {
 }
 
 impl OtherVoters {
+    /// How many other voters see a leader, and keep up with it.
+    fn storing(&self) -> usize {
+        self.know_leader.difference(&self.behind).count()
+    }
+
     /// Whether this server can restart now and the cluster keeps its leader: the other servers that
-    /// see a leader must be a majority of all voters. With one or two voters, every restart costs
+    /// store writes must be a majority of all voters. With one or two voters, every restart costs
     /// the quorum. So this server then waits only for a server that will vote soon.
     pub fn allow_restart(&self) -> bool {
         let voters = self.voters.len();
-        is_majority(self.know_leader.len(), voters) || matches!(voters, 1 | 2) && !self.joining
+        is_majority(self.storing(), voters) || matches!(voters, 1 | 2) && !self.joining
     }
 
-    /// Whether the cluster keeps its quorum without this server: the others that see a leader must
+    /// Whether the cluster keeps its quorum without this server: the others that store writes must
     /// be a majority of those that remain.
     pub fn keep_quorum_after_leave(&self) -> bool {
         let remaining = self.voters.len().saturating_sub(1);
-        self.includes_this && is_majority(self.know_leader.len(), remaining)
+        self.includes_this && is_majority(self.storing(), remaining)
     }
 
     /// Whether these voters can continue the cluster by themselves: all of them still vote, and
@@ -81,8 +103,8 @@ impl fmt::Display for OtherVoters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} other servers saw a leader, and the cluster has {} voters",
-            self.know_leader.len(),
+            "{} other servers kept up with a leader, and the cluster has {} voters",
+            self.storing(),
             self.voters.len()
         )
     }
@@ -112,12 +134,26 @@ mod tests {
                 voters: addresses(voters),
                 includes_this: true,
                 know_leader: addresses(know_leader),
+                behind: BTreeSet::new(),
                 joining: false,
             };
             assert_eq!(
                 (others.allow_restart(), others.keep_quorum_after_leave()),
                 (restart, leave),
                 "{others:?}"
+            );
+            let with_one_behind = OtherVoters {
+                know_leader: addresses(know_leader + 1),
+                behind: addresses(1),
+                ..others
+            };
+            assert_eq!(
+                (
+                    with_one_behind.allow_restart(),
+                    with_one_behind.keep_quorum_after_leave()
+                ),
+                (restart, leave),
+                "{with_one_behind:?}"
             );
         }
         assert!(

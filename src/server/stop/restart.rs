@@ -13,7 +13,7 @@ use super::{KUBERNETES_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, STOP_RESERVE, Shut
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
 use crate::server::peers::discover;
-use convene_consul::AgentClient;
+use convene_consul::{AgentClient, Error};
 use convene_kubernetes::pod;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -31,10 +31,12 @@ impl Shutdown<'_> {
     /// caller does.
     pub(super) async fn restart(&mut self) {
         let until = self.begun + KUBERNETES_TIMEOUT;
-        let peers = self.ask_agent(until, AgentClient::raft_peers).await;
-        // The agent does not answer, or was never part of a cluster.
-        if peers.unwrap_or_default().is_empty() {
-            return;
+        match self.ask_agent(until, AgentClient::raft_peers).await {
+            Ok(peers) if !peers.is_empty() => {}
+            // A slow agent may well vote. The next steps ask it again.
+            Err(Error::Timeout { .. }) => {}
+            // The agent was never part of a cluster, does not run, or cannot be asked at all.
+            Ok(_) | Err(_) => return,
         }
         if self.cause == Cause::AddressChanged {
             // The other servers cannot send requests to a leader at its old address.

@@ -2,9 +2,10 @@
 //! and transfer leadership.
 
 use super::leadership::{self, NextLeader};
-use super::other_voters::{OtherVoters, other_voters};
+use super::other_voters::{OtherVoters, storing_voters};
 use super::{KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
 use crate::server::cluster::restart_lock;
+use convene_consul::Error;
 use convene_kubernetes as kubernetes;
 use convene_report::{Reason, chain};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -113,7 +114,7 @@ impl Shutdown<'_> {
         let mut last_leader = begun;
         loop {
             let is_lost = self.is_leaderless_too_long(&mut last_leader).await;
-            let others = other_voters(&self.agent, &self.own).await;
+            let others = storing_voters(&self.agent, &self.own).await;
             let is_enough = enough(&others);
             if is_enough || is_lost || Instant::now() >= until || self.is_uninstalled().await {
                 if !is_enough || begun.elapsed() >= POLL_INTERVAL * 2 {
@@ -125,9 +126,10 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Looks for a leader once. `last_leader` is when the wait began, or last saw one.
+    /// Looks for a leader once. `last_leader` is when the wait began, or last saw one. An agent
+    /// that is too slow to answer may well have a leader.
     async fn is_leaderless_too_long(&self, last_leader: &mut Instant) -> bool {
-        if let Ok(Some(_)) = self.agent.leader().await {
+        if let Ok(Some(_)) | Err(Error::Timeout { .. }) = self.agent.leader().await {
             *last_leader = Instant::now();
         }
         last_leader.elapsed() >= LEADERLESS_TIMEOUT

@@ -6,13 +6,14 @@ use super::{ALONE, agent, fake};
 use crate::check::{healthy, serve_agent};
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
+use crate::support::server::{Server, descendants, new_ip};
 use crate::support::skip::needs_consul;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 const LOCK: &str = "leases/consul-server-restart";
@@ -126,6 +127,41 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     until_voters(first, 1);
     assert!(kubernetes.events().contains(&"Left".to_owned()));
     assert_eq!(holder(), Value::Null);
+}
+
+#[test]
+fn a_server_whose_agent_is_slow_waits_for_the_lock() {
+    let Some(consul) = needs_consul("a_server_whose_agent_is_slow_waits_for_the_lock") else {
+        return;
+    };
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
+    for server in &mut servers {
+        kubernetes.claim(&server.name, &server.data);
+        server
+            .in_kubernetes(&kubernetes)
+            .set("CONVENE_GRACE_PERIOD", "1h")
+            .set("CONVENE_LEAVE", "never");
+        start(server, &consul);
+    }
+    for server in &servers {
+        server.until_logged("Ready");
+    }
+    let holder = |name: Value| json!({"spec": {"holderIdentity": name}});
+    kubernetes.apply(LOCK, holder(json!(servers[0].name)));
+    let slow = &mut servers[2];
+    let agent = descendants(slow.pid())[1];
+    kill(agent, Signal::SIGSTOP).unwrap();
+    kubernetes.terminate(&slow.name);
+    slow.signal(Signal::SIGTERM);
+    slow.until_logged("RestartLockHeld");
+    // After 10 s without a leader, a server would go on without the lock.
+    std::thread::sleep(Duration::from_secs(15));
+    kill(agent, Signal::SIGCONT).unwrap();
+    kubernetes.apply(LOCK, holder(Value::Null));
+    assert_eq!(slow.end(), 0);
+    assert_eq!(kubernetes.get(LOCK)["spec"]["holderIdentity"], slow.name);
 }
 
 #[test]

@@ -25,12 +25,23 @@ pub struct Pods {
 impl Pods {
     /// Forms a cluster whose agents have these flags too.
     pub fn formed(consul: PathBuf, size: usize, flags: &[&str]) -> Self {
+        Self::formed_with(consul, size, flags, |_| {})
+    }
+
+    /// Does the same, and lets `prepare` change each server before its start.
+    pub fn formed_with(
+        consul: PathBuf,
+        size: usize,
+        flags: &[&str],
+        mut prepare: impl FnMut(&mut Server),
+    ) -> Self {
         let server = |number| {
             let mut server = Server::new(&format!("consul-server-{number}"));
             // On a busy machine, a leave can take longer than the default allows.
             server
                 .in_namespace("demo")
                 .set("CONVENE_GRACE_PERIOD", "120s");
+            prepare(&mut server);
             server
         };
         let mut pods = Self {

@@ -1,16 +1,18 @@
-//! Real servers that only a restart of their agent can heal.
+//! Real servers that only a restart of their agent can heal, and those that it cannot.
 
 use super::ALONE;
-use super::pods::{Pods, make_leader, node_id};
+use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
 use crate::support::http::request;
 use crate::support::server::Server;
-use crate::support::skip::{needs_consul, needs_unshare};
+use crate::support::skip::{needs_consul, needs_firewall, needs_unshare};
 use convene_consul::gossip::{Encryption, Member, State, exchange};
+use convene_consul::log::Logged;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Tells `server` that another member has failed at the address of `leader`. Consul then forgets the
@@ -59,6 +61,53 @@ fn a_server_that_has_forgotten_the_leader_restarts_in_place() {
 }
 
 #[test]
+fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
+    const IN_OWN_NETWORK: &str = "IN_OWN_NETWORK";
+    let test = "a_server_whose_gossip_is_dropped_keeps_its_agent";
+    let Some(consul) = needs_consul(test).filter(|_| needs_firewall(test)) else {
+        return;
+    };
+    // The test runs itself again, so that its firewall concerns nobody else.
+    if std::env::var_os(IN_OWN_NETWORK).is_none() {
+        let script = r#"ip link set lo up && exec "$@""#;
+        let output = Command::new("unshare")
+            .args(["--net", "sh", "-c", script, "sh"])
+            .arg(std::env::current_exe().unwrap())
+            .args(["--exact", &format!("run::stuck::{test}")])
+            .env(IN_OWN_NETWORK, "1")
+            .env("CONSUL", consul)
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("ok. 1 passed"), "{text}");
+        return;
+    }
+    let tuning = r#"-hcl=performance { raft_multiplier = 5, rpc_hold_timeout = "100ms" }"#;
+    let pods = Pods::formed(consul, 3, &[tuning, KEEPS_VOTERS]);
+    let (leader, cut) = (&pods.servers[0], &pods.servers[2]);
+    make_leader(leader);
+    leader.put("kept", "value");
+    // Connections do not come from the agent's own address. The others still gossip by UDP.
+    for rule in [
+        format!("-p udp -s {} --sport 8301", cut.ip),
+        format!("-p udp -d {} --dport 8301", cut.ip),
+        "-p tcp --dport 8301".to_owned(),
+    ] {
+        let mut iptables = Command::new("iptables");
+        iptables.args(["-A", "INPUT", "-j", "DROP"]);
+        assert!(iptables.args(rule.split(' ')).status().unwrap().success());
+    }
+    cut.until("that it misses the leader", || {
+        let (_, body) = request(SocketAddr::new(cut.ip, 8500), "GET", "/v1/kv/kept", "")?;
+        Logged::LeaderNotTracked.is_in(&body).then_some(())
+    });
+    // A server that has forgotten the leader restarts after 60 s.
+    std::thread::sleep(Duration::from_secs(75));
+    assert_eq!(cut.count("AgentRestarted"), 0);
+    cut.until_key("kept");
+}
+
+#[test]
 fn a_server_writes_again_when_its_full_volume_has_space() {
     let test = "a_server_writes_again_when_its_full_volume_has_space";
     let Some(consul) = needs_consul(test).filter(|_| needs_unshare(test)) else {
@@ -83,11 +132,17 @@ fn a_server_writes_again_when_its_full_volume_has_space() {
     let (pid, data) = (server.pid(), server.data.display());
     let filler = PathBuf::from(format!("/proc/{pid}/root{data}/filler"));
     let mut zeros = io::repeat(0).take(100 << 20);
-    io::copy(&mut zeros, &mut File::create(&filler).unwrap()).unwrap_err();
+    let mut file = File::create(&filler).unwrap();
+    io::copy(&mut zeros, &mut file).unwrap_err();
+    // There is space for the last entry of the log's present file, but not for the next file.
+    file.set_len(file.metadata().unwrap().len() - 600_000)
+        .unwrap();
+    drop(file);
     server.until_logged("VolumeNotWritable");
     let (api, value) = (SocketAddr::new(server.ip, 8500), "x".repeat(400_000));
     server.until("a write that fails", || {
-        request(api, "PUT", "/v1/kv/large", &value).filter(|(status, _)| *status == 500)
+        request(api, "PUT", "/v1/kv/large", &value)
+            .filter(|(_, body)| Logged::LogSealed.is_in(body))
     });
     assert_eq!(server.count("AgentRestarted"), 0);
 

@@ -324,6 +324,7 @@ impl World {
         OtherVoters {
             voters: voters().map(socket).collect(),
             includes_this: peers().any(|peer| peer.address == pod.address),
+            behind: [].into(),
             know_leader: voters().filter(sees_leader).map(socket).collect(),
             joining: voters().count() < peers().count(),
         }

@@ -257,6 +257,7 @@ impl World {
         OtherVoters {
             voters: disk.voters().map(address).collect(),
             includes_this: disk.peers().1.contains_key(&server),
+            behind: [].into(),
             know_leader: disk.voters().filter(sees_leader).map(address).collect(),
             joining: disk.voters().count() < disk.peers().1.len(),
         }

@@ -224,7 +224,9 @@ impl ClusterView {
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Down if self.is_slow(server) => return server.progress(),
+            RaftRole::Leader if server.stores_nothing() => "leads, but stores nothing",
             RaftRole::Leader => "leads",
+            RaftRole::Voter if server.stores_nothing() => "votes, but stores nothing",
             RaftRole::Voter if server.is_leader_untracked() => {
                 "votes, but answers requests with the status 500"
             }
@@ -248,7 +250,10 @@ impl ClusterView {
 
     /// Returns how many more servers may fail before Consul accepts no writes.
     pub fn may_fail(&self) -> Option<usize> {
-        let healthy = self.all().filter(|server| self.votes(server)).count();
+        let healthy = self
+            .all()
+            .filter(|server| self.votes(server) && !server.stores_nothing())
+            .count();
         healthy.checked_sub(needed(self.voters().len()))
     }
 

@@ -12,6 +12,9 @@ use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::Timestamp;
 use std::net::IpAddr;
 
+/// After how many seconds a write to a disk hangs.
+const DISK_HANGS_AFTER: u64 = 10;
+
 #[derive(Debug, Clone, Default)]
 pub struct Server {
     /// The name of the server's Pod.
@@ -57,6 +60,10 @@ pub struct Server {
     pub probe: Option<String>,
     /// Whether convene started the agent's command unchanged, according to convene's metrics.
     pub is_unprotected: Option<bool>,
+    /// For how many seconds a write to the volume has been waiting, according to the same metrics.
+    pub disk_wait: Option<u64>,
+    /// Whether the log was seen to stand still behind the leader's. Only `doctor` looks for that.
+    pub is_stalled: bool,
 
     // Checks and commands read these objects. No decision about data does.
     pub pod: Option<Pod>,
@@ -216,6 +223,15 @@ impl Server {
 
     pub fn is_leader_untracked(&self) -> bool {
         (self.agent.get()).is_some_and(|agent| agent.is_leader_untracked)
+    }
+
+    pub fn disk_hangs(&self) -> bool {
+        self.disk_wait >= Some(DISK_HANGS_AFTER)
+    }
+
+    /// Whether the server is known to store no writes, although it may see a leader.
+    pub fn stores_nothing(&self) -> bool {
+        self.is_stalled || self.disk_hangs()
     }
 
     pub fn log_end(&self) -> Option<LogEnd> {

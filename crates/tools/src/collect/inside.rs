@@ -200,6 +200,11 @@ impl Asker {
             return;
         };
         let metrics = self.kube.get_from_pod(&pod, "/metrics").await.ok();
+        server.disk_wait = metrics.as_ref().and_then(|text| {
+            let mut lines = text.lines();
+            let value = lines.find_map(|line| line.strip_prefix("convene_disk_wait_seconds "));
+            value?.parse().ok()
+        });
         server.is_unprotected =
             metrics.map(|text| text.lines().any(|line| line == "convene_unprotected 1"));
         if !server.is_ready

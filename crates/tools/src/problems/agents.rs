@@ -5,7 +5,7 @@ use super::logged::last_errors;
 use super::pods::volumes_empty;
 use super::services::keep_addresses;
 use super::setup;
-use crate::cluster::{ClusterView, Server, Voter, Writes, names};
+use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
 use convene_consul::quorum::{is_majority, needed};
 
@@ -50,6 +50,11 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     // These findings say more.
     let others = [two_clusters, quorum_lost, not_bootstrapped, volumes_empty];
     if is_led || view.servers.is_empty() || others.iter().any(|other| other(view).is_some()) {
+        return None;
+    }
+    // So does `NotStoring`, if there is a leader, but it cannot write.
+    let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.disk_hangs();
+    if view.servers.iter().any(hangs) {
         return None;
     }
     let mut details = last_errors(view);

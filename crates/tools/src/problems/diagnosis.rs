@@ -80,6 +80,29 @@ pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
 }
 
+pub fn not_storing(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        // After a start, the leader can pause for 10 s before it sends its log.
+        let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
+        let is_explained = why_full(view, server).is_some() || why_sealed(view, server).is_some();
+        let details = match server.disk_wait {
+            Some(seconds) if server.disk_hangs() => {
+                format!("a write to its disk has not returned for {seconds} s")
+            }
+            _ if server.is_stalled && !has_just_started && !is_explained => {
+                "its log stands still behind the leader's".to_owned()
+            }
+            _ => return None,
+        };
+        let fix = format!(
+            "# stop no other server. A server that loads a large snapshot goes on by itself. \
+             Otherwise repair its disk: docs/runbook.md#a-disk-hangs\n{}",
+            view.kubectl(&format!("describe pod {}", server.name))
+        );
+        Some((details, fix))
+    })
+}
+
 fn used(server: &Server) -> Option<u8> {
     server.disk.get()?.used
 }

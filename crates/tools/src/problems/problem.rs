@@ -30,6 +30,7 @@ pub enum Problem {
     LogSealed,
     NoLeader,
     NotBootstrapped,
+    NotStoring,
     NotSynced,
     OpenApi,
     OrderedStart,

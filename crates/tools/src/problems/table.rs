@@ -32,6 +32,9 @@ checks! {
         "A server's disk is full, so it can neither vote nor save a write.";
     LogSealed Error Cause [Logs] diagnosis::log_sealed,
         "A server's disk was full. Its Raft log refuses all writes until the agent restarts.";
+    NotStoring Error Related [Agents] diagnosis::not_storing,
+        "A server stores no writes, so it does not count for a majority. If it leads, Consul \
+         accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "The kernel has killed a server, since it needed more memory than it may have.";
     CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,

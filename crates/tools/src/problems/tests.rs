@@ -369,6 +369,22 @@ const CASES: &[(&str, Change, Change)] = &[
         |view| by_hand::merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
     ),
     (
+        "NotStoring",
+        |view| view.servers[2].is_stalled = true,
+        |view| {
+            view.servers[2].is_stalled = true;
+            view.servers[2].started = JUST_NOW.parse().ok();
+        },
+    ),
+    (
+        "NotStoring",
+        |view| {
+            view.servers[0].disk_wait = Some(10);
+            (0..3).for_each(|number| agent(view, number).commits = None);
+        },
+        |view| view.servers[0].disk_wait = Some(2),
+    ),
+    (
         "LeaderNotTracked",
         |view| agent(view, 2).is_leader_untracked = true,
         |view| {
@@ -1846,6 +1862,20 @@ fn each_check_finds_its_case_and_no_other() {
     // This one always comes with an outage, and has a test of its own.
     tried.insert("ServerPortClosed");
     assert_eq!(tried, CHECKS.iter().map(|check| check.reason).collect());
+}
+
+#[test]
+fn no_server_may_fail_beside_one_that_stores_nothing() {
+    let changes: [Change; 2] = [
+        |view| view.servers[2].is_stalled = true,
+        |view| view.servers[2].disk_wait = Some(10),
+    ];
+    for change in changes {
+        let mut view = deploy_server(3);
+        assert_eq!(view.may_fail(), Some(1));
+        change(&mut view);
+        assert_eq!(view.may_fail(), Some(0));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::rules::{Leader, LeaveRequest, Leaving, OtherPeers, Seen, Siblings};
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::stop::Shutdown;
-use crate::server::stop::other_voters::other_voters;
+use crate::server::stop::other_voters::storing_voters;
 use convene_consul::gossip::{Member as GossipMember, State};
 use convene_consul::rpc::{Connection, connect};
 use convene_consul::{AgentClient, Error, Member};
@@ -56,7 +56,7 @@ impl Observer {
 
     pub(super) async fn look(&self, stop: &Shutdown<'_>) -> Seen {
         let (others, leader, other_peers, siblings, wan, is_uninstalled) = tokio::join!(
-            other_voters(&stop.agent, &stop.own),
+            storing_voters(&stop.agent, &stop.own),
             stop.agent.leader(),
             self.other_peers(stop),
             self.siblings(stop),

@@ -19,6 +19,7 @@ fn healthy() -> Seen {
             voters: at(&[0, 1, 2]),
             includes_this: true,
             know_leader: at(&[0, 1]),
+            behind: at(&[]),
             joining: false,
         },
         leader: Leader::Another,

@@ -1,0 +1,138 @@
+//! A leader whose disk hangs asks the other servers whether their disks work. If they hang too,
+//! nobody could elect a leader, and the end of this one would also end all reads.
+//!
+//! Each server answers at `/disk` of its probe port. No answer means no.
+
+use super::Storage;
+use crate::server::context::Context;
+use crate::server::keep_up::known_voters;
+use crate::server::peers::discover_within;
+use convene_consul::AgentClient;
+use convene_consul::api::Api;
+use convene_consul::quorum::is_majority;
+use convene_report::{Failure, Reason};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+
+pub const PATH: &str = "disk";
+/// How long a server may take for its next write, which begins within a second.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The answer of a server whose disk has just stored a write.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Witness {
+    /// The addresses by which Raft may know the server.
+    addresses: Vec<SocketAddr>,
+    /// The leader that its agent names. This shows that the agent runs, and in which cluster.
+    leader: Option<SocketAddr>,
+}
+
+/// Answers for this server, after its next write.
+pub async fn testify(storage: &Storage, agent: &AgentClient) -> Result<Witness, Failure> {
+    if timeout(WRITE_TIMEOUT, storage.disk.next_write()).await != Ok(true) {
+        let message = "a write to the volume has failed, or has not returned in time";
+        return Err(Failure::new(Reason::NotStoring, message));
+    }
+    if let Some(failure) = storage.failure() {
+        return Err(failure);
+    }
+    Ok(Witness {
+        addresses: storage.own(),
+        leader: agent.leader().await.ok().flatten(),
+    })
+}
+
+/// Whether a majority of the voters, without the leader at `own`, has just stored a write. They
+/// must have the same probe port as this server.
+pub(super) async fn majority_stores(context: &Context, port: u16, own: &[SocketAddr]) -> bool {
+    let Context { config, kube, .. } = context;
+    let voters = known_voters(&config.agent_client).await;
+    // A server's own Service does not have the probe port, so its Pod's address is needed.
+    let own_ips = own.iter().map(SocketAddr::ip).collect();
+    let found = discover_within(config, kube.as_ref(), &own_ips, Duration::ZERO).await;
+    let mut ips: BTreeSet<_> = voters.iter().map(SocketAddr::ip).collect();
+    ips.extend(found.peers.iter().flat_map(|peer| &peer.addresses));
+    let mut answers: FuturesUnordered<_> = ips
+        .difference(&own_ips)
+        .map(|ip| ask(SocketAddr::new(*ip, port)))
+        .collect();
+    let mut witnesses = Vec::new();
+    while let Some(answer) = answers.next().await {
+        witnesses.extend(answer);
+        if can_elect(&witnesses, &voters, own) {
+            return true;
+        }
+    }
+    false
+}
+
+async fn ask(address: SocketAddr) -> Option<Witness> {
+    let api = Api::tunnel(address, false, None, None).ok()?;
+    let path = format!("/{PATH}");
+    let body = api.send(Method::GET, &path, Vec::new(), ANSWER_TIMEOUT);
+    serde_json::from_slice(&body.await.ok()?).ok()
+}
+
+/// Whether the witnesses are a majority of the voters without the leader at `own`. They may have
+/// elected another one already: a leader whose disk hangs cannot even resign.
+fn can_elect(witnesses: &[Witness], voters: &BTreeSet<SocketAddr>, own: &[SocketAddr]) -> bool {
+    let storing: BTreeSet<_> = witnesses
+        .iter()
+        .filter(|witness| {
+            witness
+                .leader
+                .is_some_and(|leader| voters.contains(&leader))
+        })
+        .filter_map(|witness| witness.addresses.iter().find(|at| voters.contains(at)))
+        .filter(|voter| !own.contains(voter))
+        .collect();
+    is_majority(storing.len(), voters.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_this_leaders_voters_counts() {
+        let at = |number: u8| SocketAddr::from(([10, 0, 0, number], 8300));
+        // Each witness has its number, and that of its leader. This server has the number 0.
+        for (case, voters, witnesses, expected) in [
+            ("two of three", 3, &[(1, Some(0)), (2, Some(0))][..], true),
+            ("a new leader", 3, &[(1, Some(1)), (2, Some(1))], true),
+            ("all disks hang", 3, &[], false),
+            ("two disks hang", 3, &[(1, Some(0))], false),
+            ("one server", 1, &[(0, Some(0))], false),
+            ("two servers", 2, &[(1, Some(0))], false),
+            ("no voter is known", 0, &[(1, Some(0))], false),
+            ("one answers twice", 3, &[(1, Some(0)), (1, Some(0))], false),
+            ("one has no vote", 3, &[(1, Some(0)), (3, Some(0))], false),
+            ("an agent is down", 3, &[(1, Some(0)), (2, None)], false),
+            ("another cluster", 3, &[(1, Some(0)), (2, Some(9))], false),
+            ("two of five", 5, &[(1, Some(0)), (2, Some(0))], false),
+            (
+                "three of five",
+                5,
+                &[(1, Some(0)), (2, Some(0)), (4, Some(0))],
+                true,
+            ),
+        ] {
+            let witnesses: Vec<_> = witnesses
+                .iter()
+                .map(|(number, leader)| Witness {
+                    addresses: vec![at(100 + number), at(*number)],
+                    leader: leader.map(at),
+                })
+                .collect();
+            let voters = (0..voters).map(at).collect();
+            assert_eq!(can_elect(&witnesses, &voters, &[at(0)]), expected, "{case}");
+        }
+    }
+}

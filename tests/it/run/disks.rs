@@ -1,0 +1,295 @@
+//! Real servers whose disks hang or fill.
+
+use super::moved::STAYS_ALIVE;
+use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
+use crate::support::disk::Disk;
+use crate::support::http::request;
+use crate::support::server::{Server, has_ended};
+use crate::support::skip::{needs_consul, needs_disk};
+use nix::sys::signal::Signal;
+use std::net::SocketAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+const PROBE_PORT: u16 = 8510;
+/// With slow elections, leadership stays where it is, also on a busy machine.
+const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
+/// A few writes fill one of these files of the log.
+const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
+/// Less space than one of these files needs.
+const NO_ROOM: u64 = 600_000;
+
+/// Servers with their own disks. The first one leads. Consul has ACLs, and convene has no token.
+struct Cluster {
+    disks: Vec<Disk>,
+    pods: Pods,
+}
+
+impl Cluster {
+    /// Returns `None` if this machine cannot run `test`.
+    fn formed(test: &str, size: usize, disk_timeout: &str) -> Option<Self> {
+        let consul = needs_consul(test).filter(|_| needs_disk(test))?;
+        let acls = format!(
+            r#"-hcl=acl {{
+                enabled = true, default_policy = "deny"
+                tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}
+            }}"#
+        );
+        let flags = [CALM, SMALL_FILES, KEEPS_VOTERS, STAYS_ALIVE, &acls];
+        let mut disks = Vec::new();
+        let pods = Pods::formed_with(consul, size, &flags, |server| {
+            disks.push(Disk::mount(&server.data, 200 << 20).unwrap());
+            let probes = SocketAddr::new(server.ip, PROBE_PORT);
+            server
+                .set("CONVENE_PROBE_PORT", &probes.to_string())
+                .set("CONVENE_DISK_TIMEOUT", disk_timeout)
+                .set("CONVENE_LEAVE", "never")
+                .set("CONVENE_GRACE_PERIOD", "1h");
+        });
+        let cluster = Self { disks, pods };
+        put(&cluster.pods.servers[0], "before", "value");
+        cluster.until_whole("before");
+        make_leader(&cluster.pods.servers[0]);
+        Some(cluster)
+    }
+
+    /// Waits until each server serves, accepts a write, and has `key` in its own data.
+    fn until_whole(&self, key: &str) {
+        for server in &self.pods.servers {
+            server.until("that it is ready", || {
+                (probe(server, "/ready")?.0 == 200 && probe(server, "/serving")?.0 == 200)
+                    .then_some(())
+            });
+            put(server, "accepted", "value");
+            until_key(server, key);
+        }
+    }
+
+    fn restarts(&self) -> Vec<usize> {
+        let servers = self.pods.servers.iter();
+        servers.map(|it| it.count("AgentRestarted")).collect()
+    }
+}
+
+fn put(server: &Server, key: &str, value: &str) {
+    server.put(&format!("{key}?token={TOKEN}"), value);
+}
+
+/// Tries once to write a value, of which three fill a file of the log.
+fn try_large_write(server: &Server) -> bool {
+    let path = format!("/v1/kv/large?token={TOKEN}");
+    let api = SocketAddr::new(server.ip, 8500);
+    request(api, "PUT", &path, &"x".repeat(400_000)).is_some_and(|(status, _)| status == 200)
+}
+
+fn until_key(server: &Server, key: &str) {
+    server.until(key, || {
+        let found = server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"));
+        (found[0]["Key"] == key).then_some(())
+    });
+}
+
+/// Returns the status of a probe, and the first word of its answer.
+fn probe(server: &Server, path: &str) -> Option<(u16, String)> {
+    let (status, body) = request(SocketAddr::new(server.ip, PROBE_PORT), "GET", path, "")?;
+    Some((status, body.split(':').next()?.to_owned()))
+}
+
+fn until_refused(server: &Server, path: &str, reason: &str) {
+    server.until(&format!("{path}: {reason}"), || {
+        (probe(server, path)? == (503, reason.to_owned())).then_some(())
+    });
+}
+
+fn until_metric(server: &Server, name: &str, least: u64) {
+    server.until(name, || {
+        let (_, text) = request(
+            SocketAddr::new(server.ip, PROBE_PORT),
+            "GET",
+            "/metrics",
+            "",
+        )?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+        (value.trim().parse::<u64>().unwrap() >= least).then_some(())
+    });
+}
+
+/// Waits until a server's log has failed to begin its next file.
+fn until_sealed(server: &Server, leader: &Server) {
+    server.until("a sealed log", || {
+        try_large_write(leader);
+        server.output().contains("segment is sealed").then_some(())
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
+    let test = "a_leader_whose_disk_hangs_is_replaced_and_returns";
+    let Some(cluster) = Cluster::formed(test, 3, "10s") else {
+        return;
+    };
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    // A disk that takes a second for each write does not hang.
+    for _ in 0..12 {
+        let _frozen = cluster.disks[0].freeze().unwrap();
+        sleep(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+
+    make_leader(leader);
+    let frozen = cluster.disks[0].freeze().unwrap();
+    put(follower, "meanwhile", "value");
+    until_refused(leader, "/serving", "DiskHangs");
+    // The ports of the killed agent are still open, and a probe repeats its last answer at first.
+    for _ in 0..5 {
+        assert_eq!(probe(leader, "/live").unwrap().0, 200);
+        sleep(Duration::from_secs(1));
+    }
+    until_metric(leader, "convene_disk_wait_seconds", 10);
+    drop(frozen);
+    cluster.until_whole("meanwhile");
+    assert_eq!(cluster.restarts(), [1, 0, 0]);
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_does_not_count() {
+    let test = "a_follower_whose_disk_hangs_does_not_count";
+    let Some(mut cluster) = Cluster::formed(test, 3, "10s") else {
+        return;
+    };
+    let [leader, stopping, hung] = &mut cluster.pods.servers[..] else {
+        unreachable!()
+    };
+    let frozen = cluster.disks[2].freeze().unwrap();
+    put(leader, "meanwhile", "value");
+    stopping.signal(Signal::SIGTERM);
+    until_refused(hung, "/serving", "NotStoring");
+    until_refused(hung, "/ready", "NotStoring");
+    until_metric(hung, "convene_log_stalled_seconds", 30);
+    hung.until("an exec probe that fails", || {
+        let output = hung.convene(["check", "ready"]).output().unwrap();
+        output.stdout.starts_with(b"NotStoring").then_some(())
+    });
+    assert!(!has_ended(stopping.pid()));
+    put(leader, "later", "value");
+
+    drop(frozen);
+    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
+    cluster.pods.start(1);
+    cluster.until_whole("later");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+/// The logs of all followers also stand still after `consul snapshot restore`.
+#[test]
+fn servers_whose_disks_hang_together_stay_ready_and_are_not_ended() {
+    let test = "servers_whose_disks_hang_together_stay_ready_and_are_not_ended";
+    let Some(cluster) = Cluster::formed(test, 3, "10s") else {
+        return;
+    };
+    let servers = &cluster.pods.servers;
+    let followers = [1, 2].map(|number| cluster.disks[number].freeze().unwrap());
+    assert!(!try_large_write(&servers[0]));
+    let leader = cluster.disks[0].freeze().unwrap();
+    until_metric(&servers[0], "convene_disk_wait_seconds", 25);
+    for follower in &servers[1..] {
+        until_metric(follower, "convene_log_stalled_seconds", 33);
+    }
+    for server in servers {
+        assert_eq!(server.count("NotStoring"), 0);
+        assert_eq!(probe(server, "/serving").unwrap().0, 200);
+        server.until_logged("DiskHangs");
+        until_key(server, "before");
+    }
+    drop(leader);
+    drop(followers);
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+#[test]
+fn a_single_server_whose_disk_hangs_runs_until_sigterm() {
+    let test = "a_single_server_whose_disk_hangs_runs_until_sigterm";
+    let Some(mut cluster) = Cluster::formed(test, 1, "2s") else {
+        return;
+    };
+    let server = &mut cluster.pods.servers[0];
+    let frozen = cluster.disks[0].freeze().unwrap();
+    until_metric(server, "convene_disk_wait_seconds", 8);
+    until_key(server, "before");
+    // The steps of a restart write to the volume.
+    server.signal(Signal::SIGTERM);
+    server.until("the end of its agent", || {
+        server.leader().is_none().then_some(())
+    });
+    drop(frozen);
+    assert_eq!((server.end(), server.count("AgentRestarted")), (0, 0));
+}
+
+#[test]
+fn a_follower_whose_disk_was_full_gets_all_writes() {
+    let test = "a_follower_whose_disk_was_full_gets_all_writes";
+    let Some(cluster) = Cluster::formed(test, 3, "20s") else {
+        return;
+    };
+    let (leader, full) = (&cluster.pods.servers[0], &cluster.pods.servers[2]);
+    cluster.disks[2].fill(NO_ROOM).unwrap();
+    full.until_logged("VolumeNotWritable");
+    until_sealed(full, leader);
+    put(leader, "meanwhile", "value");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+    cluster.disks[2].make_space().unwrap();
+    cluster.until_whole("meanwhile");
+    assert_eq!(cluster.restarts(), [0, 0, 1]);
+}
+
+#[test]
+fn full_disks_that_get_space_one_after_the_other_all_heal() {
+    let test = "full_disks_that_get_space_one_after_the_other_all_heal";
+    let Some(cluster) = Cluster::formed(test, 3, "20s") else {
+        return;
+    };
+    let servers = &cluster.pods.servers;
+    for (disk, server) in cluster.disks.iter().zip(servers) {
+        disk.fill(NO_ROOM).unwrap();
+        server.until_logged("VolumeNotWritable");
+    }
+    until_sealed(&servers[0], &servers[0]);
+    cluster.disks[0].make_space().unwrap();
+    // The others get space only when the first one leads again.
+    servers[0].until_logged("AgentRestarted");
+    for follower in &servers[1..] {
+        until_metric(follower, "convene_log_stalled_seconds", 1);
+    }
+    for disk in &cluster.disks[1..] {
+        disk.make_space().unwrap();
+    }
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [1, 1, 1]);
+}
+
+#[test]
+fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
+    let test = "a_volume_that_was_almost_full_without_harm_costs_no_restart";
+    let Some(mut cluster) = Cluster::formed(test, 3, "20s") else {
+        return;
+    };
+    let [survivor, lost @ ..] = &mut cluster.pods.servers[..] else {
+        unreachable!()
+    };
+    cluster.disks[0].fill(30 << 20).unwrap();
+    survivor.until_logged("VolumeNotWritable");
+    cluster.disks[0].make_space().unwrap();
+    until_metric(survivor, "convene_volume_free_bytes", 64 << 20);
+    // convene must see the log grow, and looks once a second.
+    for _ in 0..10 {
+        put(survivor, "after", "value");
+        sleep(Duration::from_secs(1));
+    }
+    lost.iter_mut().for_each(Server::kill);
+    until_refused(survivor, "/ready", "NoLeader");
+    // A sealed log would be restarted after 15 s.
+    sleep(Duration::from_secs(20));
+    until_key(survivor, "after");
+    assert_eq!(survivor.count("AgentRestarted"), 0);
+}
