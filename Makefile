@@ -38,7 +38,7 @@ e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of 
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
 	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench cluster
 
-bench-node: ## measure how long applications see errors after a node has died
+bench-node: ## measure how long applications see errors after a node has died, or while a disk hangs
 	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench node
 
 MANIFESTS ?=

@@ -1,5 +1,5 @@
 //! `make bench-node`: measures how long applications see errors after a node has died, or has lost
-//! its connection to one other node.
+//! its connection to one other node, or while the leader's disk hangs.
 //!
 //! All setups run at the same time, with one server on each of three nodes, so each failure hits
 //! them all. A client writes to each through the Service `consul`, on a new connection each time.
@@ -29,7 +29,7 @@ const SIDES: [&str; 4] = [
     "chart-shaped",
     "chart-shaped-fast",
 ];
-const ROWS: [Row; 3] = [Row::LeaderDies, Row::FollowerDies, Row::Cut];
+const ROWS: [Row; 4] = [Row::LeaderDies, Row::FollowerDies, Row::Cut, Row::DiskHangs];
 const SERVERS: usize = 3;
 /// How long to wait until all servers are Ready and vote.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -42,6 +42,8 @@ const POLL: Duration = Duration::from_millis(250);
 const LAST_FAILURE_S: f64 = 8.0;
 /// The same aim after a cut, with and without fast failover.
 const LAST_FAILURE_IN_CUT_S: f64 = 12.0;
+/// The same aim while the leader's disk hangs.
+const LAST_FAILURE_IN_HANG_S: f64 = 30.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Row {
@@ -49,6 +51,7 @@ enum Row {
     FollowerDies,
     /// The Pods of the leader's node and of one other node cannot reach each other.
     Cut,
+    DiskHangs,
 }
 
 /// What one failure did to one setup.
@@ -82,7 +85,9 @@ async fn bench() -> Result<bool> {
     let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name))?;
     let mut setups = Vec::new();
     for side in sides::chosen(&SIDES)? {
-        let servers = side.servers(0).await?;
+        let namespace = format!("bench-{}-0", side.name);
+        let servers = side.servers_with_disks(&namespace, Vec::new()).await?;
+        servers.provide_volumes(SERVERS).await?;
         servers.apply().await?;
         setups.push((side.name, servers));
     }
@@ -103,7 +108,7 @@ async fn bench() -> Result<bool> {
 async fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Result<Vec<Run>> {
     let other_node = node % NODES.len() + 1;
     let leaders_node = match row {
-        Row::LeaderDies | Row::Cut => node,
+        Row::LeaderDies | Row::Cut | Row::DiskHangs => node,
         Row::FollowerDies => other_node,
     };
     let all = || setups.iter().map(|(_, servers)| servers);
@@ -111,12 +116,20 @@ async fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> R
     try_join_all(all().map(|servers| servers.move_leader_to(leaders_node))).await?;
     let services = try_join_all(all().map(Servers::service)).await?;
 
+    let mut frozen = Vec::new();
+    if row == Row::DiskHangs {
+        let disks = all().map(async |servers| servers.disk(servers.leader().await?).await);
+        for disk in try_join_all(disks).await? {
+            frozen.push(disk.freeze()?);
+        }
+    }
     let begun = Instant::now();
     let end = begun + row.duration();
     let fail = async {
         match row {
             Row::Cut => support::cut(node, other_node).await,
             Row::LeaderDies | Row::FollowerDies => support::let_die(node).await,
+            Row::DiskHangs => Ok(()),
         }
     };
     let writes = all().zip(&services).map(|(servers, service)| {
@@ -125,9 +138,12 @@ async fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> R
     });
     let ready = all().map(|servers| fewest_ready_until(servers, end));
     let (failed, writes, ready) = tokio::join!(fail, join_all(writes), join_all(ready));
-    cluster(&["heal"]).await?;
+    drop(frozen);
     let healed = Instant::now();
-    cluster(&["up"]).await?;
+    if row != Row::DiskHangs {
+        cluster(&["heal"]).await?;
+        cluster(&["up"]).await?;
+    }
     failed?;
     let repaired = try_join_all(all().map(until_well)).await?;
 
@@ -221,7 +237,19 @@ fn print_table(runs: &[Run]) -> Vec<String> {
                 "{name}, {side}: no failed write after {LAST_FAILURE_IN_CUT_S} s"
             ));
         }
-        if side != "fast-failover" {
+        if row == Row::DiskHangs && has_convene {
+            if last.median > LAST_FAILURE_IN_HANG_S {
+                missed.push(format!(
+                    "{name}, {side}: no failed write after {LAST_FAILURE_IN_HANG_S} s"
+                ));
+            }
+            if runs.iter().any(|run| run.fewest_ready != SERVERS - 1) || lost > 0 {
+                missed.push(format!(
+                    "{name}, {side}: one server is not ready, and no write is lost"
+                ));
+            }
+        }
+        if side != "fast-failover" || row == Row::DiskHangs {
             continue;
         }
         if row != Row::Cut && last.median > LAST_FAILURE_S {
@@ -243,6 +271,7 @@ impl Row {
             Self::LeaderDies => "the leader's node dies",
             Self::FollowerDies => "a follower's node dies",
             Self::Cut => "two nodes are cut",
+            Self::DiskHangs => "the leader's disk hangs",
         }
     }
 
@@ -250,7 +279,7 @@ impl Row {
     fn duration(self) -> Duration {
         match self {
             Self::LeaderDies | Self::FollowerDies => Duration::from_secs(45),
-            Self::Cut => Duration::from_secs(60),
+            Self::Cut | Self::DiskHangs => Duration::from_secs(60),
         }
     }
 }

@@ -5,10 +5,13 @@
 //! call it to make old volumes available again, and to break nodes.
 
 pub mod clients;
+#[path = "../../tests/support/disk.rs"]
+pub mod disk;
 pub mod locks;
 
 pub mod servers;
 pub mod sides;
+pub mod volumes;
 
 use std::error::Error;
 use std::fmt;

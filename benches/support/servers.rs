@@ -1,5 +1,7 @@
 //! Consul servers in their own namespace.
 
+use super::disk::Disk;
+use super::volumes::Volumes;
 use super::{Result, cluster, run};
 use convene_kubernetes::pod;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -11,6 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
@@ -44,6 +47,8 @@ pub struct Servers {
     pub token: RefCell<Option<String>>,
     /// How often the Pods are listed. No measured time is more exact than this.
     pub list_every: Duration,
+    /// Set if the servers have disks that can hang and fill.
+    pub volumes: Option<Volumes>,
     manifest: RefCell<String>,
     kubernetes: Client,
     consul: reqwest::Client,
@@ -119,6 +124,7 @@ impl Servers {
             selector: selector.to_owned(),
             token: RefCell::default(),
             list_every: POLL,
+            volumes: None,
             manifest: RefCell::new(manifest),
             kubernetes: Client::try_default().await?,
             consul: consul.timeout(ANSWER).build()?,
@@ -139,7 +145,35 @@ impl Servers {
         .await?;
         // Ignore an error: the command can fail if another program runs it at the same moment.
         let _ = cluster(&["volumes"]).await;
+        if let Some(volumes) = &self.volumes {
+            volumes.remove().await?;
+        }
         Ok(())
+    }
+
+    /// Makes sure that `count` new claims can get a volume.
+    pub async fn provide_volumes(&self, count: usize) -> Result<()> {
+        match &self.volumes {
+            Some(volumes) => volumes.provide(count).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a server's disk, which can hang and fill.
+    pub async fn disk(&self, ordinal: usize) -> Result<Rc<Disk>> {
+        let volumes = self
+            .volumes
+            .as_ref()
+            .ok_or("the servers have no own disks")?;
+        volumes.disk(&self.name, ordinal).await
+    }
+
+    /// Returns what a server's container has logged within this time.
+    pub async fn log(&self, ordinal: usize, time: Duration) -> Result<String> {
+        let pod = format!("{}-{ordinal}", self.name);
+        let since = format!("--since={}ms", time.as_millis());
+        let logs = ["-n", &self.namespace, "logs", &pod, "-c", "consul", &since];
+        run("kubectl", &logs, "").await
     }
 
     pub async fn apply(&self) -> Result<()> {
@@ -486,6 +520,15 @@ impl Servers {
     pub fn ready(&self) -> usize {
         let pods = self.pods.borrow();
         pods.iter().filter(|pod| pod::is_ready(pod)).count()
+    }
+
+    /// Returns the number of the server that leads.
+    pub async fn leader(&self) -> Result<usize> {
+        let configuration = self.wait_for(0, "/v1/operator/raft/configuration").await?;
+        let mut servers = configuration["Servers"].as_array().into_iter().flatten();
+        let leader = servers.find(|server| server["Leader"] == true);
+        let number = leader.and_then(|leader| leader["Node"].as_str()?.rsplit('-').next());
+        Ok(number.ok_or("no server leads")?.parse()?)
     }
 
     /// Makes the server on the node with this number the leader.

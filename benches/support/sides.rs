@@ -1,8 +1,9 @@
 //! The setups that the benches compare.
 
 use super::servers::{Manifest, SELECTOR, Servers};
+use super::volumes::Volumes;
 use super::{Result, choose};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub struct Side {
     pub name: &'static str,
@@ -71,7 +72,7 @@ impl Side {
     }
 
     /// Creates an empty namespace for this setup, whose servers may be more than the nodes, and can
-    /// be paused. With `node`, all run there, even if it is cordoned.
+    /// be paused. Their disks can hang and fill. With `node`, all run there, even if it is cordoned.
     pub async fn servers_for_chaos(&self, namespace: &str, node: Option<usize>) -> Result<Servers> {
         let term = json!({
             "topologyKey": "kubernetes.io/hostname",
@@ -85,6 +86,11 @@ impl Side {
             set("affinity/podAntiAffinity", preferred),
             set("shareProcessNamespace", json!(true)),
         ];
+        if self.has_convene_run() {
+            // A few writes fill one of these files of the log.
+            let small = "-hcl=raft_logstore { wal { segment_size_mb = 1 } }";
+            changes.push(set("containers/0/args/-", json!(small)));
+        }
         if let Some(node) = node {
             let selector = json!({"kubernetes.io/hostname": format!("node{node}")});
             let cordon = json!({"key": "node.kubernetes.io/unschedulable", "operator": "Exists"});
@@ -93,9 +99,27 @@ impl Side {
                 set("tolerations", json!([cordon])),
             ]);
         }
+        self.servers_with_disks(namespace, changes).await
+    }
+
+    /// Creates an empty namespace for this setup, whose disks can hang and fill. `changes` is a JSON
+    /// patch for the StatefulSet.
+    pub async fn servers_with_disks(
+        &self,
+        namespace: &str,
+        mut changes: Vec<Value>,
+    ) -> Result<Servers> {
+        changes.push(Volumes::patch(namespace));
         let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let manifest = self.manifest.render_with(namespace, &[patch]).await?;
-        Servers::of(namespace, self.stateful_set, SELECTOR, manifest).await
+        let mut servers = Servers::of(namespace, self.stateful_set, SELECTOR, manifest).await?;
+        servers.volumes = Some(Volumes::new(namespace).await?);
+        Ok(servers)
+    }
+
+    /// Whether `convene run` supervises the agents.
+    pub fn has_convene_run(&self) -> bool {
+        !self.name.starts_with("init-container") && !self.name.starts_with("chart-shaped")
     }
 
     /// Creates an empty namespace for this setup. `number` tells several of them apart.

@@ -4,8 +4,8 @@
 //! After each disturbance, all servers must be Ready and vote again within a time limit. Each one
 //! must be in the same cluster as before, accept a write, and have every acknowledged write and one
 //! object of each kind in its own data. A planned step, such as a rollout or a scale-down, must
-//! hardly pause the writes. Otherwise this program saves the servers' logs, keeps the namespace,
-//! and ends with exit code 1.
+//! hardly pause the writes. No agent may be restarted in place while its disk is well. Otherwise
+//! this program saves the servers' logs, keeps the namespace, and ends with exit code 1.
 //!
 //! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
 //! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
@@ -28,8 +28,9 @@ mod support;
 #[path = "../support/whole_state.rs"]
 mod whole_state;
 
+use futures_util::future::try_join_all;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
@@ -50,6 +51,10 @@ const AWAY: Duration = Duration::from_secs(15);
 /// How long a server can be paused: for an election, until autopilot removes it, and for longer than
 /// any wait of convene.
 const PAUSES: [u64; 3] = [5, 25, 70];
+/// How long a disk can hang: too short for any rule, and long enough for all.
+const HANGS: [u64; 2] = [8, 45];
+/// The free bytes of a full disk, which are too few for the next file of the log.
+const NO_ROOM: u64 = 600_000;
 /// How long a drained node takes no Pods.
 const DRAINED: Duration = Duration::from_secs(3);
 /// The longest pause of writes that a planned step may cause.
@@ -66,7 +71,7 @@ const LOAD: Load = Load {
 };
 
 /// The kinds of disturbances that concern only the servers.
-const OF_SERVERS: [&str; 13] = [
+const OF_SERVERS: [&str; 16] = [
     "delete",
     "kill",
     "kill-two",
@@ -80,6 +85,9 @@ const OF_SERVERS: [&str; 13] = [
     "scale-5",
     "apply",
     "lead-last",
+    "hang-disks",
+    "hang-leader",
+    "fill-disks",
 ];
 /// The kinds that break a part of the Kubernetes cluster.
 const OF_KUBERNETES: [&str; 5] = ["drain", "cut", "kill-node", "dead-node", "stop-api"];
@@ -107,6 +115,12 @@ enum Disturbance {
     Apply(usize),
     /// The server with the highest number becomes the leader, so a scale-down removes the leader.
     LeadLast,
+    /// The disks of servers hang for this many seconds.
+    HangDisks(Vec<usize>, u64),
+    /// The same for the leader's disk.
+    HangLeader(u64),
+    /// The disks of servers are full while large values are written.
+    FillDisks(Vec<usize>),
     /// The node of a server is drained.
     Drain(usize),
     /// The Pods of two nodes cannot reach each other.
@@ -182,6 +196,7 @@ async fn disturb(
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
 ) -> Result<()> {
+    servers.provide_volumes(SERVERS).await?;
     servers.apply().await?;
     servers
         .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
@@ -201,6 +216,8 @@ async fn disturb(
             "{:4} s  {disturbance:?} with {replicas} servers",
             begun.elapsed().as_secs()
         );
+        servers.provide_volumes(MORE_SERVERS - SERVERS + 2).await?;
+        let (disturbed, unwell) = (Instant::now(), disturbance.disks(servers).await?);
         let ((), noticed) = clients
             .write_during(disturbance.run(servers, replicas))
             .await?;
@@ -233,6 +250,7 @@ async fn disturb(
                 return Err(format!("server {server} lacks these kinds: {lacks:?}").into());
             }
         }
+        check_restarts(servers, replicas, disturbed, &unwell).await?;
         count += 1;
     }
     println!(
@@ -245,6 +263,71 @@ async fn disturb(
 /// Returns the function that sends the requests of [`WholeState`] to one server.
 fn sender(servers: &Servers, server: usize) -> impl AsyncFn(Method, &str, &Value) -> Option<Value> {
     async move |method, path, body| servers.send(server, method, path, body).await
+}
+
+/// Fails if convene has restarted an agent since `begun`, unless its disk was `unwell`.
+async fn check_restarts(
+    servers: &Servers,
+    replicas: usize,
+    begun: Instant,
+    unwell: &[usize],
+) -> Result<()> {
+    // Servers that get each other's addresses can forget the leader, and must restart too.
+    let may_forget = setting("CONVENE_CHAOS_NODE", 0)? > 0;
+    for server in 0..replicas {
+        let log = servers.log(server, begun.elapsed()).await?;
+        if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
+            if !unwell.contains(&server) && !may_forget {
+                return Err(format!("the disk of server {server} is well, but: {line}").into());
+            }
+            println!("        the agent of server {server} was restarted");
+        }
+    }
+    Ok(())
+}
+
+/// Makes the disks of some servers hang for this many seconds.
+async fn hang(servers: &Servers, some: &[usize], seconds: u64) -> Result<()> {
+    let disks = try_join_all(some.iter().map(|server| servers.disk(*server))).await?;
+    let frozen: std::io::Result<Vec<_>> = disks.iter().map(|disk| disk.freeze()).collect();
+    let _frozen = frozen?;
+    sleep(Duration::from_secs(seconds)).await;
+    Ok(())
+}
+
+/// Fills the disks of some servers until their logs are sealed, and gives them space one after the
+/// other. Waits until they store writes again, since they are Ready meanwhile.
+async fn fill(servers: &Servers, some: &[usize]) -> Result<()> {
+    let disks = try_join_all(some.iter().map(|server| servers.disk(*server))).await?;
+    for disk in &disks {
+        disk.fill(NO_ROOM)?;
+    }
+    let large = json!("x".repeat(400_000));
+    for _ in 0..4 {
+        servers.send(0, Method::PUT, "/v1/kv/large", &large).await;
+    }
+    for disk in &disks {
+        sleep(AWAY).await;
+        disk.make_space()?;
+    }
+    let path = format!("/v1/kv/filled-{}", fastrand::u64(..));
+    let begun = Instant::now();
+    for server in some {
+        while servers
+            .ask(*server, Method::GET, &format!("{path}?stale"))
+            .await
+            .is_none()
+        {
+            if begun.elapsed() > LIMIT {
+                return Err(
+                    format!("server {server} stores nothing, although it has space").into(),
+                );
+            }
+            servers.ask(*server, Method::PUT, &path).await;
+            sleep(servers.list_every).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the trust domain of Connect's certificate authority. The first leader of a cluster
@@ -277,6 +360,9 @@ impl Disturbance {
             "scale-5" => Self::Scale(MORE_SERVERS),
             "apply" => Self::Apply(random.choice([1, SERVERS, MORE_SERVERS])?),
             "lead-last" => Self::LeadLast,
+            "hang-disks" => Self::HangDisks(some, random.choice(HANGS)?),
+            "hang-leader" => Self::HangLeader(random.choice(HANGS)?),
+            "fill-disks" => Self::FillDisks(some),
             "drain" => Self::Drain(server),
             "cut" => Self::Cut(nodes[0], nodes[1]),
             "kill-node" => Self::KillNode(nodes[0]),
@@ -293,6 +379,15 @@ impl Disturbance {
         makes_sense.then_some(disturbance)
     }
 
+    /// Returns the servers whose disks this disturbs.
+    async fn disks(&self, servers: &Servers) -> Result<Vec<usize>> {
+        Ok(match self {
+            Self::HangDisks(some, _) | Self::FillDisks(some) => some.clone(),
+            Self::HangLeader(_) => vec![servers.leader().await?],
+            _ => Vec::new(),
+        })
+    }
+
     fn replicas_after(&self, replicas: usize) -> usize {
         match self {
             Self::Scale(count) | Self::Apply(count) => *count,
@@ -301,9 +396,11 @@ impl Disturbance {
     }
 
     /// Whether the manual names this as a limit of the setup. Without rights, a scale-down to one
-    /// that also replaces server 0 looks like a stop of all servers.
+    /// that also replaces server 0 looks like a stop of all servers. Only `convene run` restarts an
+    /// agent whose disk was full.
     fn is_beyond(&self, side: &Side, replicas: usize) -> bool {
         !side.reads_stateful_set && *self == Self::Apply(1) && replicas > 1
+            || !side.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
 
     /// Whether each server that stops has its grace period, and the others keep a leader.
@@ -360,6 +457,10 @@ impl Disturbance {
                 let last = format!("{}-{}", servers.name, replicas - 1);
                 servers.make_leader(&last).await?;
             }
+            Self::HangDisks(_, seconds) | Self::HangLeader(seconds) => {
+                hang(servers, &self.disks(servers).await?, *seconds).await?;
+            }
+            Self::FillDisks(some) => fill(servers, some).await?,
             Self::Drain(one) => servers.drain(*one, DRAINED).await?,
             Self::Cut(one, other) => away(cut(*one, *other)).await?,
             Self::KillNode(node) => away(cluster(&["kill-node", &node.to_string()])).await?,
