@@ -30,9 +30,12 @@ E2E = cargo test --locked --test e2e --
 # These tests measure how long writes pause, so only three of them run at a time, beside `away`, which begins first and mostly sleeps.
 MEASURED = away:: existing:: external:: formation:: restarts::
 
+# The lives take longest, and mostly wait. So they begin together with the other tests.
 e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of CLUSTER
-	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED) && \
-	$(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED))
+	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED); \
+	$(E2E) --test-threads=3 life:: & lives=$$!; \
+	code=0; $(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED) life::) || code=$$?; \
+	wait $$lives; exit $$code
 
 # The benches mostly wait, so they are built with the dev profile, which compiles faster.
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
