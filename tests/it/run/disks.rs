@@ -154,7 +154,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
 #[test]
 fn a_follower_whose_disk_hangs_does_not_count() {
     let test = "a_follower_whose_disk_hangs_does_not_count";
-    let Some(mut cluster) = Cluster::formed(test, 3, "10s") else {
+    let Some(mut cluster) = Cluster::formed(test, 3, "0") else {
         return;
     };
     let [leader, stopping, hung] = &mut cluster.pods.servers[..] else {
