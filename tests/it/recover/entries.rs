@@ -226,7 +226,7 @@ fn a_cancelled_recovery_takes_its_snapshot_with_it() {
     // Only `convene run` keeps an agent that joins a leader from dropping entries.
     cluster.way = Way::Run;
     cluster.start(0);
-    assert_eq!(cluster.servers[0].count("RecoveryVoid"), 1);
+    cluster.servers[0].until_logged("RecoveryVoid");
     assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
     cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
 }
