@@ -218,7 +218,9 @@ impl Follower {
     fn restart(&mut self) {
         // Close the old socket first.
         self.port = None;
-        self.port = Some(TcpListener::bind((self.server.ip, 8300)).unwrap());
+        // A process that another test is starting can hold that socket for a moment.
+        let open = || TcpListener::bind((self.server.ip, 8300)).ok();
+        self.port = Some(self.server.until("a free server port", open));
     }
 
     /// Checks the result while the agent has applied its log up to `index`, with `pending` batches in its

@@ -18,3 +18,6 @@ patches:
       - {op: add, path: /spec/containers/0/command, value: [/convene/convene]}
       - {op: add, path: /spec/containers/0/volumeMounts/-, value: {name: convene, mountPath: /convene, readOnly: true}}
       - {op: add, path: /spec/volumes/-, value: {name: convene, emptyDir: {}}}
+images:
+  - {name: convene, newTag: 0.1.0}
+  - {name: hashicorp/consul, newTag: 1.22.6}
