@@ -7,7 +7,11 @@ use crate::support::{SERVERS, Servers, consul_upgrade};
 use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::thread::sleep;
+use std::time::Duration;
 
+/// The pause between two looks that each start programs.
+const POLL: Duration = Duration::from_secs(5);
 /// The most operations that Consul accepts in one transaction.
 const TRANSACTION: usize = 64;
 /// The Secrets with a token that Consul must know.
@@ -29,10 +33,12 @@ fn secure_servers_are_kept_up_and_return_from_their_backups() {
     life.step("a backup each minute", Writes::Continue, |life| {
         let count = || {
             life.servers
-                .sh("kubectl exec bucket -- ls /data/backups/consul")
+                .sh("kubectl exec bucket -- find /data/backups -type f")
         };
-        life.servers
-            .wait_for("three backups", || count().lines().count() >= 3);
+        life.servers.wait_for("three backups", || {
+            sleep(POLL);
+            count().lines().count() >= 3
+        });
         life.apply_values();
     });
 
@@ -109,7 +115,7 @@ fn renew_certificate(life: &Life) {
     let (old, containers) = (serials(), servers.containers());
     life.run("security.md", "A new certificate or agent's token", &[]);
     servers.wait_for("the new certificate", || {
-        std::thread::sleep(std::time::Duration::from_secs(3));
+        sleep(POLL);
         serials().iter().all(|serial| !old.contains(serial))
     });
     assert_eq!(servers.containers(), containers);
