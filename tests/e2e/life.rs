@@ -8,7 +8,7 @@ mod bitnami;
 mod security;
 mod upkeep;
 
-use crate::support::Servers;
+use crate::support::{ANSWERS, Servers};
 use crate::whole_state::WholeState;
 use serde_json::{Value, json};
 use std::fs;
@@ -45,6 +45,7 @@ impl Life {
     fn new(values: Value) -> Self {
         let mut servers = Servers::new(&[]);
         servers.write_every = WRITE_EVERY;
+        servers.write_timeout = ANSWERS;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");
         let mut defaults: Value =

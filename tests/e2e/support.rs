@@ -37,9 +37,12 @@ pub const SERVERS: &str = "app.kubernetes.io/component=server";
 const HANGS: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(500);
 /// How long a client waits for an answer before it tries another server.
-const ANSWERS: Duration = Duration::from_secs(2);
+pub const ANSWERS: Duration = Duration::from_secs(2);
 /// An examination by `doctor` needs seconds of CPU time, and a finding can last for a minute.
 const EXAMINE_EVERY: Duration = Duration::from_secs(8);
+/// A request to a server that is just stopping can hang, while the others accept writes. That wait
+/// must stay well below the pause that a test allows.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// 20 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(50);
 
@@ -54,6 +57,8 @@ pub struct Servers {
     pub selector: &'static str,
     /// How often the client of [`Self::under_writes`] writes.
     pub write_every: Duration,
+    /// How long that client waits for one server, before it tries the next one.
+    pub write_timeout: Duration,
     client: Client,
     /// The management token of the component `secure`, until a server refuses it.
     token: Mutex<Option<String>>,
@@ -109,6 +114,7 @@ impl Servers {
             components,
             selector: SERVERS,
             write_every: WRITE_EVERY,
+            write_timeout: WRITE_TIMEOUT,
             client: client
                 .timeout(ANSWERS)
                 .pool_max_idle_per_host(0)
@@ -353,6 +359,17 @@ impl Servers {
     }
 
     fn send(&self, method: Method, ip: IpAddr, path: &str, body: &str) -> Option<Vec<u8>> {
+        self.send_within(ANSWERS, method, ip, path, body)
+    }
+
+    fn send_within(
+        &self,
+        limit: Duration,
+        method: Method,
+        ip: IpAddr,
+        path: &str,
+        body: &str,
+    ) -> Option<Vec<u8>> {
         let base = if self.components.contains(&"secure") || self.components.contains(&"tls") {
             format!("https://{}", SocketAddr::new(ip, 8501))
         } else {
@@ -362,6 +379,7 @@ impl Servers {
             .client
             .request(method, base + path)
             .header("X-Consul-Token", self.token())
+            .timeout(limit)
             .body(body.to_owned());
         self.runtime.block_on(async {
             let answer = request.send().await.ok()?;
@@ -539,7 +557,9 @@ impl Servers {
             let begun = Instant::now();
             let ip = addresses[failed % addresses.len()];
             let key = format!("{prefix}{}", acknowledged.len());
-            if self.ask(Method::PUT, ip, &format!("/v1/kv/{key}"), "x") == Some(json!(true)) {
+            let path = format!("/v1/kv/{key}");
+            let answer = self.send_within(self.write_timeout, Method::PUT, ip, &path, "x");
+            if answer.is_some_and(|answer| answer.trim_ascii() == b"true") {
                 acknowledged.insert(key);
                 pause = pause.max(last.elapsed());
                 fewest_voters = self
