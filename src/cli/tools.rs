@@ -82,7 +82,7 @@ pub struct RescueArgs {
         value_delimiter = ','
     )]
     pub lost: Vec<String>,
-    /// Allow a later step to lose the writes that only lost disks have, or only a minority
+    /// Let later steps lose writes without asking: those on lost disks, and those most servers lack
     #[arg(long, env = "CONVENE_LOSE_WRITES")]
     pub lose_writes: bool,
     /// Of two clusters, give up the one that is known to be smaller in every kind of data

@@ -330,7 +330,7 @@ fn the_address_of_a_service_is_for_applications() {
 }
 
 #[test]
-fn another_servers_agent_is_64() {
+fn the_agent_of_another_server_is_a_configuration_error() {
     let mut server = fake("");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     let address = SocketAddr::new(server.ip, 8500);

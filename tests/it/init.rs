@@ -110,7 +110,7 @@ fn an_error_is_no_empty_volume() {
 }
 
 #[test]
-fn a_servers_missing_volume_is_78_in_a_pod() {
+fn in_a_pod_a_missing_volume_needs_a_person() {
     let mut server = fake("");
     fs::remove_dir(&server.data).unwrap();
     let command = agent(&server);

@@ -171,7 +171,7 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
 }
 
 #[test]
-fn no_liveness_probe_is_added_or_made_less_patient() {
+fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
     let changed = |probe: Option<Value>| {
         let mut given = json!({"args": ["agent", "-server"]});
         if let Some(probe) = probe {

@@ -19,7 +19,7 @@ fn the_program_is_copied_and_runs() {
 }
 
 #[test]
-fn a_missing_directory_is_73() {
+fn nothing_can_be_installed_into_a_missing_directory() {
     let mut server = Server::new("init");
     server.spawn(server.convene(["install", "/does/not/exist"]));
     assert_eq!(server.end(), 73);

@@ -65,19 +65,19 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     servers[0].until("the loss of the leader", || {
         servers[0].leader().is_none().then_some(())
     });
-    let vouched = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
+    let stopped = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
 
     assert_eq!(recover(&servers[0], &["--yes"]), refused(&["OthersKnown"]));
-    assert_eq!(recover(&servers[0], &[&vouched]), (0, vec![]));
+    assert_eq!(recover(&servers[0], &[&stopped]), (0, vec![]));
     assert!(
         !servers[0].data.join("raft/peers.json").exists(),
         "nothing was changed"
     );
     assert_eq!(
-        recover(&servers[1], &["--yes", &vouched]),
+        recover(&servers[1], &["--yes", &stopped]),
         refused(&["ClusterData"])
     );
-    assert_eq!(recover(&servers[0], &["--yes", &vouched]), (0, vec![]));
+    assert_eq!(recover(&servers[0], &["--yes", &stopped]), (0, vec![]));
     let snapshots = fs::read_dir(&servers[0].data).unwrap().flatten();
     assert!(
         snapshots
@@ -92,7 +92,7 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     until_voters(&servers[0], 3);
     servers.iter().for_each(|server| server.assert_has(&state));
     assert_eq!(
-        recover(&servers[0], &["--yes", &vouched]),
+        recover(&servers[0], &["--yes", &stopped]),
         (0, vec![]),
         "it is done already"
     );
@@ -120,7 +120,7 @@ fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
     let [first, second, third] = &mut servers;
-    let vouched = format!("--stopped={},{}", second.ip, third.ip);
+    let stopped = format!("--stopped={},{}", second.ip, third.ip);
     second.kill();
     third.kill();
     first.until("the loss of the leader", || {
@@ -128,7 +128,7 @@ fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
     });
     for _ in ["with", "without"] {
         let _ = fs::remove_file(first.data.join("raft/peers.json"));
-        assert_eq!(recover(first, &["--yes", &vouched]), (0, vec![]));
+        assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
         assert_eq!(first.json("raft/peers.json")[0]["id"], id(0));
         first.kill();
     }
@@ -216,9 +216,12 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
     let (mut original, options) = three();
     let options = options.each_ref().map(String::as_str);
     // With the setting of the other tests, a leader on a busy machine can lose its term by itself.
-    let patient = "-hcl=performance { raft_multiplier = 10 }";
+    let slow_elections = "-hcl=performance { raft_multiplier = 10 }";
     let start = |server: &mut Server| {
-        server.run(&options, &server.consul(&consul, &["-server", patient]));
+        server.run(
+            &options,
+            &server.consul(&consul, &["-server", slow_elections]),
+        );
     };
     original.iter_mut().for_each(start);
     original

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 const SECRET: &str = "pUqJrVyVRj5jsiYEkM";
 
 #[test]
-fn in_a_log_a_mistake_is_64_in_one_line() {
+fn in_a_log_a_usage_error_is_one_line() {
     for words in [
         &["run", "--expct=3", "--", "consul", "agent"][..],
         &["run", "--expect=0", "--", "consul", "agent"],

@@ -65,7 +65,7 @@ pub struct Tuning {
     pub lets_convene_remove: bool,
     /// The setting `limits.rpc_handshake_timeout`, as Consul writes it, such as `5s`.
     pub handshake_timeout: String,
-    /// How patient the agent is with a member that does not answer (`gossip_lan.suspicion_mult`).
+    /// `gossip_lan.suspicion_mult`, which sets how long a silent member counts as alive.
     pub suspicion_mult: Option<u64>,
     /// How many members of the gossip pool are alive, with the clients.
     pub alive: Option<usize>,

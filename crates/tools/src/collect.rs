@@ -40,7 +40,7 @@ pub struct Target<'a> {
     pub stateful_set: Option<&'a str>,
 }
 
-/// Looks at one StatefulSet, and keeps the connections into its Pods for the next look.
+/// Collects views of one StatefulSet, and keeps the connections into its Pods for the next view.
 pub struct Collector {
     asker: Asker,
     name: String,
@@ -95,7 +95,7 @@ impl Collector {
         let mut view = kubernetes::read(kube, stateful_set).await?;
         view.kubectl = self.asker.kubectl.clone();
         self.ask(&mut view, |_| true).await;
-        // The answers are of different moments, so a handover can look like two leaders.
+        // The answers are of different moments, so a leadership transfer can show two leaders.
         if view.writes() == Writes::SeveralLeaders {
             self.ask(&mut view, |_| true).await;
         }
@@ -143,7 +143,7 @@ impl Collector {
             .filter_map(|server| Some((server.name.clone(), server.log_end()?)))
             .filter(|(_, end)| *end < leaders_end)
             .collect();
-        // In the view itself, later answers of followers would look newer than the leader's.
+        // Ask into a copy: beside the leader's older answer, a newer one would seem to diverge.
         let mut later = view.clone();
         for pause in STALL_PAUSES {
             if stalled.is_empty() {
@@ -190,7 +190,7 @@ impl Collector {
         &self.asker.kube
     }
 
-    /// Returns the way to a server's HTTP API that the last look has found.
+    /// Returns the way to a server's HTTP API that was found for the last view.
     pub fn api(&self, server: &str) -> Option<Remote> {
         self.links.get(server)?.api(self.asker.token.as_ref())
     }

@@ -69,7 +69,7 @@ fn headline(view: &ClusterView) -> (Style, String) {
             let (leader, all) = (leader(view), view.servers.len());
             let votes = match view.raft_peers() {
                 Some(peers) if peers > all => format!("{voting} of {peers} Raft peers vote here"),
-                _ => format!("{voting} of {all} vote"),
+                _ => format!("{voting} of {} voters answer", view.voters().len()),
             };
             let text = format!("{leader} leads   {votes}   {spare}");
             (GREEN, format!("Consul accepts writes   {text}"))

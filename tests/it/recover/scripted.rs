@@ -125,7 +125,7 @@ fn a_server_that_joined_while_this_one_was_down_is_not_given_up_in_silence() {
 }
 
 #[test]
-fn a_server_that_waits_may_lead_before_its_recovery_is_told() {
+fn a_waiting_server_may_lead_before_the_marker_has_its_recovery() {
     let (kubernetes, [first, ..]) = three();
     let (peers, address) = (
         first.data.join("raft/peers.json"),
@@ -168,7 +168,7 @@ fn only_a_candidate_recovers_although_it_names_a_leader() {
 }
 
 #[test]
-fn a_candidate_that_wins_while_convene_looks_recovers_nothing() {
+fn a_candidate_that_wins_during_the_checks_recovers_nothing() {
     let (_kubernetes, [first, ..]) = three();
     let mut answers = leaderless(&first, 9);
     answers["/v1/status/leader"] = answers["/v1/status/peers"][0].clone();
@@ -355,7 +355,7 @@ fn an_interrupted_recovery_gives_no_data_up() {
 }
 
 #[test]
-fn a_later_recovery_elsewhere_voids_one_that_has_not_begun() {
+fn a_later_recovery_of_another_server_voids_one_that_has_not_begun() {
     let (kubernetes, [mut first, ..]) = recovered();
     kubernetes.apply(MARKER, json!({"data": {"id": "later"}}));
     assert!(!starts_with_data(&mut first));

@@ -271,10 +271,10 @@ impl Trial {
             }
             Next::Wait(obstacle) => {
                 history.note_wait(&obstacle, view.now);
-                self.world.now += obstacle.patience.as_secs().clamp(30, 90);
+                self.world.now += obstacle.timeout.as_secs().clamp(30, 90);
             }
-            Next::Whole if !self.world.is_whole() => return Err(End::Broken(Broken::NotWhole)),
-            Next::Whole if !self.world.leads_with_all_writes() => {
+            Next::Healthy if !self.world.is_whole() => return Err(End::Broken(Broken::NotWhole)),
+            Next::Healthy if !self.world.leads_with_all_writes() => {
                 return Err(
                     if self.world.hides_a_cluster() && !self.world.lacks_nodes() {
                         End::Limit(Limit::HiddenCluster)
@@ -283,7 +283,7 @@ impl Trial {
                     },
                 );
             }
-            Next::Whole => {
+            Next::Healthy => {
                 self.reached.push("Whole".to_owned());
                 return Ok(Some(true));
             }

@@ -21,22 +21,22 @@ pub enum Data {
     /// The server runs, answers, and has it.
     Present,
     Lost,
-    /// Neither: no data may be overruled.
+    /// The data may still exist, so no step may overwrite it.
     Unknown,
 }
 
 impl ClusterView {
     /// `named` has the names, addresses or node IDs of the servers that the person gives up.
     pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> Data {
-        let is_named = server.is_in(named);
-        if server.has_data() && !is_named {
-            // A Pod that stops cannot carry a cluster.
+        let is_given_up = server.is_in(named);
+        if server.has_data() && !is_given_up {
+            // The cluster cannot rely on a Pod that is stopping.
             return match server.state {
                 PodState::Running => Data::Present,
                 _ => Data::Unknown,
             };
         }
-        if is_lost(self.place(server), server.is_empty(), is_named) {
+        if is_lost(self.place(server), server.is_empty(), is_given_up) {
             Data::Lost
         } else {
             Data::Unknown
@@ -64,7 +64,7 @@ impl ClusterView {
         }
         match &server.storage {
             Storage::ClaimGone if server.starts == 0 => Place::Gone,
-            // Beside a claim, the data directory may have moved away from the data.
+            // With a claim, the data may still be there, and only the data directory has changed.
             Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
                 0 => Place::Gone,
                 _ => Place::Visible,

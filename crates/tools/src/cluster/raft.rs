@@ -137,7 +137,7 @@ impl ClusterView {
 
     /// Returns the addresses of the Raft peers that are not servers of this StatefulSet. Names do
     /// not count, since the servers of two clusters often have the same ones.
-    pub fn peers_elsewhere(&self) -> BTreeSet<IpAddr> {
+    pub fn outside_peers(&self) -> BTreeSet<IpAddr> {
         let Some((_, agent)) = self.best() else {
             return BTreeSet::new();
         };
@@ -188,7 +188,7 @@ impl ClusterView {
         name_of_peer(id, address, nodes, disks.map(|disk| &disk.members)).cloned()
     }
 
-    /// Returns the server in whose place a voter is or was, whatever disk that server has now.
+    /// Returns the server that has or had this voter's node ID, name or address.
     pub fn server_of(&self, voter: &Voter) -> Option<&Server> {
         let by_id = self
             .all()

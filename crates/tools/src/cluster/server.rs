@@ -158,7 +158,7 @@ pub struct Disk {
 pub struct InitContainer {
     pub name: String,
     /// Whether it runs `convene init`.
-    pub is_convenes: bool,
+    pub runs_convene: bool,
     /// The lines of the last ten minutes. Empty if they cannot be read.
     pub log: Vec<LogLine>,
 }

@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::SignedDuration;
 
 /// How long after its creation a Pod counts as slow, and not as stuck.
-pub const PATIENCE: SignedDuration = SignedDuration::from_mins(10);
+pub const SLOW_POD_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// The reasons for which a container waits during a normal start.
-pub const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+pub const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 /// The reasons of the Events by which the cluster autoscaler and Karpenter announce a node.
 const NEW_NODE: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
 /// The reasons of the Events that only repeat the Pod's status.
@@ -30,7 +30,7 @@ impl ClusterView {
     pub fn is_slow(&self, server: &Server) -> bool {
         let is_new = server
             .created
-            .is_some_and(|created| self.is_within(PATIENCE, created));
+            .is_some_and(|created| self.is_within(SLOW_POD_TIMEOUT, created));
         if !is_new || server.pod.as_ref().is_some_and(has_failed) {
             return false;
         }
@@ -42,7 +42,7 @@ impl ClusterView {
             PodState::Unscheduled(_) => true,
             PodState::Changing(_) | PodState::Down(_) => {
                 // convene holds back a server whose disk is empty.
-                let is_held = server.init.as_ref().is_some_and(|init| init.is_convenes);
+                let is_held = server.init.as_ref().is_some_and(|init| init.runs_convene);
                 let lacks = server.last_event().and_then(missing_object);
                 server.starts == 0
                     && !is_held
@@ -128,5 +128,5 @@ fn is_broken(container: &ContainerStatus) -> bool {
     let reason = state.waiting.and_then(|waiting| waiting.reason);
     container.restart_count > 0
         || state.terminated.is_some_and(|ended| ended.exit_code != 0)
-        || reason.is_some_and(|reason| !STARTING.contains(&reason.as_str()))
+        || reason.is_some_and(|reason| !STARTING_REASONS.contains(&reason.as_str()))
 }

@@ -55,8 +55,8 @@ impl Link {
 }
 
 impl Asker {
-    /// Fills in what the server's Pod answers. Takes the link of the last look, and returns the
-    /// next.
+    /// Fills in what the server's Pod answers. Takes the link of the previous view, and returns
+    /// the link for the next view.
     pub async fn ask(&self, server: &mut Server, objects: &Objects, mut link: Link) -> Link {
         let (pod, container) = (server.name.clone(), &objects.container);
         let runs = server.state == PodState::Running
@@ -80,7 +80,7 @@ impl Asker {
         if let Some(name) = unfinished_init(server) {
             let log = self.log(&pod, &name).await.unwrap_or_default();
             server.init = Some(InitContainer {
-                is_convenes: is_convenes_init(objects, &name),
+                runs_convene: is_convenes_init(objects, &name),
                 name,
                 log,
             });
@@ -222,8 +222,8 @@ impl Asker {
     }
 }
 
-/// Asks through the tunnel of the last look, or else through a new one of each kind. Keeps the
-/// tunnel that works. An agent that is too slow would be so through any other.
+/// Asks through the tunnel of the previous view, or else through a new one of each kind. Keeps
+/// the tunnel that works. An agent that is too slow would be so through any other.
 async fn reach(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,

@@ -226,7 +226,7 @@ pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
-/// The first member whose patience ends declares a server failed for all others.
+/// Any member can declare a server failed for all others, so the shortest timeout counts.
 pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
     let clients = view
         .agents()

@@ -94,7 +94,7 @@ fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> 
         .then_some("no node has room for its Pod"),
         PodState::Down(_) if server.starts == 0 => match &server.init {
             // convene holds back a server whose disk is empty.
-            Some(init) if init.is_convenes => None,
+            Some(init) if init.runs_convene => None,
             Some(_) => Some("an init container does not end"),
             None => server.events.seen().iter().rev().find_map(why_not_set_up),
         },

@@ -4,8 +4,9 @@
 //! by default, would take its words for arguments of the command.
 
 use super::check::Finding;
+use super::logged::LASTING;
 use crate::cluster::objects::own_claim;
-use crate::cluster::slow::PATIENCE;
+use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{ClusterView, Server, Writes};
 use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
@@ -162,7 +163,7 @@ impl ClusterView {
         format!(
             "# wait: a new node, a disk or an image can take {} minutes. If the Pod still waits \
              then, run this check again\n{}",
-            PATIENCE.as_mins(),
+            SLOW_POD_TIMEOUT.as_mins(),
             self.kubectl(&format!("describe pod {}", pods.join(" ")))
         )
     }
@@ -178,7 +179,8 @@ impl ClusterView {
             return self.rescue_command();
         }
         format!(
-            "# some servers have just started, so first wait a minute\n{}",
+            "# some servers have just started, so first wait {} s\n{}",
+            LASTING.as_secs(),
             self.rescue_command()
         )
     }

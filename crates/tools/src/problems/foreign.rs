@@ -19,7 +19,7 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     let mut details = Vec::new();
-    for address in view.peers_elsewhere() {
+    for address in view.outside_peers() {
         // With `hostNetwork`, several Pods have the node's address.
         let pods: Vec<_> = (own.all_pods.seen().iter())
             .filter(|pod| !is_over(pod) && addresses(pod).contains(&address))

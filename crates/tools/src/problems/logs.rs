@@ -122,9 +122,9 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
         let line = view.refused(pod, |line| {
             is_about_gossip_key(line) && sender(line) == Some(*from)
         });
-        // No wait gives such a client a key.
-        let is_hopeless = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
-        !is_server(view, *from) && (line.is_some() || is_hopeless)
+        // Report such a client at once, since waiting gives it no key.
+        let lacks_secret = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
+        !is_server(view, *from) && (line.is_some() || lacks_secret)
     });
     senders
 }

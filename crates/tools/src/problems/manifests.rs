@@ -16,8 +16,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// After this time in seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
-const VOTES_AFTER_S: i32 = 30;
+/// After so many seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
+const MIN_READY_SECONDS: i32 = 30;
 /// The paths of the probes of `convene run` that show whether the server votes. Like `/joined`,
 /// they fail without a leader.
 const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
@@ -108,7 +108,7 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
         .stateful_set
         .min_ready_seconds
         .unwrap_or_default()
-        >= VOTES_AFTER_S;
+        >= MIN_READY_SECONDS;
     // A server with its own Service keeps its vote when it restarts.
     let is_blind = lacks_token(view) && !keep_addresses(view);
     // With convene, an early restart is no risk: the next server waits until the previous one votes
@@ -119,7 +119,7 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
     }
     let fix = view.patch(
         &view.object(),
-        &json!({"spec": {"minReadySeconds": VOTES_AFTER_S}}),
+        &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
     let details = if is_blind {
         "with ACLs and without a token for convene, a server is ready before it votes"

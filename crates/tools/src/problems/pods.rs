@@ -6,7 +6,7 @@ use super::diagnosis::{forbidden_data, shared_nodes};
 use super::fixes::commented_out;
 use super::logged::{LASTING, not_ready_since};
 use super::zones;
-use crate::cluster::slow::{STARTING, missing_object};
+use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
 use convene_consul::log::without_secrets;
 use convene_kubernetes::pod;
@@ -272,7 +272,7 @@ fn why_waiting(
         .reason
         .as_deref()
         .or(ended.map(|_| "CrashLoopBackOff"))?;
-    if STARTING.contains(&reason) {
+    if STARTING_REASONS.contains(&reason) {
         // These reasons are normal during a start. But a container can also have one of them
         // because a Secret or a ConfigMap is missing.
         let event = server.last_event()?;

@@ -12,7 +12,7 @@ const REPEATED: SignedDuration = SignedDuration::from_secs(150);
 
 /// Quotes what `consul-secure` says about an object. It ends with the same reason if the servers
 /// cannot start.
-pub fn secure_complains(view: &ClusterView) -> Option<Finding> {
+pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.secure.as_ref()?,
         Reason::SecretUnusable.to_string(),
@@ -53,7 +53,7 @@ pub fn key_not_used(view: &ClusterView) -> Option<Finding> {
     stale_keys(view).filter(|_| !is_shut_out(view))
 }
 
-/// Finds the same after a server with a new volume has taken the key of the settings.
+/// Finds an ignored key that a server with a new volume uses, so that this server cannot join.
 pub fn key_shuts_out(view: &ClusterView) -> Option<Finding> {
     stale_keys(view).filter(|_| is_shut_out(view))
 }

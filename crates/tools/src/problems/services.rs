@@ -27,8 +27,8 @@ fn is_headless(service: &Service) -> bool {
     spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
-/// Returns the Service that gives a server an address of its own. For a server without convene, it
-/// does not if it selects the label that convene sets, or if the server advertises its Pod.
+/// Returns the Service that gives a server an address of its own. A server without convene does not
+/// use a Service that selects convene's label, nor any Service if it advertises its Pod's address.
 fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
@@ -61,7 +61,7 @@ enum Lookup {
     /// StatefulSet's own Service.
     Likely,
     /// The servers ask the Kubernetes API or a cloud, or have names of no Service.
-    Elsewhere,
+    NoService,
 }
 
 fn lookup(view: &ClusterView) -> Lookup {
@@ -93,7 +93,7 @@ fn lookup(view: &ClusterView) -> Lookup {
     {
         Lookup::Likely
     } else {
-        Lookup::Elsewhere
+        Lookup::NoService
     }
 }
 
@@ -118,7 +118,7 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
         _ if !has_quorum(view) => return None,
         Lookup::Named(name) => name,
         Lookup::Likely => own?,
-        Lookup::Elsewhere => return None,
+        Lookup::NoService => return None,
     };
     let service = if own == Some(name) {
         objects.headless.get()?.as_ref()

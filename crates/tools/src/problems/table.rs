@@ -1,6 +1,7 @@
 //! The table of all problems.
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
+use super::logged::LASTING;
 use super::{
     Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign, logs,
     manifests, pods, secrets, services, setup, zones,
@@ -70,7 +71,7 @@ checks! {
         "Two servers have the same node ID, so they do not join.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "Consul does not know the ACL token that its servers use.";
-    SecretUnusable Error Related [] secrets::secure_complains,
+    SecretUnusable Error Related [] secrets::secure_warns,
         "`consul-secure` cannot use a Secret or a certificate.";
     SecretUnusable Error Later [Files] secrets::gossip_not_encrypted,
         "Gossip is not encrypted, since the servers find no key in their Secret.";
@@ -200,8 +201,9 @@ pub fn examine(view: &ClusterView) -> Report {
     }
     let changing = view.changing().join(", ");
     if !changing.is_empty() {
+        let seconds = LASTING.as_secs();
         report.not_checked.push(format!(
-            "{changing} started or failed less than a minute ago: run this again in a minute"
+            "{changing} started or failed less than {seconds} s ago: run this again in {seconds} s"
         ));
     }
     report.not_checked.sort();

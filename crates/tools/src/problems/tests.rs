@@ -2236,7 +2236,7 @@ fn an_init_container_that_waits_is_told_by_its_last_line() {
         Some(crate::cluster::InitContainer {
             name,
             log,
-            is_convenes: true,
+            runs_convene: true,
         }),
         None,
     );

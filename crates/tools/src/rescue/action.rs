@@ -1,7 +1,7 @@
 //! What a rescue can do, what that can lose, and what can stand in its way.
 
 use crate::cluster::Server;
-use crate::cluster::slow::PATIENCE;
+use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
@@ -137,15 +137,15 @@ pub struct Obstacle {
     pub advice: String,
     pub needs: Needs,
     /// How long to wait, since this may still change without help.
-    pub patience: SignedDuration,
+    pub timeout: SignedDuration,
     /// The steps that the person can still take by hand.
     pub by_hand: Vec<Step>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// Consul writes, but not all servers work.
-    Whole,
+    /// Consul accepts writes, but not all servers work.
+    AllServers,
     Time,
     /// The servers or the Kubernetes API could not be asked.
     Access,
@@ -199,7 +199,7 @@ impl Action {
     }
 
     /// Whether the action replaces data or Pods. If it has no effect, nothing may follow.
-    pub fn is_grave(&self) -> bool {
+    pub fn is_destructive(&self) -> bool {
         matches!(
             self,
             Self::Adopt { .. }
@@ -250,6 +250,24 @@ impl Consent {
             Self::ResetAcl => "--reset-acl",
         }
     }
+
+    /// Asks for this consent, after a rescue has stopped at a step that needs it.
+    pub(super) fn question(self) -> String {
+        let flag = self.flag();
+        let question = format!(
+            "The first plan did not show this loss, so this step was not taken. If you accept the \
+             loss, run the same command with {flag}"
+        );
+        match self {
+            Self::LoseWrites => {
+                format!("{question}\nA later step may then lose more writes, and does not ask.")
+            }
+            Self::LoseSmallerCluster => question,
+            Self::ResetAcl => format!(
+                "If somebody has a management token, set CONSUL_HTTP_TOKEN. Otherwise add {flag}"
+            ),
+        }
+    }
 }
 
 impl Loss {
@@ -269,28 +287,30 @@ impl Loss {
     pub fn text(&self) -> String {
         match self {
             Self::Nothing => "nothing".to_owned(),
-            Self::Writes(servers) => {
-                format!("writes that only the disks of {} have", servers.join(", "))
-            }
+            Self::Writes(servers) => format!(
+                "each write that is stored only on {}, even if Consul has confirmed it to your \
+                 application",
+                servers.join(", ")
+            ),
             Self::WritesAndIntentions(servers) => format!(
-                "{}. Consul also drops the intentions, proxies and configuration entries since its \
-                 last snapshot, because no new snapshot can be made first. The saved data has \
-                 them: docs/runbook.md#intentions-are-missing-after-a-recovery",
+                "{}. It also loses the intentions, proxies and configuration entries that were \
+                 written since Consul's last snapshot, because no new snapshot can be made. The \
+                 saved data still has them: docs/runbook.md#intentions-are-missing-after-a-recovery",
                 Self::Writes(servers.clone()).text()
             ),
-            Self::Entries(entries) => format!("{entries}. The logs are saved first"),
-            Self::Unknown(why) => {
-                format!("nothing, unless a disk is an older copy. That is unknown: {why}")
-            }
-            Self::Cluster(servers) => {
-                format!("the data of {}, which is saved first", servers.join(", "))
-            }
-            Self::Present => {
-                "all data that Consul has now. A snapshot saves it first, but lacks the \
-                writes that arrive from then until the restore has ended"
-                    .to_owned()
-            }
-            Self::Acl => "nothing, but whoever may run this gets all rights in Consul".to_owned(),
+            Self::Entries(writes) => format!("{writes}. The data is saved first"),
+            Self::Unknown(why) => format!(
+                "nothing, unless a disk was replaced by an older copy of itself. Then newer writes \
+                 can be lost. The rescue cannot rule that out: {why}"
+            ),
+            Self::Cluster(servers) => format!(
+                "all data of the cluster of {}. That data is saved first",
+                servers.join(", ")
+            ),
+            Self::Present => "all data that Consul has now, since your snapshot replaces it. The \
+                present data is saved first. Writes that arrive during the restore are not saved"
+                .to_owned(),
+            Self::Acl => "no data. But you get a new token with all rights in Consul".to_owned(),
         }
     }
 }
@@ -302,13 +322,13 @@ impl Step {
 }
 
 impl Obstacle {
-    /// Only a person can help. Still, a second look must confirm that.
+    /// Only a person can help. The short timeout lets a second view confirm that.
     pub(super) fn person(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             what: what.into(),
             advice: advice.into(),
             needs: Needs::Person,
-            patience: SignedDuration::from_secs(2),
+            timeout: SignedDuration::from_secs(2),
             by_hand: Vec::new(),
         }
     }
@@ -327,24 +347,23 @@ impl Obstacle {
         Some(Self {
             advice: format!(
                 "A new node, a disk or an image can take {} minutes. Try again later.",
-                PATIENCE.as_mins()
+                SLOW_POD_TIMEOUT.as_mins()
             ),
             ..Self::time(what)
         })
     }
 
     pub(super) fn after(self, seconds: i64, needs: Needs) -> Self {
-        let patience = SignedDuration::from_secs(seconds);
         Self {
             needs,
-            patience,
+            timeout: SignedDuration::from_secs(seconds),
             ..self
         }
     }
 
     pub fn code(&self) -> Code {
         match self.needs {
-            Needs::Whole => Code::No,
+            Needs::AllServers => Code::No,
             Needs::Time => Code::TryAgain,
             Needs::Access => Code::Unavailable,
             Needs::Person => Code::NeedsPerson,

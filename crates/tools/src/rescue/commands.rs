@@ -4,7 +4,7 @@ use super::action::Action;
 use super::history::{History, Request};
 use super::manager::Manager;
 use super::rules::with_expect;
-use crate::cluster::slow::PATIENCE;
+use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{ClusterView, Server};
 use crate::collect::convene_program;
 use crate::kubectl::quoted;
@@ -477,7 +477,7 @@ impl Commands<'_> {
         let create = view
             .kubectl
             .arguments(&["create", "-f", &file.to_string_lossy()]);
-        let timeout = format!("--timeout={}m", PATIENCE.as_mins());
+        let timeout = format!("--timeout={}m", SLOW_POD_TIMEOUT.as_mins());
         let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
         let inside = |command| {
             view.kubectl

@@ -4,6 +4,7 @@ use super::archive::{Content, content};
 use super::commands::{Archive, Command};
 use super::history::{Failed, FailureKind};
 use crate::agent::remote::{Bootstrap, Remote};
+use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::collect::Collector;
 use crate::kubectl;
 use convene_consul as consul;
@@ -15,10 +16,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
-/// How long a command may take that moves a server's data, and any other command. That is longer
-/// than the wait for a slow Pod.
+/// How long a command may take that moves a server's data.
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
-const TIMEOUT: Duration = Duration::from_secs(660);
+/// How long any other command may take. `kubectl wait` for a slow Pod must end before that.
+const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as_secs() + 60);
 /// How often to save data that arrives incomplete.
 const TRIES: usize = 5;
 /// The exit code of a command whose container has ended, as it does after the command has ended the

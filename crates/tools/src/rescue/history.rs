@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// How often an action may be tried.
-const TRIES: usize = 2;
+pub(super) const TRIES: usize = 2;
 
 /// What the person wants.
 #[derive(Debug, Clone, Default)]
@@ -56,11 +56,11 @@ pub struct History {
     pub(super) allowed: BTreeSet<Consent>,
     /// The losses of the first plan, which `--yes` allows.
     pub(super) shown: Vec<Loss>,
-    /// The servers that were empty at some time, or got other data. What they have since is not what
-    /// the person gave up.
+    /// The servers that were empty at some time, or got other data. `--lost` does not give up the
+    /// data that they have received since.
     pub(super) emptied: BTreeSet<String>,
-    /// The voters at the last two looks without a leader. A new leader at once removes those that do
-    /// not run, and that can happen between two answers of the last look.
+    /// The voters in the last two views without a leader. A new leader at once removes the voters
+    /// that do not run, and that can happen while the last view is being collected.
     pub(super) voted: [BTreeSet<String>; 2],
     /// When this run began, or a server last saw a leader.
     pub(super) led_at: Timestamp,
@@ -124,14 +124,14 @@ impl History {
 
     pub fn note_wait(&mut self, obstacle: &Obstacle, now: Timestamp) {
         self.waiting = Some((
-            (obstacle.needs, obstacle.patience),
+            (obstacle.needs, obstacle.timeout),
             self.waits_since(obstacle, now),
         ));
     }
 
     pub(super) fn waits_since(&self, obstacle: &Obstacle, now: Timestamp) -> Timestamp {
         match self.waiting {
-            Some((kind, since)) if kind == (obstacle.needs, obstacle.patience) => since,
+            Some((kind, since)) if kind == (obstacle.needs, obstacle.timeout) => since,
             _ => now,
         }
     }
@@ -150,7 +150,7 @@ impl History {
         self.done.iter().filter(move |done| done.action == *action)
     }
 
-    pub(super) fn is_spent(&self, action: &Action) -> bool {
+    pub(super) fn is_exhausted(&self, action: &Action) -> bool {
         self.tries(action).count() >= TRIES
     }
 

@@ -1,6 +1,6 @@
-//! What a rescue does next: consent and patience. Pure functions of the view and the history.
+//! What a rescue does next: consent and timeouts. Pure functions of the view and the history.
 
-use super::action::{Consent, Loss, Needs, Obstacle, Step};
+use super::action::{Consent, Needs, Obstacle, Step};
 use super::history::{History, Request};
 use super::rules::{missing, plan};
 use crate::cluster::ClusterView;
@@ -9,15 +9,15 @@ use k8s_openapi::jiff::SignedDuration;
 
 /// After so long without an action, a rescue gives up, even if its obstacles keep changing.
 const MAX_IDLE: SignedDuration = SignedDuration::from_secs(300);
-/// After so many actions, something undoes them.
+/// A rescue gives up after so many actions, since another program must be undoing them.
 const MAX_ACTIONS: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     Do(Step),
-    /// Look again, after [`History::note_wait`].
+    /// Collect a new view, after [`History::note_wait`].
     Wait(Obstacle),
-    Whole,
+    Healthy,
     Stop(Obstacle),
 }
 
@@ -48,21 +48,22 @@ pub fn next(view: &ClusterView, request: &Request, history: &History) -> Next {
     let obstacle = match plan(view, request, history).and_then(|steps| first(steps, view, history))
     {
         Ok(Some(step)) => return Next::Do(step),
-        Ok(None) => match not_whole(view, history) {
+        Ok(None) => match not_healthy(view, history) {
             Some(obstacle) => obstacle,
-            None => return Next::Whole,
+            None => return Next::Healthy,
         },
         Err(obstacle) => obstacle,
     };
-    let is_patient = view.is_within(obstacle.patience, history.waits_since(&obstacle, view.now))
+    let has_time = view.is_within(obstacle.timeout, history.waits_since(&obstacle, view.now))
         && view.is_within(MAX_IDLE, history.acted_at);
-    // An action causes a moment in which much looks broken. But no wait brings a person's consent.
+    // After an action, the cluster can seem broken for a moment, so wait. But a healthy cluster
+    // that only needs a person's consent gains nothing from a wait.
     let is_under_way = history
         .done
         .last()
         .is_some_and(|done| done.is_under_way(view))
         && !missing(view, history).is_empty();
-    if is_patient || is_under_way {
+    if has_time || is_under_way {
         Next::Wait(obstacle)
     } else {
         Next::Stop(obstacle)
@@ -77,13 +78,8 @@ fn first(
 ) -> Result<Option<Step>, Obstacle> {
     for step in &steps {
         if let Some(consent) = history.missing_consent(&step.loss) {
-            let flag = consent.flag();
-            let advice = match step.loss {
-                Loss::Acl => "If somebody has a management token, set CONSUL_HTTP_TOKEN. Otherwise",
-                _ => "The plan did not show this. To allow it,",
-            };
             let what = format!("{}. It can lose: {}", step.reason, step.loss.text());
-            return Err(Obstacle::person(what, format!("{advice} add {flag}")));
+            return Err(Obstacle::person(what, consent.question()));
         }
     }
     let Some(step) = steps.into_iter().next() else {
@@ -106,7 +102,7 @@ fn first(
 }
 
 /// Says what is wrong if no step applies.
-pub(super) fn not_whole(view: &ClusterView, history: &History) -> Option<Obstacle> {
+pub(super) fn not_healthy(view: &ClusterView, history: &History) -> Option<Obstacle> {
     let missing = missing(view, history);
     missing.first()?;
     let causes = causes(view);
@@ -138,7 +134,7 @@ pub(super) fn not_whole(view: &ClusterView, history: &History) -> Option<Obstacl
         );
         Obstacle { advice, ..obstacle }.after(10, Needs::Person)
     } else if view.accepts_writes() {
-        obstacle.after(180, Needs::Whole)
+        obstacle.after(180, Needs::AllServers)
     } else {
         // No leader is forced beside a majority.
         obstacle.after(60, Needs::Person)

@@ -1,4 +1,4 @@
-//! Which steps lead from what is to a cluster that works. The first rule that applies decides.
+//! The rules that choose the next steps of a rescue. The first rule that applies decides.
 //!
 //! A rule returns no steps if it does not apply, and an obstacle if nothing after it may happen.
 
@@ -15,12 +15,12 @@ pub use finish::missing;
 pub use rollout::with_expect;
 
 use super::action::{Action, Obstacle, Step};
-use super::history::{History, Request};
+use super::history::{History, Request, TRIES};
 use crate::cluster::{ClusterView, names};
-use situation::{Advice, Situation};
+use situation::{Plan, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Advice; 21] = [
+const RULES: [fn(&Situation) -> Plan; 21] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
@@ -56,16 +56,16 @@ pub fn plan(
             by_hand: after_saves(&situation, obstacle.by_hand),
             ..obstacle
         })?;
-        steps.retain(|step| is_needed(step) || !history.is_spent(&step.action));
+        steps.retain(|step| is_needed(step) || !history.is_exhausted(&step.action));
         let steps = after_saves(&situation, steps);
-        if let Some(step) = steps.iter().find(|step| history.is_spent(&step.action)) {
+        if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
             let failed = history
                 .tries(&step.action)
                 .rev()
                 .find_map(|done| done.failed.clone());
             let obstacle = Obstacle::person(
                 format!(
-                    "this step was tried twice, and nothing may follow without it: {}",
+                    "this step was tried {TRIES} times, and nothing may follow without it: {}",
                     step.reason
                 ),
                 failed.map(|failed| failed.message).unwrap_or_default(),
@@ -84,7 +84,7 @@ pub fn plan(
 
 /// Whether nothing may follow if this step has no effect.
 fn is_needed(step: &Step) -> bool {
-    step.action.is_grave() || step.action.only_reads()
+    step.action.is_destructive() || step.action.only_reads()
 }
 
 /// Puts the saves before steps that need them.
@@ -101,7 +101,7 @@ fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
 fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
     let mut unsaved = situation.unsaved();
     // A join must also work without a shell. And a follower that was empty has only a copy.
-    if !steps.iter().any(|step| step.action.is_grave()) {
+    if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
             let is_copy = server.sees_leader() && situation.history.emptied.contains(&server.name);
             server.disk.get().is_some() && !is_copy
@@ -112,5 +112,5 @@ fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
         "before anything can be lost, save the data of {}",
         names(unsaved.clone())
     );
-    Some(Action::Save(situation::owned(unsaved)).because(reason))
+    Some(Action::Save(situation::server_names(unsaved)).because(reason))
 }

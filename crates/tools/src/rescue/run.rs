@@ -5,7 +5,7 @@ use super::archive::{Content, content};
 use super::commands::{Command, Commands};
 use super::execute::{execute, require_writable};
 use super::history::{Failed, History, Request};
-use super::next::{Next, begin, next, not_whole};
+use super::next::{Next, begin, next, not_healthy};
 use super::progress::{Progress, TICK};
 use super::rules::plan;
 use super::signals::Signals;
@@ -22,9 +22,10 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two views.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the Kubernetes API may fail in the middle of a rescue.
-const API_PATIENCE: Duration = Duration::from_secs(60);
+const API_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to say again what the rescue waits for.
 const REPEAT: Duration = Duration::from_secs(20);
 
@@ -38,7 +39,7 @@ struct Rescue<'a> {
     tell: &'a dyn Fn(&str),
 }
 
-/// Looks at the cluster, and prints a plan. If the person has confirmed it, carries it out.
+/// Collects a view of the cluster, and prints a plan. If the person has confirmed it, carries it out.
 pub async fn rescue(
     mut collector: Collector,
     request: &Request,
@@ -61,8 +62,8 @@ pub async fn rescue(
         began,
         tell,
     };
-    let is_whole = next(&rescue.view, request, &rescue.history) == Next::Whole;
-    if is_whole && !(request.is_confirmed && rescue.view.rescue.is_some()) {
+    let is_healthy = next(&rescue.view, request, &rescue.history) == Next::Healthy;
+    if is_healthy && !(request.is_confirmed && rescue.view.rescue.is_some()) {
         tell("Consul works: there is nothing to rescue.");
         if let Some(waiting) = text::without_node(&rescue.view) {
             tell(&format!("But find a node for {waiting}."));
@@ -135,10 +136,10 @@ impl Rescue<'_> {
 
     fn show_plan(&self) -> Code {
         let obstacle = match plan(&self.view, self.request, &self.history) {
-            Ok(steps) if steps.is_empty() => not_whole(&self.view, &self.history),
+            Ok(steps) if steps.is_empty() => not_healthy(&self.view, &self.history),
             Ok(steps) => {
                 self.show_steps(&steps);
-                (self.tell)("\nNothing was changed. To carry this out, add --yes");
+                (self.tell)(&text::confirmation(&steps, &self.history));
                 return Code::No;
             }
             Err(obstacle) => Some(obstacle),
@@ -178,7 +179,7 @@ impl Rescue<'_> {
                     }
                     let only_reads = step.action.only_reads();
                     self.take(step, &mut signals).await;
-                    // After a change, the next look shows what the rescue leaves behind.
+                    // After a change, the next view shows what the rescue leaves behind.
                     if only_reads && signals.has_come() {
                         return Ok(self.stop_by_signal());
                     }
@@ -191,7 +192,7 @@ impl Rescue<'_> {
                     }
                     self.history.note_wait(&obstacle, self.view.now);
                 }
-                Next::Whole => return self.finish(replicas).await,
+                Next::Healthy => return self.finish(replicas).await,
                 Next::Stop(obstacle) => {
                     (self.tell)(&text::with_causes(
                         format!("\n{}", show::picture(&self.view)),
@@ -200,7 +201,7 @@ impl Rescue<'_> {
                     return Ok(self.stop_at(&obstacle));
                 }
             }
-            self.look_again(&mut signals).await?;
+            self.collect_again(&mut signals).await?;
             if signals.has_come() {
                 return Ok(self.stop_by_signal());
             }
@@ -253,7 +254,7 @@ impl Rescue<'_> {
         Err(io::Error::from(io::ErrorKind::Interrupted).into())
     }
 
-    async fn look_again(&mut self, signals: &mut Signals) -> Result<(), Failure> {
+    async fn collect_again(&mut self, signals: &mut Signals) -> Result<(), Failure> {
         let (since, wrote) = (Instant::now(), self.view.accepts_writes());
         // Kubernetes needs a moment until it shows the effect of an action. A save has none.
         let has_saved = self.history.waiting.is_none()
@@ -263,17 +264,17 @@ impl Rescue<'_> {
                 .last()
                 .is_some_and(|done| done.failed.is_none() && done.action.takes().is_zero());
         if !has_saved {
-            sleep(LOOK_INTERVAL).await;
+            sleep(COLLECT_INTERVAL).await;
         }
         self.view = loop {
             match self.collector.collect().await {
                 Ok(view) => break view,
-                Err(failure) if since.elapsed() > API_PATIENCE || signals.has_come() => {
+                Err(failure) if since.elapsed() > API_TIMEOUT || signals.has_come() => {
                     return Err(failure);
                 }
                 Err(failure) => self.tell_time(&format!("waiting: {failure}")),
             }
-            sleep(LOOK_INTERVAL * 3).await;
+            sleep(COLLECT_INTERVAL * 3).await;
         };
         self.history.see(&self.view);
         if !wrote && self.view.accepts_writes() {

@@ -392,7 +392,7 @@ fn a_healthy_cluster_needs_nothing() {
     let view = healthy(3);
     assert_eq!(
         next(&view, &Request::default(), &History::default()),
-        Next::Whole
+        Next::Healthy
     );
     assert_eq!(view.writes(), Writes::Accepted);
 }
@@ -553,7 +553,7 @@ fn no_leader_is_forced_beside_data_that_cannot_be_fenced() {
 }
 
 #[test]
-fn a_cluster_is_not_whole_while_most_disks_are_without_a_node() {
+fn a_cluster_is_not_healthy_while_most_disks_are_without_a_node() {
     let mut view = two_clusters();
     (1..3).for_each(|number| stop(&mut view, number, PodState::Unscheduled(String::new())));
     assert_eq!(missing(&view, &History::default()).len(), 2);
@@ -644,7 +644,7 @@ fn only_a_file_that_the_log_names_is_removed() {
         outcome_after(&unlisted, &request, &history),
         remove("server_metadata.json")
     );
-    // The election ends during a look: no answer names the leader yet, but the voter is gone.
+    // The election ends while a view is collected: no answer names the leader yet, but the voter is gone.
     let torn = changed(leaderless(3), |view| {
         (0..3).for_each(|number| lists(agent(view, number), &[0, 2]));
     });
@@ -653,7 +653,7 @@ fn only_a_file_that_the_log_names_is_removed() {
         outcome_after(&unlisted, &request, &history),
         remove("server_metadata.json")
     );
-    // A second such look shows that the server was removed before any election.
+    // A second such view shows that the server was removed before any election.
     history.see(&torn);
     assert_eq!(outcome_after(&unlisted, &request, &history), Ok(vec![]));
 }
@@ -1289,7 +1289,7 @@ fn a_snapshot_is_restored_last_and_only_once() {
     history.note_action(Action::Restore, Some(timeout), ago(9));
     assert_ne!(snapshot(&history), first);
     history.note_action(Action::Restore, None, ago(0));
-    assert_eq!(next(&view, &request, &history), Next::Whole);
+    assert_eq!(next(&view, &request, &history), Next::Healthy);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! What a rescue prints.
 
-use super::action::{Noted, Obstacle, Step};
+use super::action::{Consent, Loss, Noted, Obstacle, Step};
 use super::commands::{Command, Commands};
+use super::history::History;
 use super::manager::Manager;
 use crate::cluster::{ClusterView, PodState, names};
 use crate::kubectl::quoted;
@@ -32,6 +33,24 @@ fn heading(number: usize, step: &Step) -> String {
     let reason = format!("\n{number}. {}.", sentence(&step.reason));
     let loss = format!("   It can lose: {}.", step.loss.text());
     format!("{}\n{}", wrapped(&reason, "   "), wrapped(&loss, "   "))
+}
+
+/// Asks for `--yes` below a plan, and says which losses the person accepts with it.
+pub fn confirmation(steps: &[Step], history: &History) -> String {
+    let mut text = "\nNothing was changed. To carry this out, add --yes".to_owned();
+    let can_lose = |step: &Step| !matches!(step.loss, Loss::Nothing | Loss::Acl);
+    if steps.iter().any(can_lose) {
+        text += "\nWith --yes, you accept what the steps above can lose.";
+    }
+    let loses_writes = |step: &Step| step.loss.consent() == Some(Consent::LoseWrites);
+    if history.allowed.contains(&Consent::LoseWrites) {
+        text += "\nBecause of --lost or --lose-writes, a later step may lose more writes, and does \
+                 not ask.";
+    } else if steps.iter().any(loses_writes) {
+        text += "\nA later step may also lose the newest writes, if most servers have not stored \
+                 them.\nIf one more disk turns out to be lost, the rescue stops and asks you.";
+    }
+    text
 }
 
 /// Returns the steps that remain, and then their commands as one block that a person can paste.

@@ -1,5 +1,5 @@
 //! The liveness probe. `/live` also fails while an agent is short of CPU, and a restart does not
-//! help then. So servers without such a probe get none, and no probe becomes less patient.
+//! help then. So servers without such a probe get none, and no probe fails sooner than before.
 
 use serde_json::{Value, json};
 
@@ -22,13 +22,13 @@ pub(super) fn replace(probe: &mut Value, port: &Value) {
         return;
     }
     let number = |field: &str, default| probe[field].as_u64().unwrap_or(default);
-    let patience = number("periodSeconds", DEFAULT_PERIOD_S)
+    let tolerated_s = number("periodSeconds", DEFAULT_PERIOD_S)
         .saturating_mul(number("failureThreshold", DEFAULT_FAILURES));
     let mut new = json!({
         "httpGet": {"path": "/live", "port": port},
         "periodSeconds": PERIOD_S,
         "timeoutSeconds": number("timeoutSeconds", 0).max(TIMEOUT_S),
-        "failureThreshold": patience.div_ceil(PERIOD_S).max(FAILURES),
+        "failureThreshold": tolerated_s.div_ceil(PERIOD_S).max(FAILURES),
     });
     if let Some(delay) = probe.get("initialDelaySeconds") {
         new["initialDelaySeconds"] = delay.clone();

@@ -45,8 +45,8 @@ fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
 }
 
 #[test]
-fn an_init_container_is_slow_unless_it_crashes_or_is_convenes() {
-    for (restarts, is_convenes, is_slow) in [(0, false, true), (1, false, false), (0, true, false)]
+fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
+    for (restarts, runs_convene, is_slow) in [(0, false, true), (1, false, false), (0, true, false)]
     {
         let mut view = deploy_server(3);
         replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
@@ -54,7 +54,7 @@ fn an_init_container_is_slow_unless_it_crashes_or_is_convenes() {
         let change = json!({"status": {"initContainerStatuses": [init]}});
         pod(&mut view, 1, change);
         view.servers[1].init = Some(crate::cluster::InitContainer {
-            is_convenes,
+            runs_convene,
             ..Default::default()
         });
         assert_eq!(view.is_slow(&view.servers[1]), is_slow);

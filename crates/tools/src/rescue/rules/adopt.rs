@@ -2,12 +2,12 @@
 //! the others as followers, and cut their logs. So one cluster stays, and the others get a copy of
 //! its data. A person chooses which one, unless nothing is stored in the others.
 
-use super::situation::{Advice, Situation, owned};
+use super::situation::{Plan, Situation, server_names};
 use crate::cluster::{RaftRole, Server, Storage, Stored, names};
 use crate::rescue::action::{Action, Consent, Loss, Needs, Obstacle};
 use std::cmp::Reverse;
 
-pub fn adopt(situation: &Situation) -> Advice {
+pub fn adopt(situation: &Situation) -> Plan {
     let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
         let what = format!(
@@ -71,7 +71,7 @@ pub fn adopt(situation: &Situation) -> Advice {
         "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",
         source.name
     );
-    let (servers, source) = (owned(foreign), source.name.clone());
+    let (servers, source) = (server_names(foreign), source.name.clone());
     let loss = Loss::Cluster(servers.clone());
     Ok(vec![
         Action::Adopt {
@@ -87,7 +87,8 @@ pub fn adopt(situation: &Situation) -> Advice {
 /// Returns the position of the cluster that stays, if all others may go. Of empty clusters, the one
 /// with the most servers stays.
 fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
-    let is_given_up = |cluster: &[&Server]| cluster.iter().all(|server| situation.is_named(server));
+    let is_given_up =
+        |cluster: &[&Server]| cluster.iter().all(|server| situation.is_given_up(server));
     let (kept, _) = clusters
         .iter()
         .enumerate()
@@ -147,7 +148,7 @@ fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> O
             "\nTo keep {} ({content}):\n   {} --lost={}",
             names(cluster.iter().copied()),
             situation.view.rescue_command(),
-            owned(others.concat()).join(",")
+            server_names(others.concat()).join(",")
         );
     }
     // A cluster that has just started needs a moment until it has a leader that can be asked.
@@ -165,7 +166,7 @@ fn to_stop(
     let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
     let servers: Vec<_> = shared.flatten().copied().collect();
     if servers.iter().all(|server| !server.is_first_process) {
-        return Ok(owned(servers));
+        return Ok(server_names(servers));
     }
     let advice = format!(
         "The agents of {} must all stop before one gets other data. A rescue cannot stop an agent \

@@ -1,6 +1,6 @@
-//! What remains to be done once Consul accepts writes, and when a cluster is whole.
+//! What remains to be done once Consul accepts writes, and when a cluster is healthy.
 
-use super::situation::{Advice, Situation, owned};
+use super::situation::{Plan, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::{Agent, ClusterView, Disk, PodState, Server, Voter, Writes};
 use crate::problems::{Problem, is_found, untracking};
@@ -19,8 +19,8 @@ const RELAPSES: [Problem; 4] = [
     Problem::DataDiverged,
 ];
 
-/// Returns what is missing until applications can rely on Consul. Empty if the cluster is whole. A
-/// Pod that no node takes does not count, unless such Pods may be the real cluster.
+/// Returns what is missing until applications can rely on Consul. Empty if the cluster is healthy.
+/// An unscheduled Pod does not count, unless most Pods are unscheduled and may have data.
 pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
     let mut missing = Vec::from_iter(match view.writes() {
         Writes::Accepted => None,
@@ -105,7 +105,8 @@ fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
     })
 }
 
-/// At the address of a lost voter, its successor answers for it. The leader may need those answers.
+/// Whether the leader keeps a majority without a lost voter. The new server at that voter's address
+/// answers in its place, and the leader may need those answers.
 fn can_spare(view: &ClusterView, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
@@ -122,18 +123,18 @@ fn is_other(server: &Server, id: Option<&String>) -> bool {
 }
 
 /// No step helps against a full disk, and most would write onto it. So only save the data.
-pub fn full_disk(situation: &Situation) -> Advice {
+pub fn full_disk(situation: &Situation) -> Plan {
     let is_given_up = situation
         .view
         .servers
         .iter()
-        .any(|server| situation.is_named(server));
+        .any(|server| situation.is_given_up(server));
     if !is_found(situation.view, Problem::DiskFull)
         || is_given_up && situation.view.accepts_writes()
     {
         return Ok(Vec::new());
     }
-    let unsaved = owned(situation.unsaved());
+    let unsaved = server_names(situation.unsaved());
     if unsaved.is_empty() {
         let obstacle = Obstacle::person(
             "a disk is full",
@@ -152,7 +153,7 @@ pub fn full_disk(situation: &Situation) -> Advice {
 
 /// Removes what lost servers left behind: otherwise Consul's DNS returns them, and an old
 /// `peers.json` would change the cluster at the next start.
-pub fn clean(situation: &Situation) -> Advice {
+pub fn clean(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     let Some(leader) = view.leader().and_then(|leader| leader.agent.get()) else {
         return Ok(steps);
@@ -187,7 +188,7 @@ pub fn clean(situation: &Situation) -> Advice {
 }
 
 /// Restarts one follower that cannot forward requests to the leader, if the quorum can spare it.
-pub fn untracked(situation: &Situation) -> Advice {
+pub fn untracked(situation: &Situation) -> Plan {
     let view = situation.view;
     let Some(leader) = view.leader() else {
         return Ok(Vec::new());
@@ -207,7 +208,7 @@ pub fn untracked(situation: &Situation) -> Advice {
 /// After a server was replaced, Consul's DNS still returns the old one. Where ACLs hide that, and
 /// nobody has a token, the leader's disk allows a new one. convene itself removes what lost servers
 /// left behind.
-pub fn token(situation: &Situation) -> Advice {
+pub fn token(situation: &Situation) -> Plan {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)
     });
@@ -228,7 +229,7 @@ pub fn token(situation: &Situation) -> Advice {
 }
 
 /// Once all servers work, sets the update strategy back, and then restores the person's snapshot.
-pub fn last(situation: &Situation) -> Advice {
+pub fn last(situation: &Situation) -> Plan {
     if !missing(situation.view, situation.history).is_empty() {
         return Ok(Vec::new());
     }

@@ -6,7 +6,7 @@
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
 use super::rollout::with_expect;
-use super::situation::{Advice, ELECTION, START_TIME, Situation, owned};
+use super::situation::{ELECTION, Plan, START_TIME, Situation, server_names};
 use super::start::{can_reach_disk, scale_by_hand};
 use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
@@ -23,7 +23,7 @@ enum LogSnapshot {
     Impossible,
 }
 
-pub fn force(situation: &Situation) -> Advice {
+pub fn force(situation: &Situation) -> Plan {
     let view = situation.view;
     if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
         return Ok(Vec::new());
@@ -39,7 +39,7 @@ pub fn force(situation: &Situation) -> Advice {
         return Err(Obstacle::person("no server that runs has data", advice));
     }
     let chosen = situation.newest(&present)?;
-    // Of a server and the copies of its data, the server itself leads.
+    // If the newest log is a copy of a voter's log, that voter leads.
     let original = present.iter().find(|other| {
         is_copy(situation, chosen, other)
             && situation
@@ -65,7 +65,7 @@ pub fn force(situation: &Situation) -> Advice {
     let mut steps = fence_others(situation, chosen)?;
     let (new_claims, warning) = fence_unseen(situation, chosen);
     steps.extend(new_claims);
-    let mut lost = owned(
+    let mut lost = server_names(
         view.all()
             .filter(|server| situation.data(server) != Data::Present),
     );
@@ -117,8 +117,8 @@ pub fn force(situation: &Situation) -> Advice {
     }
 }
 
-/// Says whether the forced leader gets a snapshot of its log. A leader may have changed that log, so
-/// a snapshot from before the last leader does not count.
+/// Says whether the forced leader gets a snapshot of its log. A snapshot is outdated once any server
+/// has seen a leader, since that leader may have changed the log.
 fn log_snapshot(situation: &Situation, chosen: &Server) -> LogSnapshot {
     // `convene recover` keeps the entries by itself.
     if chosen.uses_convene() || !recovery_drops_entries(chosen.version()) {
@@ -128,7 +128,7 @@ fn log_snapshot(situation: &Situation, chosen: &Server) -> LogSnapshot {
     if situation.history.is_done_since_leader(&action) {
         return LogSnapshot::Made;
     }
-    if situation.history.is_spent(&action) || has_room_for_copy(chosen) == Some(false) {
+    if situation.history.is_exhausted(&action) || has_room_for_copy(chosen) == Some(false) {
         return LogSnapshot::Impossible;
     }
     LogSnapshot::Due
@@ -149,8 +149,8 @@ fn lack_of_space(chosen: &Server) -> Option<Obstacle> {
     require_space(chosen, needed, what).err()
 }
 
-/// `convene recover` has preconditions of its own. So ask it before good data moves aside. Data that
-/// the person has given up must go first, since that command would count it.
+/// Returns the step that checks the preconditions of `convene recover`, before good data moves
+/// aside. There is none while given-up data is still in place, since that command would count it.
 fn check_lead(
     situation: &Situation,
     chosen: &Server,
@@ -211,7 +211,7 @@ fn require_all_accounted_for(
 }
 
 /// Returns the steps after which only `chosen` has data that can start.
-fn fence_others(situation: &Situation, chosen: &Server) -> Advice {
+fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
     let view = situation.view;
     let has_marker = has_marker(situation, chosen);
     let mut others: Vec<_> = view
@@ -219,11 +219,11 @@ fn fence_others(situation: &Situation, chosen: &Server) -> Advice {
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(situation, other))
         .filter(|other| !is_copy(situation, other, chosen))
-        .filter(|other| !has_marker || situation.is_named(other))
+        .filter(|other| !has_marker || situation.is_given_up(other))
         .collect();
     if others
         .iter()
-        .any(|other| situation.is_named(other) && other.has_data())
+        .any(|other| situation.is_given_up(other) && other.has_data())
         && view.is_within(ELECTION, situation.history.led_at)
     {
         return Err(Obstacle::time(
@@ -288,10 +288,10 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
         .map(|server| (server, true));
     for (server, is_possible) in unmounted.chain(beyond) {
         let (name, action) = (&server.name, Action::ReplaceDisk(server.name.clone()));
-        if !situation.is_named(server) {
+        if !situation.is_given_up(server) {
             continue;
         }
-        if !is_possible || situation.history.is_spent(&action) {
+        if !is_possible || situation.history.is_exhausted(&action) {
             unfenced.push(server);
             continue;
         }
@@ -345,23 +345,24 @@ fn may_have_data(situation: &Situation, server: &Server) -> bool {
 /// Returns the step that keeps a server's data from starting. `None` if there is no way.
 fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
     let name = server.name.clone();
-    // A Pod that starts at once keeps its volume. But a person need not wait for a slow one.
-    let is_given_up = situation.is_named(server)
+    // Wait for a Pod that starts or stops, unless it is slow and the person has given it up.
+    let is_overdue = situation.is_given_up(server)
         && situation.view.is_slow(server)
         && (server.created).is_some_and(|time| !situation.view.is_within(START_TIME, time));
-    if matches!(server.state, PodState::Changing(_)) && !is_given_up {
+    if matches!(server.state, PodState::Changing(_)) && !is_overdue {
         return Err(Obstacle::time(format!("{name} {}", server.state.text())));
     }
     require_joins_empty(situation, server)?;
     let aside = Action::SetAside(name.clone());
-    if !situation.is_named(server) {
+    if !situation.is_given_up(server) {
         require_restartable(server)?;
         let reason = format!(
             "{name} has no newer data, but could be elected beside the leader: move its data aside"
         );
         return Ok(Some(aside.because(reason)));
     }
-    let step = if can_reach_disk(situation.view, server) && !situation.history.is_spent(&aside) {
+    let step = if can_reach_disk(situation.view, server) && !situation.history.is_exhausted(&aside)
+    {
         aside.because(format!(
             "you gave up the data of {name}: move it aside, so that it cannot return"
         ))
@@ -375,8 +376,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
         let node = node.map(|node| format!(". Make sure that the node {node} is switched off"));
         Action::ReplaceDisk(name.clone()).because(format!(
             "you gave up the data of {name}, which is out of reach: give the server a new disk, \
-             so that \
-             the old one cannot return{}",
+             so that the old one cannot return{}",
             node.unwrap_or_default()
         ))
     };
@@ -384,7 +384,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
 }
 
 /// Beside a majority that works, a server that the person has given up joins as an empty one.
-pub fn fence_named(situation: &Situation) -> Advice {
+pub fn fence_named(situation: &Situation) -> Plan {
     let view = situation.view;
     if !view.accepts_writes() {
         return Ok(Vec::new());
@@ -400,7 +400,7 @@ pub fn fence_named(situation: &Situation) -> Advice {
         .servers
         .iter()
         .filter(|server| {
-            situation.is_named(server) && may_have_data(situation, server) && !works(server)
+            situation.is_given_up(server) && may_have_data(situation, server) && !works(server)
         })
         .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
@@ -412,7 +412,7 @@ pub fn fence_named(situation: &Situation) -> Advice {
 }
 
 /// With convene, empty servers form no cluster while the marker says that there is one.
-pub fn new_cluster(situation: &Situation) -> Advice {
+pub fn new_cluster(situation: &Situation) -> Plan {
     let view = situation.view;
     let all_wait = view
         .servers
@@ -432,5 +432,5 @@ pub fn new_cluster(situation: &Situation) -> Advice {
         "you gave up all data, but the cluster marker says that a cluster exists: delete the \
          marker, so that a new cluster forms",
     );
-    Ok(vec![step.loses(Loss::Writes(owned(&view.servers)))])
+    Ok(vec![step.loses(Loss::Writes(server_names(&view.servers)))])
 }

@@ -1,6 +1,6 @@
 //! Servers that do not know each other learn an address, and each other's gossip keys.
 
-use super::situation::{Advice, Situation, owned};
+use super::situation::{Plan, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, Server, names};
@@ -11,7 +11,7 @@ use convene_consul::quorum::is_majority;
 use std::cmp::Reverse;
 
 /// Consul keeps a gossip key on the disk, also after the setting is gone.
-pub fn left_over_key(situation: &Situation) -> Advice {
+pub fn left_over_key(situation: &Situation) -> Plan {
     let Some(split) = refused_split(situation) else {
         return Ok(Vec::new());
     };
@@ -29,7 +29,7 @@ pub fn left_over_key(situation: &Situation) -> Advice {
 }
 
 /// In all other cases, only a person knows whether the cluster is to have a key.
-pub fn missing_key(situation: &Situation) -> Advice {
+pub fn missing_key(situation: &Situation) -> Plan {
     match refused_split(situation) {
         Some(split) => Err(Obstacle::person(
             split.text(),
@@ -49,7 +49,7 @@ fn refused_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     is_refused.then_some(split)
 }
 
-pub fn join(situation: &Situation) -> Advice {
+pub fn join(situation: &Situation) -> Plan {
     let view = situation.view;
     let Some((hub, _)) = view.best().or(view.agents().next()) else {
         return Ok(Vec::new());
@@ -83,7 +83,7 @@ pub fn join(situation: &Situation) -> Advice {
     } else {
         String::new()
     };
-    let servers = owned(first);
+    let servers = server_names(first);
     let failed = situation
         .history
         .done
@@ -164,7 +164,7 @@ fn newest_entries(view: &ClusterView, hub: &Server) -> String {
     let oldest = view.all().filter_map(Server::log_end).min();
     let newest = view.all().filter(|it| it.log_end() == hub.log_end());
     format!(
-        "the entries after index {}, which only {} may have",
+        "the newest writes, after Raft index {}, which may be stored only on {}",
         oldest.unwrap_or_default().1,
         names(newest)
     )
@@ -183,7 +183,8 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
         match server.log_end().zip(hub.log_end()) {
             Some(((term, index), (newest, end))) if term != newest && index > end => {
                 return Loss::Entries(format!(
-                    "the entries of {name} up to index {index} of term {term}, which {} lacks",
+                    "the writes that {name} has stored and {} has not, up to Raft index {index} of \
+                     term {term}",
                     hub.name
                 ));
             }
@@ -210,7 +211,7 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
 fn may_join(situation: &Situation, server: &Server) -> bool {
     let view = situation.view;
     if view.accepts_writes() {
-        return server.is_empty() || !situation.is_named(server) && !view.has_diverged(server);
+        return server.is_empty() || !situation.is_given_up(server) && !view.has_diverged(server);
     }
     let voters = view.voters();
     let is_safe = server.has_data() || !voters.iter().any(|voter| voter.reaches(server));

@@ -2,11 +2,11 @@
 //! replace more Pods.
 
 use super::rollout::with_expect;
-use super::situation::{Advice, Situation};
+use super::situation::{Plan, Situation};
 use crate::rescue::action::{Action, Obstacle};
 use crate::rescue::manager::Manager;
 
-pub fn reverted(situation: &Situation) -> Advice {
+pub fn reverted(situation: &Situation) -> Plan {
     let Some(change) = reverted_change(situation) else {
         return Ok(Vec::new());
     };

@@ -1,6 +1,6 @@
 //! Takes back a rollout that fails, and corrects `bootstrap_expect`.
 
-use super::situation::{Advice, Situation, owned};
+use super::situation::{Plan, Situation, server_names};
 use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
 use crate::rescue::action::{Action, Noted, Obstacle};
 use convene_consul::log::Logged;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const VOTES_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
 /// Takes back only a rollout that is under way, and none of whose servers works.
-pub fn undo(situation: &Situation) -> Advice {
+pub fn undo(situation: &Situation) -> Plan {
     let (view, rollout) = (situation.view, &situation.view.rollout);
     let (new, old): (Vec<_>, Vec<_>) = view
         .servers
@@ -19,7 +19,7 @@ pub fn undo(situation: &Situation) -> Advice {
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
     // The last change may be the rescue's own.
-    if new.iter().all(|server| situation.is_named(server))
+    if new.iter().all(|server| situation.is_given_up(server))
         || new.iter().any(|server| view.votes(server))
         || situation.history.has(Noted::Expect)
     {
@@ -70,7 +70,7 @@ pub fn undo(situation: &Situation) -> Advice {
     let undo = Action::Undo {
         from,
         revision,
-        servers: owned(new),
+        servers: server_names(new),
     };
     let step = undo.because(format!("{what}. Take the change back"));
     Ok(vec![situation.starting(step, &unread)])
@@ -78,7 +78,7 @@ pub fn undo(situation: &Situation) -> Advice {
 
 /// Servers that each start as a cluster of their own are never added to one. Replaces one Pod at a
 /// time.
-pub fn expect(situation: &Situation) -> Advice {
+pub fn expect(situation: &Situation) -> Plan {
     let view = situation.view;
     let alone: Vec<_> = view
         .with_data()

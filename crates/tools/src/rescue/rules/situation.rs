@@ -1,4 +1,4 @@
-//! What all rules look at.
+//! The input of all rules: the view, the request and the history.
 
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, PodState, Server, Voter, names};
@@ -15,13 +15,14 @@ pub const START_TIME: SignedDuration = SignedDuration::from_secs(30);
 /// How long servers that can elect a leader may need for that.
 pub const ELECTION: SignedDuration = SignedDuration::from_secs(30);
 
-pub type Advice = Result<Vec<Step>, Obstacle>;
+/// The steps of a rule, which are none if it does not apply.
+pub type Plan = Result<Vec<Step>, Obstacle>;
 
 pub struct Situation<'a> {
     pub view: &'a ClusterView,
     pub request: &'a Request,
     pub history: &'a History,
-    /// What the person gives up, without servers that have begun again since.
+    /// The names in `--lost`, without the servers that have received new data since.
     pub named: BTreeSet<String>,
 }
 
@@ -45,7 +46,7 @@ impl<'a> Situation<'a> {
         self.view.data(server, &self.named)
     }
 
-    pub fn is_named(&self, server: &Server) -> bool {
+    pub fn is_given_up(&self, server: &Server) -> bool {
         server.is_in(&self.named)
     }
 
@@ -93,8 +94,8 @@ impl<'a> Situation<'a> {
         is_majority(present.count(), voters.len())
     }
 
-    /// Gives its loss to a step that starts servers. Without a leader, their disks take part in an
-    /// election before anybody has compared them.
+    /// Sets the loss of a step that starts the servers `unread`. Without a leader, they take part in
+    /// an election before the rescue has compared their logs.
     pub fn starting(&self, step: Step, unread: &str) -> Step {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
@@ -178,7 +179,7 @@ impl<'a> Situation<'a> {
         let advice = if has_cause {
             "Nothing says that their data is lost. Remove that cause first.".to_owned()
         } else if can_go_on {
-            let lost = owned(unknown.iter().copied()).join(",");
+            let lost = server_names(unknown.iter().copied()).join(",");
             format!("Bring their data back. Only if it is lost for ever, name them: --lost={lost}")
         } else {
             "Bring their data back.".to_owned()
@@ -196,7 +197,7 @@ impl<'a> Situation<'a> {
 }
 
 /// Returns the servers' names for an action.
-pub fn owned<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Vec<String> {
+pub fn server_names<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Vec<String> {
     servers
         .into_iter()
         .map(|server| server.name.clone())

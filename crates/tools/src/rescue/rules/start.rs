@@ -1,7 +1,7 @@
 //! Starts servers that do not run, but may have data. A claim beyond the replicas starts only if it
 //! is a voter: old disks could elect a leader of their own.
 
-use super::situation::{Advice, Situation, owned};
+use super::situation::{Plan, Situation, server_names};
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, Known, PodState, Server, Storage, names};
 use crate::problems::sealed;
@@ -21,9 +21,9 @@ const FILES: [(Logged, &str); 3] = [
 
 /// After a full disk, only a restart makes an agent write again. Such an agent stores no entry, so
 /// no leader needs it meanwhile.
-pub fn restart(situation: &Situation) -> Advice {
+pub fn restart(situation: &Situation) -> Plan {
     let mut servers = sealed(situation.view);
-    servers.retain(|server| can_restart(server) && !situation.is_named(server));
+    servers.retain(|server| can_restart(server) && !situation.is_given_up(server));
     if servers.is_empty() {
         return Ok(Vec::new());
     }
@@ -31,7 +31,7 @@ pub fn restart(situation: &Situation) -> Advice {
         "there is space again, but the Raft log of {} refuses writes: restart Consul there",
         names(servers.iter().copied())
     );
-    Ok(vec![Action::Restart(owned(servers)).because(reason)])
+    Ok(vec![Action::Restart(server_names(servers)).because(reason)])
 }
 
 /// Whether a server returns from a restart with its data, and with the same Raft peers.
@@ -85,12 +85,12 @@ fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
 }
 
 /// Removes a file only if the agent's own log names it.
-pub fn repair(situation: &Situation) -> Advice {
+pub fn repair(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     for server in view
         .servers
         .iter()
-        .filter(|server| server.is_down() && !situation.is_named(server))
+        .filter(|server| server.is_down() && !situation.is_given_up(server))
     {
         // Consul refuses a server that was off for long, since its cluster may have gone on without
         // it.
@@ -134,12 +134,12 @@ fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
 }
 
 /// Names a file that [`repair`] cannot remove. Such a server has not lost its data.
-pub fn repair_by_hand(situation: &Situation) -> Advice {
+pub fn repair_by_hand(situation: &Situation) -> Plan {
     let view = situation.view;
     for server in &view.servers {
         if server.is_down()
             && server.disk.get().is_none()
-            && !situation.is_named(server)
+            && !situation.is_given_up(server)
             && is_for_one_pod(view, server)
             && let Some((_, file)) = FILES.iter().find(|(logged, _)| server.has_logged(*logged))
         {
@@ -156,7 +156,7 @@ pub fn repair_by_hand(situation: &Situation) -> Advice {
 /// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
 /// a server without a leader never is. After a refusal, such as by a quota, Kubernetes waits for up
 /// to a quarter of an hour.
-pub fn create_pods(situation: &Situation) -> Advice {
+pub fn create_pods(situation: &Situation) -> Plan {
     // No server is emptied while the data of another one is unknown. So `--lost` needs all Pods.
     if situation.view.accepts_writes() && situation.named.is_empty() {
         return Ok(Vec::new());
@@ -182,7 +182,7 @@ pub fn create_pods(situation: &Situation) -> Advice {
 
 /// A Pod that only anti-affinity keeps from a node can start beside another server, unless an
 /// autoscaler brings it a node of its own.
-pub fn place(situation: &Situation) -> Advice {
+pub fn place(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
         return Ok(steps);
@@ -232,7 +232,7 @@ fn can_mount_beside(server: &Server, other: &Server) -> bool {
     }
 }
 
-pub fn scale(situation: &Situation) -> Advice {
+pub fn scale(situation: &Situation) -> Plan {
     let view = situation.view;
     if view.servers.is_empty() {
         return scale_from_zero(situation);
@@ -268,8 +268,7 @@ pub fn scale(situation: &Situation) -> Advice {
     if !below.is_empty() {
         let advice = format!(
             "To start them would start {below} too, whose data may be of an earlier cluster. \
-             First delete \
-             those claims, if you do not need them."
+             First delete those claims, if you do not need them."
         );
         return Err(Obstacle::person(what, advice));
     }
@@ -278,7 +277,7 @@ pub fn scale(situation: &Situation) -> Advice {
 }
 
 /// Without a server, nobody lists voters. So start only the first, which then does.
-fn scale_from_zero(situation: &Situation) -> Advice {
+fn scale_from_zero(situation: &Situation) -> Plan {
     let (view, what) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
