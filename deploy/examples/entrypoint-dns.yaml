@@ -1,4 +1,4 @@
-# Three Consul servers with convene as their entrypoint. They find each other by DNS, and need no rights in Kubernetes.
+# Three Consul servers with convene as their entrypoint. They find each other by DNS, and need no Role.
 #     kubectl apply -f deploy/examples/entrypoint-dns.yaml
 # Every Pod can change Consul's data at port 8500. The Helm chart adds ACLs and TLS, and addresses that outlive the Pods.
 apiVersion: v1

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-const FOR_RUNNING_SERVERS: [&str; 6] = [
+const FOR_RUNNING_SERVERS: [&str; 7] = [
     "backups.md",
+    "errors.md",
     "monitoring.md",
     "operate.md",
     "runbook.md",

@@ -9,6 +9,7 @@ use convene_report::Reason;
 use convene_report::metrics::Metrics;
 use convene_tools::problems::CHECKS;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
@@ -94,23 +95,47 @@ fn argument(argument: &Arg) -> Vec<String> {
     ]
 }
 
-/// Returns `None` if the command has no arguments of its own.
-fn arguments(command: &Command) -> Option<String> {
+/// Returns the arguments of a command, or an empty text if it has none of its own. `described` has
+/// the first command of each row so far: an argument that is described there gets only a link.
+fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -> String {
     let is_everywhere =
         |argument: &&Arg| argument.is_global_set() && command.get_name() != "convene";
     let shown = command.get_arguments().filter(|argument| {
         !["help", "version"].contains(&argument.get_id().as_str()) && !is_everywhere(argument)
     });
-    let rows: Vec<_> = shown.map(argument).collect();
-    (!rows.is_empty()).then(|| table(&["argument", "variable", "default", "meaning"], rows))
+    let (mut rows, mut links) = (Vec::new(), Vec::new());
+    for shown in shown {
+        let row = argument(shown);
+        if let Some(first) = described.get(&row) {
+            let name = match shown.get_long() {
+                Some(long) => format!("--{long}"),
+                None => shown.to_string(),
+            };
+            links.push(format!("[`{name}`](#convene-{first})"));
+        } else {
+            described.insert(row.clone(), command.get_name().to_owned());
+            rows.push(row);
+        }
+    }
+    let mut text = String::new();
+    if !rows.is_empty() {
+        let columns = ["argument", "variable", "default", "meaning"];
+        write!(text, "\n{}", table(&columns, rows)).unwrap();
+    }
+    if !links.is_empty() {
+        let also = if text.is_empty() { "" } else { " also" };
+        writeln!(text, "\nIt{also} takes {}.", links.join(", ")).unwrap();
+    }
+    text
 }
 
 fn commands() -> String {
     let mut cli = Cli::command();
     cli.build();
+    let mut described = BTreeMap::new();
     let mut text = format!(
-        "You can set every flag by its variable too. An empty variable is treated as not set.\n\n{}",
-        arguments(&cli).unwrap()
+        "You can set every flag by its variable too. An empty variable is treated as not set.\n{}",
+        arguments(&cli, &mut described)
     );
     write!(
         text,
@@ -128,9 +153,7 @@ fn commands() -> String {
         let (about, example) = (about.trim_end_matches('.'), example(name).unwrap());
         write!(text, "\n## convene {name}\n\n{about}.\n\n").unwrap();
         write!(text, "```sh example\n{example}\n```\n").unwrap();
-        if let Some(table) = arguments(command) {
-            write!(text, "\n{table}").unwrap();
-        }
+        text += &arguments(command, &mut described);
     }
     text
 }
@@ -247,7 +270,7 @@ fn permissions() -> String {
     let failover = table(&columns, failover);
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
-        "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no rights, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
+        "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no Role, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
          You can remove the rights for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other right, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
          ## Fast failover\n\n\
          The chart's value `fastFailover.enabled` adds [this Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
@@ -333,7 +356,7 @@ fn metrics() -> String {
         }
     }
     format!(
-        "`convene run` serves these at `/metrics` of its [probe port](../how-it-works.md#probes).\n\n{}",
+        "`convene run` serves these at `/metrics` of its [probe port](servers.md#probes).\n\n{}",
         table(&["metric", "meaning"], rows)
     )
 }

@@ -92,10 +92,10 @@ reasons! {
     KubernetesForbidden => Done,
 
     // Reasons for which a start waits.
-    /// This server cannot start safely yet, since another server does not answer. To do: Start the
-    /// other server. If its disk is gone for ever, [replace
-    /// it](../runbook.md#a-disk-or-node-is-gone-for-ever), or remove the server's Raft peer as the
-    /// message says.
+    /// This server cannot start safely yet, since another server does not answer, is still starting
+    /// with its data, or does not see the leader. To do: Wait, or start the other server. If its
+    /// disk is gone for ever, [replace it](../runbook.md#a-disk-or-node-is-gone-for-ever), or
+    /// remove the server's Raft peer as the message says.
     PeerUnknown => TryAgain,
     /// convene could not find the other servers, since DNS, the Kubernetes API or another source
     /// did not answer. To do: Repair what the message names.
@@ -114,7 +114,7 @@ reasons! {
     /// The volume is empty, but the cluster still lists this server as a Raft peer. To do: Wait:
     /// the leader removes the old Raft peer when enough other servers are healthy. If this takes
     /// longer than a minute, see [servers that do not
-    /// run](../how-it-works.md#servers-that-do-not-run).
+    /// run](servers.md#servers-that-do-not-run).
     PredecessorListed => TryAgain,
     /// The servers see different leaders. To do: Wait for the election to end. If the servers still
     /// disagree after a minute, repair the network between them.
@@ -178,7 +178,7 @@ reasons! {
     /// An annotation of the Pod is wrong, or Consul's DNS cannot resolve the name of the service.
     /// To do: Correct the annotation as the message says: see
     /// [annotations](labels.md#pods-of-applications), or for a server
-    /// [stop](../how-it-works.md#stop).
+    /// [stop](servers.md#stop).
     AnnotationInvalid => Usage,
     /// The agent refuses to register the Pod's service, or to say whether Consul has it. To do: If
     /// Consul uses ACLs, give the token of `convene sync` its [policy](../security.md#tokens).
@@ -195,7 +195,7 @@ reasons! {
     /// namespaces again.
     AuthorityReplaced => Done,
     /// The certificate authority ends within 90 days. Then the servers refuse each other. To do:
-    /// Replace it, as the runbook says under "A new certificate authority".
+    /// [Replace it](../security.md#a-new-certificate-authority).
     AuthorityEnds => Done,
     /// Somebody has replaced the management token. The running servers still have the old one in
     /// memory. To do: Restart the servers, then [delete the old
@@ -262,7 +262,7 @@ reasons! {
     /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`, `ipFamilyPolicy`.
     ServiceUnreachable => Unavailable,
     /// Nothing has answered at a server's address for three seconds. So the leader marked the server
-    /// as not ready: see [a node dies](../how-it-works.md#a-node-dies). To do: Repair the server's
+    /// as not ready: see [a node dies](servers.md#a-node-dies). To do: Repair the server's
     /// node, or the network.
     ServerSilent => Unavailable,
     /// The server could not leave the cluster. To do: Repair the other servers. If this server does

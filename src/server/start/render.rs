@@ -2,7 +2,7 @@
 //! contains no secret, and is always the same for the same input.
 //!
 //! The agent gets the object as its last flag, `-hcl=…`, so it overrides the user's flags and
-//! files. `docs/how-it-works.md` lists them.
+//! files. `docs/reference/agent.md` lists them.
 
 use super::advertise::Advertised;
 use super::decide::{Rule, Start};
