@@ -23,9 +23,9 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
     wait(
         Reason::NoLeader,
         format!(
-            "waiting for a leader: a cluster exists, but no leader answers, and {why}. If half of \
-             the servers or more have permanently lost their data, run `convene rescue` on your \
-             own machine"
+            "waiting for a leader, which is normal while servers start: a cluster exists, but no \
+             leader answers, and {why}. If this wait lasts for minutes, and half of the servers or \
+             more have permanently lost their data, run `convene rescue` on your own machine"
         ),
     )
 }
