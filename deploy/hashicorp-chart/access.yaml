@@ -27,11 +27,10 @@ rules:
   # To read how many servers there are, and whether this server was scaled down.
   # Without it: no new cluster forms until you set CONVENE_EXPECT, and servers that were scaled down stay voters.
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [consul-server], verbs: [get]}
-  # To make the servers' volumes the owners of the cluster marker. Kubernetes then deletes the marker together with the last volume. This
-  # right is not limited to certain names, since the names of these volumes contain the namespace.
-  # It also shows which volumes are lost for good.
-  # Without it: if you delete all volumes, the cluster marker stays, so no new cluster forms. If you lose most volumes, the cluster waits
-  # for `convene recover`. Copies of volumes are not recognized.
+  # To make the servers' volumes the owners of the cluster marker, and to see which are lost. This right is not limited to names, since
+  # these contain the namespace.
+  # Without it: if you delete all volumes, the cluster marker stays, so no new cluster forms. If you lose most volumes, the cluster waits for
+  # `convene recover`. Copies of volumes are not recognized.
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get]}
   # To read and change the cluster marker, which says that a cluster exists. Only OpenShift needs `delete`: without that right, OpenShift
   # does not let convene change the owners of the marker. convene never deletes the marker.

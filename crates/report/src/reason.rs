@@ -80,8 +80,8 @@ reasons! {
     /// when you no longer need it, since convene never does.
     DataArchived => Done,
     /// The agent starts although convene would have waited, since a person created the file
-    /// `convene/start-now` on the volume. The message says what convene would have waited for. To
-    /// do: If writes are missing, they were on the servers that do not run.
+    /// `convene/start-now` on the volume. To do: If writes are missing, they were on the servers
+    /// that do not run.
     WaitOverridden => Done,
     /// `convene recover` was cancelled, since a cluster has a leader, or since the recovery was
     /// interrupted.
@@ -103,33 +103,30 @@ reasons! {
     /// The agent sees no leader, and convene finds no server that the agent could join.
     /// To do: Correct `retry_join` or `--discover`, or start a server.
     NoServerFound => TryAgain,
-    /// The volume is empty, but the cluster marker, a ConfigMap, says that a cluster exists. So
-    /// this server does not form a new one. To do: Start a server that has the cluster's data. If
-    /// all data is permanently lost, see [no volume has
-    /// data](../runbook.md#no-volume-has-data).
+    /// The volume is empty, but the cluster marker says that a cluster exists. So this server does
+    /// not form a new one. To do: Start a server that has the cluster's data. If all data is
+    /// permanently lost, see [no volume has data](../runbook.md#no-volume-has-data).
     ClusterMarkerExists => TryAgain,
     /// convene cannot read or write the cluster marker, the ConfigMap that says whether a cluster
     /// exists. To do: Repair the Kubernetes API, or apply the Role in `deploy/server/access.yaml`.
     ClusterMarkerUnreadable => TryAgain,
-    /// The volume is empty, but the cluster still lists this server as a Raft peer. To do: Wait:
-    /// the leader removes the old Raft peer when enough other servers are healthy. If this takes
-    /// longer than a minute, see [servers that do not
+    /// The volume is empty, but the cluster still lists this server as a Raft peer. To do: Wait
+    /// until the leader removes that peer. After a minute, see [servers that do not
     /// run](servers.md#servers-that-do-not-run).
     PredecessorListed => TryAgain,
-    /// The servers see different leaders. To do: Wait for the election to end. If the servers still
-    /// disagree after a minute, repair the network between them.
+    /// The servers see different leaders. To do: If the servers still disagree after a minute,
+    /// repair the network between them.
     LeadersDiffer => TryAgain,
     /// The data on the volume is old. A start with this data could undo acknowledged writes. To do:
-    /// Wait for a leader. The server then archives its data and joins as an empty one. If no leader
-    /// can be elected, see [old data](../runbook.md#old-data).
+    /// Wait for a leader, and see [old data](../runbook.md#old-data).
     VolumeOutdated => TryAgain,
     /// The volume is empty, and the agent's command has `-bootstrap` or `-bootstrap-expect=1`. So
     /// the agent would form a second cluster. `convene init` cannot override a flag. To do: Remove
     /// the flag from the commands of both containers, and delete the Pods that wait.
     BootstrapForced => TryAgain,
-    /// The load balancer of the server's own Service has no address yet. To do: Wait. If there is
-    /// still no address after some minutes, see the Events of the Service. A cluster without a load
-    /// balancer controller never assigns an address.
+    /// The load balancer of the server's own Service has no address yet. To do: Wait some minutes,
+    /// and then see the Events of the Service. A cluster without a load balancer controller never
+    /// assigns an address.
     LoadBalancerPending => TryAgain,
     /// Another process uses the data directory.
     /// To do: Wait: after a forced deletion, the old Pod keeps running until its grace period ends.
@@ -157,14 +154,13 @@ reasons! {
     NoServerAlive => No,
     /// The client reaches the leader, but the servers do not list the client as alive. So Consul's
     /// clients find no service of its node. To do: Wait two minutes: convene makes the agent join
-    /// again, and restarts the agent if that is not possible. If this does not help, let the servers
-    /// reach the client's gossip port 8301, and give no other agent the same name.
+    /// again, or restarts it. Otherwise let the servers reach the client's gossip port 8301, and
+    /// give no other agent the same name.
     NotAMember => No,
-    /// The agent could not join a server, since the two have different gossip keys. To do: To
-    /// change the key, a new Secret is not enough: first install the new key on a running agent,
-    /// with `consul keyring -install`. See [a new gossip
-    /// key](../security.md#a-new-gossip-key). If only one of the two has a key, see [a gossip key on
-    /// some servers](../runbook.md#a-gossip-key-on-some-servers).
+    /// The agent could not join a server, since the two have different gossip keys. To do: A new
+    /// Secret does not change the key: see [a new gossip key](../security.md#a-new-gossip-key). If
+    /// only one of the two has a key, see [a gossip key on some
+    /// servers](../runbook.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not answer.
     /// To do: Nothing: the liveness probe restarts it.
@@ -229,8 +225,7 @@ reasons! {
     // Reasons that a person should look at.
     /// convene cannot read a part of the configuration, or does not know a setting. To do: Correct
     /// what the message names. Until then, convene ignores that part. If it cannot do without, it
-    /// starts the command unchanged, and an Event, the metric `convene_unprotected` and `convene
-    /// doctor` say so.
+    /// [starts the command unchanged](agent.md#the-agents-configuration).
     ConfigurationUnclear => Usage,
     /// A flag of the agent overrides a setting of convene, since `convene init` can only write a
     /// file. To do: Remove the flag from the commands of both containers.
@@ -272,8 +267,8 @@ reasons! {
     /// To do: Nothing: Consul sometimes hangs when it stops. Killing the agent then loses no data.
     AgentKilled => TryAgain,
     /// Only a restart of the agent helps: it has lost the cluster, its volume was full, it leads
-    /// while its disk hangs, or its leave broke off. To do: Nothing: convene restarts the agent. If
-    /// that happens again and again, see the agent's log.
+    /// while its disk hangs, or its leave broke off. To do: If convene restarts the agent again and
+    /// again, see the agent's log.
     AgentRestarted => TryAgain,
     /// The server's own Service was created again, and has another address. So the agent restarts
     /// with the new address, as soon as the other servers have a majority without this server.
@@ -291,9 +286,9 @@ reasons! {
     /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
     /// directory, and give the agent's user the right to read and write there.
     DataDirUnusable => NeedsPerson,
-    /// The data directory is not on the Pod's volume, so the data is lost with the Pod. To do:
-    /// Mount the volume at the data directory. To keep existing data, run `consul snapshot save`
-    /// before that, and `consul snapshot restore` afterwards.
+    /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
+    /// the data directory. To keep existing data, run `consul snapshot save` before that, and
+    /// `consul snapshot restore` afterwards.
     DataNotPersistent => NeedsPerson,
     /// Somebody has deleted the PersistentVolumeClaim of a running server. Kubernetes deletes the claim
     /// and its data when the Pod stops. To do: If the other servers are ready, nothing: this server
@@ -310,12 +305,10 @@ reasons! {
     /// The volume is full or read-only. To do: Free space, or give the agent's user the right to
     /// write there. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
-    /// convene's state file on the volume is damaged. Consul's data is not. If convene can tell that
-    /// the volume belongs to this server, it writes a new file, and starts. To do: Otherwise see [a
-    /// damaged state file](../runbook.md#a-damaged-state-file).
+    /// convene's state file on the volume is damaged. Consul's data is not. To do: If the server
+    /// does not start, see [a damaged state file](../runbook.md#a-damaged-state-file).
     StateFileDamaged => NeedsPerson,
-    /// The volume belongs to another server.
-    /// To do: Mount the volume that belongs to this server. If you restored volumes, see [restored
+    /// The volume belongs to another server. To do: Mount this server's volume, or see [restored
     /// volumes](../runbook.md#restored-volumes).
     VolumeOfAnotherServer => NeedsPerson,
     /// The command does not exist.
