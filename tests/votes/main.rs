@@ -1,7 +1,7 @@
 //! Searches for a case in which a server with an empty disk costs an acknowledged write. The search
-//! uses a small model of Raft's votes and membership ([`world`]). In this model, convene's real
-//! code decides when a server may start ([`rules`]). Random schedules contain elections, writes,
-//! network failures, kills, lost disks and changes of the Raft peers.
+//! uses a small model of Raft ([`raft`]), and of the servers' disks ([`world`]). In this model,
+//! convene's real code decides when a server may start ([`rules`]). Random schedules contain
+//! elections, writes, network failures, kills, lost disks and changes of the Raft peers.
 //!
 //! Three properties must hold:
 //!
@@ -21,8 +21,8 @@
 //! notices that. Second, if the Kubernetes API fails, it answers again before a server with data
 //! stops waiting for the API.
 //!
-//! [`pods`] has a model of servers without rights, whose addresses change. [`rescue`] has one with
-//! Pods, claims and time.
+//! Two more searches use the same model of Raft, with pre-vote. [`pods`] has servers without
+//! rights, whose addresses change. [`rescue`] has Pods, claims and time.
 //!
 //! Each search uses the same random numbers in every run. If a search finds a failure, it prints
 //! the shortest schedule that causes the failure. `CONVENE_SCHEDULES=200000` sets the number of
@@ -38,7 +38,9 @@
     clippy::indexing_slicing
 )]
 
+mod checks;
 mod copies;
+mod facts;
 mod plain;
 mod pods;
 mod raft;
@@ -49,15 +51,20 @@ mod search;
 mod stops;
 mod world;
 
+use checks::{all_return, loses_only_under, run, search_world, waits_unless};
+use raft::ALL_ENTRIES;
 use rules::Rules;
-use schedule::{ALL, elected, left, started, written};
-use search::{all_return, search_world};
+use schedule::{elected, left, replicated, started, written};
 use world::{Event, World};
 
 #[test]
 fn a_server_without_its_data_costs_no_acknowledged_write() {
     for (size, losses, cases) in [(3, 1, 3000), (4, 1, 2000), (5, 2, 2000)] {
-        let found = search_world(cases, &World::formed(size, Rules::Convene, losses), true);
+        let found = search_world(
+            cases,
+            &World::formed(size, Rules::Convene, losses),
+            all_return,
+        );
         assert!(found.is_none(), "{found:?}");
     }
 }
@@ -65,7 +72,7 @@ fn a_server_without_its_data_costs_no_acknowledged_write() {
 #[test]
 fn however_many_disks_are_lost_no_leader_lacks_an_acknowledged_write() {
     for size in [3, 4, 5] {
-        let found = search_world(3000, &World::formed(size, Rules::Convene, size), false);
+        let found = search_world(3000, &World::formed(size, Rules::Convene, size), |_| Ok(()));
         assert!(found.is_none(), "{found:?}");
     }
 }
@@ -73,42 +80,21 @@ fn however_many_disks_are_lost_no_leader_lacks_an_acknowledged_write() {
 #[test]
 fn a_server_that_starts_at_once_costs_an_acknowledged_write() {
     for (size, losses) in [(3, 1), (5, 2)] {
-        let found = search_world(8000, &World::formed(size, Rules::None, losses), false);
+        let found = search_world(8000, &World::formed(size, Rules::None, losses), |_| Ok(()));
         assert!(found.is_some(), "the model cannot fail");
     }
 }
 
 /// Returns a schedule for three servers. Server 0 leads, and servers 0 and 1 acknowledge a write.
 /// Then `loss` happens, followed by the events in `then`.
-fn after_a_loss(loss: Event, then: &[Vec<Event>]) -> Vec<Event> {
+fn after_a_loss(loss: Event, then: &[Vec<Event>]) -> [Vec<Event>; 5] {
     [
         elected(0, &[1]),
-        vec![Event::Send(0, 2, ALL)],
+        vec![Event::Send(0, 2, ALL_ENTRIES)],
         written(0, &[1]),
         vec![loss],
         then.concat(),
     ]
-    .concat()
-}
-
-/// Asserts that a schedule loses the write under the weaker `rules`, but not with convene. With
-/// convene, the cluster must also be healthy after all servers have returned. Returns the state of
-/// the model with convene, before the servers return.
-#[track_caller]
-fn loses_only_under(rules: Rules, schedule: &[Event]) -> World {
-    let under = |rules| {
-        let mut world = World::formed(3, rules, 3);
-        schedule
-            .iter()
-            .try_for_each(|event| world.apply(event))
-            .map(|()| world)
-    };
-    let lost = under(rules).map(drop).expect_err("nothing is lost");
-    assert!(lost.contains("without the acknowledged"), "{lost}");
-    let mut world = under(Rules::Convene).unwrap();
-    let before = world.clone();
-    all_return(&mut world).unwrap();
-    before
 }
 
 #[test]
@@ -118,28 +104,19 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
             let all: Vec<usize> = (0..size).collect();
             let lost = all[1..].to_vec();
             let loss = if stops {
-                Event::Anew(lost)
+                Event::Reinstall(lost)
             } else {
                 Event::Lose(lost)
             };
-            let schedule = [elected(0, &all), written(0, &all), vec![loss]].concat();
-            let mut world = World::formed(size, Rules::Convene, size);
-            schedule
-                .iter()
-                .try_for_each(|event| world.apply(event))
-                .unwrap();
-            // One empty server is killed after it wrote the marker.
-            world.apply(&Event::Discover(0, all.clone())).unwrap();
-            world.apply(&Event::Start(0)).unwrap();
-            let interrupted = [
-                Event::Discover(1, all.clone()),
-                Event::Interrupt,
-                Event::Start(1),
+            let schedule = [
+                elected(0, &all),
+                written(0, &all),
+                vec![loss],
+                started(&[0], size),
+                // One empty server is killed after it wrote the marker.
+                vec![Event::Discover(1, all), Event::Interrupt, Event::Start(1)],
             ];
-            for event in interrupted {
-                world.apply(&event).unwrap();
-            }
-            all_return(&mut world).unwrap();
+            all_return(run(Rules::Convene, size, &schedule).unwrap()).unwrap();
         }
     }
 }
@@ -148,19 +125,13 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
 /// Server 0 leads, and all servers but the last one have the write.
 #[track_caller]
 fn votes_only_under(rules: Rules, then: &[Vec<Event>]) {
-    let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()].concat();
-    let run = |rules| {
-        let mut world = World::formed(5, rules, 5);
-        schedule.iter().try_for_each(|event| world.apply(event))
-    };
-    let lost = run(rules).expect_err("nothing is lost");
-    assert!(lost.contains("without the acknowledged"), "{lost}");
-    run(Rules::Convene).unwrap();
+    let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()];
+    loses_only_under(rules, 5, &schedule);
 }
 
 #[test]
 fn empty_servers_do_not_vote_while_data_can_return() {
-    let lost = || vec![Event::Anew(vec![1, 2, 3])];
+    let lost = || vec![Event::Reinstall(vec![1, 2, 3])];
     let elected = || elected(4, &[1, 2, 3]);
     let others = || started(&[4, 1, 2, 3], 5);
     let prepared = || started(&[1, 2, 3], 5);
@@ -198,11 +169,11 @@ fn the_list_of_a_leader_whose_removal_is_not_committed_is_not_enough() {
         Event::Cut(0, 1),
         Event::Cut(0, 2),
     ];
-    let world = loses_only_under(
+    waits_unless(
         Rules::OneList,
+        1,
         &after_a_loss(Event::Wipe(1), &[removed, elected(2, &[1])]),
     );
-    assert!(!world.servers[1].running, "a server without its data runs");
 }
 
 #[test]
@@ -214,11 +185,11 @@ fn a_listed_server_that_is_silent_may_still_list_this_one() {
         Event::Start(1),
     ];
     let gone = vec![Event::Kill(0), Event::Heal(1, 2)];
-    let world = loses_only_under(
+    waits_unless(
         Rules::EveryListThatAnswers,
+        1,
         &after_a_loss(Event::Wipe(1), &[silent, gone, elected(2, &[1])]),
     );
-    assert!(!world.servers[1].running, "a server without its data runs");
 }
 
 #[test]
@@ -230,22 +201,22 @@ fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down()
         Event::Start(1),
         Event::Start(2),
     ];
-    let world = loses_only_under(
+    waits_unless(
         Rules::WithoutMarker,
+        1,
         &after_a_loss(Event::Wipe(1), &[down, elected(2, &[1])]),
     );
-    assert!(!world.servers[1].running, "a server without its data runs");
 }
 
 #[test]
 fn servers_that_a_recovery_left_out_do_not_vote_after_a_power_loss() {
     let recovered = vec![
-        Event::Anew(vec![]),
+        Event::Reinstall(vec![]),
         Event::Recover(0, false),
         Event::Discover(0, vec![1, 2]),
         Event::Start(0),
     ];
-    let power_loss = vec![Event::Anew(vec![]), Event::Start(1), Event::Start(2)];
+    let power_loss = vec![Event::Reinstall(vec![]), Event::Start(1), Event::Start(2)];
     let then = [
         recovered,
         elected(0, &[]),
@@ -253,129 +224,84 @@ fn servers_that_a_recovery_left_out_do_not_vote_after_a_power_loss() {
         power_loss,
         elected(1, &[2]),
     ];
-    let world = loses_only_under(Rules::WithoutId, &after_a_loss(Event::Kill(1), &then));
-    assert!(!world.servers[1].running, "a server without its data runs");
+    waits_unless(Rules::WithoutId, 1, &after_a_loss(Event::Kill(1), &then));
 }
 
 /// Server 1 runs while `convene recover` makes server 0 the start of the cluster, and still has the
 /// earlier Raft peers. Then the lost servers 2 and 3 return.
 #[test]
 fn a_server_that_does_not_know_of_a_recovery_gets_no_votes() {
-    let all = || vec![0, 1, 2, 3];
-    let start = |server| vec![Event::Discover(server, all()), Event::Start(server)];
     let schedule = [
         vec![Event::Wipe(2), Event::Wipe(3), Event::Recover(0, false)],
-        start(0),
+        started(&[0], 4),
         elected(0, &[]),
         written(0, &[]),
-        start(2),
-        start(3),
+        started(&[2, 3], 4),
         elected(1, &[2, 3]),
     ];
-    let mut world = World::formed(4, Rules::Convene, 4);
-    let mut events = schedule.concat().into_iter();
-    events.try_for_each(|event| world.apply(&event)).unwrap();
-    all_return(&mut world).unwrap();
+    all_return(run(Rules::Convene, 4, &schedule).unwrap()).unwrap();
 }
 
 /// Returns a schedule in which server 2 is removed by `removal` while it is down, and server 1 leaves.
 /// Then server 1 loses its disk, and both return. At first, server 0 reaches neither of them.
-fn removed_while_down(removal: &[Event]) -> Vec<Event> {
-    let removed = [
-        &[Event::Kill(2)],
-        removal,
-        &[Event::Send(0, 1, ALL), Event::Commit(0)],
-    ];
-    let back = vec![
-        Event::Wipe(1),
-        Event::Discover(1, vec![0, 2]),
-        Event::Start(1),
-        Event::Cut(0, 2),
-        Event::Cut(0, 1),
-        Event::Discover(2, vec![0, 1]),
-        Event::Start(2),
-    ];
-    let schedule = [
+fn removed_while_down(removal: &[Event]) -> Vec<Vec<Event>> {
+    vec![
         elected(0, &[1, 2]),
         written(0, &[1]),
-        removed.concat(),
+        vec![Event::Kill(2)],
+        removal.to_vec(),
+        replicated(0, &[1]),
         left(0, 1),
         written(0, &[]),
-        back,
+        vec![Event::Wipe(1)],
+        started(&[1], 3),
+        vec![Event::Cut(0, 2), Event::Cut(0, 1)],
+        started(&[2], 3),
         elected(2, &[1]),
-    ];
-    schedule.concat()
+    ]
 }
 
 #[test]
 fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     let schedule = removed_while_down(&[Event::RecordRemoval(2), Event::Remove(0, 2)]);
-    let world = loses_only_under(Rules::WithoutRemovals, &schedule);
-    assert!(!world.servers[2].running, "a server without its data runs");
+    waits_unless(Rules::WithoutRemovals, 2, &schedule);
 }
 
 /// `docs/limits.md` names this limit. The random schedules have removals by autopilot too, and
 /// show that one lost server costs no write.
 #[test]
 fn a_removal_by_autopilot_is_not_recorded() {
-    let mut world = World::formed(3, Rules::Convene, 3);
-    let mut schedule = removed_while_down(&[Event::CleanUp(0, 2)]).into_iter();
-    assert!(schedule.any(|event| world.apply(&event).is_err()));
+    let schedule = removed_while_down(&[Event::CleanUp(0, 2)]);
+    assert!(run(Rules::Convene, 3, &schedule).is_err());
 }
 
 /// Server 2 is scaled down and keeps its volume. Then the other servers are deleted, and form
 /// another cluster.
 #[test]
 fn a_volume_of_an_earlier_cluster_does_not_vote() {
-    let removed = vec![
-        Event::Kill(2),
-        Event::Scale(2),
-        Event::RecordRemoval(2),
-        Event::Remove(0, 2),
-        Event::Send(0, 1, ALL),
-        Event::Commit(0),
-    ];
-    let first = [
+    let schedule = [
         elected(0, &[1, 2]),
         written(0, &[1, 2]),
-        removed,
-        vec![Event::Ready(0)],
-    ]
-    .concat();
-    let deleted = vec![Event::Anew(vec![0, 1])];
-    let second = [0, 1]
-        .map(|server| vec![Event::Discover(server, vec![0, 1, 2]), Event::Start(server)])
-        .concat();
-    let second = [
-        second,
+        vec![Event::Kill(2), Event::Scale(2)],
+        vec![Event::RecordRemoval(2), Event::Remove(0, 2)],
+        replicated(0, &[1]),
+        vec![Event::Ready(0), Event::Reinstall(vec![0, 1])],
+        // The second cluster.
+        started(&[0, 1], 3),
         elected(0, &[1]),
         written(0, &[1]),
         written(0, &[1]),
-        vec![Event::Ready(0)],
-        vec![Event::Ready(1)],
-    ]
-    .concat();
-    let sent = vec![
-        Event::Send(0, 1, ALL),
-        Event::Send(0, 2, ALL),
-        Event::Commit(0),
-    ];
-    let start = vec![
-        Event::Scale(3),
-        Event::Discover(2, vec![0, 1]),
-        Event::Start(2),
-        Event::Add(0, 2),
-    ];
-    let votes = [
-        sent.clone(),
+        vec![Event::Ready(0), Event::Ready(1), Event::Scale(3)],
+        // Server 2 returns, and gets a vote.
+        started(&[2], 3),
+        vec![Event::Add(0, 2)],
+        replicated(0, &[1, 2]),
         vec![Event::Promote(0, 2)],
-        sent,
+        replicated(0, &[1, 2]),
         vec![Event::Kill(0)],
         elected(2, &[1]),
-    ]
-    .concat();
-    let back = [start, votes].concat();
-    loses_only_under(Rules::WithoutId, &[first, deleted, second, back].concat());
+    ];
+    all_return(loses_only_under(Rules::WithoutId, 3, &schedule)).unwrap();
 }
 
 #[test]
@@ -392,9 +318,9 @@ fn an_api_that_fails_is_no_missing_marker() {
         vec![Event::Api(false), Event::Start(2)],
         elected(2, &[1]),
     ];
-    let world = loses_only_under(
+    waits_unless(
         Rules::ErrorsAreAnswers,
+        1,
         &after_a_loss(Event::Wipe(1), &then),
     );
-    assert!(!world.servers[1].running, "a server without its data runs");
 }

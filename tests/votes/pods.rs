@@ -6,7 +6,7 @@
 //!    or away. A server counts as lost from the loss of its disk or of its vote, until it votes again.
 //!
 //! convene's own code decides when a server starts, which node ID it takes, and how it stops
-//! ([`decisions`]). [`consul`] has Raft and autopilot. Servers return at a new address, at their own
+//! ([`decisions`]). [`consul`] has elections and autopilot. Servers return at a new address, at their own
 //! one, or at that of another server, and time passes in seconds.
 //!
 //! The model leaves out what Consul does alike on both sides. Gossip knows each agent that runs. A
@@ -18,8 +18,9 @@ mod consul;
 mod decisions;
 mod world;
 
-use crate::schedule::Draw;
-use crate::search::{Draws, search_with};
+use crate::raft::Cluster;
+use crate::search::{Draw, Draws, search};
+use std::collections::BTreeSet;
 use world::{Event, Rules, World};
 
 /// One above the highest kind of event in a [`Draw`].
@@ -73,26 +74,22 @@ impl Setup {
         sides
     }
 
-    fn run_draws(self, draws: &[Draw]) -> Sides {
-        let mut sides = self.formed();
-        for draw in draws {
-            for event in events(&sides.convene, *draw) {
-                sides.apply(&event);
-            }
-        }
-        sides
-    }
-
     /// Returns the shortest random schedule that breaks a property.
-    fn search(self, cases: u32, fails: fn(&Sides) -> Option<String>) -> Option<String> {
+    fn search(self, cases: usize, fails: fn(&Sides) -> Option<String>) -> Option<String> {
         let draws = Draws {
             kinds: KINDS,
             length: 30,
             size: self.size,
         };
-        let (text, draws) = search_with(cases, draws, |draws| fails(&self.run_draws(draws)))?;
-        let schedule = self.run_draws(&draws).schedule;
-        Some(format!("{self:?}: {text} after {schedule:?}"))
+        search(cases, draws, |draws| {
+            let mut sides = self.formed();
+            for draw in draws {
+                for event in events(&sides.convene, draw) {
+                    sides.apply(&event);
+                }
+            }
+            fails(&sides).map(|text| format!("{self:?}: {text} after {:?}", sides.schedule))
+        })
     }
 }
 
@@ -108,11 +105,9 @@ impl Sides {
 }
 
 /// Turns random numbers into events.
-fn events(world: &World, (kind, a, b, some): Draw) -> Vec<Event> {
-    let size = world.pods.len();
-    let a = a % size;
-    let all: Vec<usize> = (0..size).collect();
-    let some: Vec<usize> = (0..size).filter(|at| some & (1 << at) != 0).collect();
+fn events(world: &World, draw: &Draw) -> Vec<Event> {
+    let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
+    let all = world.all();
     let at_new_address = Event::Return(a, world.new_address());
     match kind {
         0..5 => vec![Event::Elect(a, some)],
@@ -270,7 +265,10 @@ fn if_all_of_three_servers_stop_each_has_all_writes() {
         } = sides.convene;
         assert!(acknowledged.len() > 1);
         for pod in pods {
-            assert_eq!((pod.exists(), &pod.disk.writes()), (false, &acknowledged));
+            assert_eq!(
+                (pod.exists(), &BTreeSet::from_iter(pod.raft.writes())),
+                (false, &acknowledged)
+            );
         }
     }
 }
@@ -301,7 +299,9 @@ fn a_scale_down_leaves_a_leader_also_to_one_server() {
         for (leader, replicas) in (0..size).flat_map(|a| (1..size).map(move |b| (a, b))) {
             let stop = vec![Event::Delete((replicas..size).collect()), Event::Pass(30)];
             let world = setup.run(&[led_by(leader, size), stop].concat()).convene;
-            let voters = world.leader().map(|leader| world.voters(leader));
+            let voters = world
+                .leader()
+                .map(|leader| world.raft(leader).voters().count());
             assert_eq!(voters, Some(replicas), "{setup:?}, leader {leader}");
         }
     }

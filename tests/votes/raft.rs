@@ -1,160 +1,273 @@
-//! Models a server: its disk, its role, and how it votes. The model follows hashicorp/raft.
+//! The model of Raft that all searches use. It follows hashicorp/raft. This file has one server's
+//! state, and [`cluster`] has the steps between servers: votes, replication and changes of the
+//! peers.
+//!
+//! A search decides only who reaches whom, when each step happens, and what counts as a loss.
 
-use convene::server::cluster::ledger::Volume;
-use convene::server::peers::Status;
+mod cluster;
+
+pub use cluster::Cluster;
+use convene_consul::RaftServer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::rc::Rc;
 
-/// The content of a log entry.
+/// Stands for "all entries": no log is longer than this.
+pub const ALL_ENTRIES: usize = 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Peer {
+    /// The node ID.
+    pub id: usize,
+    pub address: usize,
+    pub votes: bool,
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub enum Entry {
     Noop,
-    Write(u32),
-    /// All Raft peers, and whether each one votes. A server uses the latest such entry in its log,
-    /// even if that entry is not committed yet, as in hashicorp/raft.
-    Peers(Peers),
+    Write(usize),
+    /// All Raft peers. The latest such entry counts, even before it is committed.
+    Peers(Rc<[Peer]>),
 }
 
-pub type Peers = BTreeMap<usize, bool>;
+/// A change of one Raft peer.
+#[derive(Debug, Clone, Copy)]
+pub enum Change {
+    /// Adds a peer, or replaces the peer that has this node ID.
+    Set(Peer),
+    Remove(usize),
+}
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub enum Role {
+/// What Raft keeps on a server's disk.
+#[derive(Debug, Clone, Default)]
+pub struct Raft {
+    term: u64,
+    /// The node ID that got this server's vote in this term.
+    pub vote: Option<usize>,
+    /// Each entry with its term.
+    pub log: Vec<(u64, Entry)>,
+    /// The length of the log at the last recovery, and the only peer that the recovery has left.
+    snapshot: Option<(usize, Peer)>,
+}
+
+/// What Raft keeps in the memory of a running agent.
+#[derive(Debug, Clone, Default)]
+pub struct Node {
+    pub id: usize,
+    role: Role,
+    /// The server that this agent takes for the leader.
+    pub leader: Option<usize>,
+    /// Whether the agent has heard a leader or a candidate since its start.
+    pub has_contact: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+enum Role {
     #[default]
     Follower,
+    /// With the node IDs of the peers that have voted for it.
     Candidate(BTreeSet<usize>),
     Leader(Lead),
 }
 
-/// What a leader keeps in memory.
-#[derive(Debug, Clone, Default, PartialEq)]
+/// What only a leader knows.
+#[derive(Debug, Clone, Default)]
 pub struct Lead {
-    /// How many entries each peer has, as far as the leader knows.
-    pub held: BTreeMap<usize, usize>,
+    /// How many entries each node ID has confirmed.
+    matched: BTreeMap<usize, usize>,
     pub committed: usize,
-    /// The position in the log at which the leader's term begins.
+    /// The length of the log with the first entry of the leader's term.
     pub begun: usize,
 }
 
-#[derive(Debug, Clone, Default)]
-pub struct Disk {
-    pub log: Vec<(u64, Entry)>,
-    pub term: u64,
-    pub vote: Option<usize>,
-    /// The length of the log at the last recovery, and the Raft peers that the recovery has set.
-    pub recovered: Option<(usize, Peers)>,
-    /// What convene knows of this data.
-    pub volume: Volume,
+pub fn ip(address: usize) -> IpAddr {
+    Ipv4Addr::from_bits((10 << 24) + u32::try_from(address).unwrap()).into()
 }
 
-#[derive(Debug, Clone, Default)]
-pub struct Server {
-    pub disk: Disk,
-    /// The PersistentVolumeClaim that the server mounts.
-    pub claim: usize,
-    pub running: bool,
-    pub role: Role,
-    pub leader: Option<usize>,
-    /// Whether convene prepares the server's start.
-    pub is_prepared: bool,
-    /// Whether the server has asked to leave the cluster.
-    pub has_asked: bool,
-    /// What the other servers have answered since this server stopped.
-    pub discovered: BTreeMap<usize, Status>,
-    /// Earlier copies of the server's disk.
-    pub copies: Vec<Disk>,
-    /// The server's disk while it is not mounted.
-    pub unmounted: Option<Disk>,
+pub fn socket(address: usize) -> SocketAddr {
+    SocketAddr::new(ip(address), 8300)
 }
 
-impl Disk {
-    /// Returns the latest Raft peers, and the length of the log since when they count.
-    pub fn peers(&self) -> (usize, &Peers) {
-        static NONE: Peers = Peers::new();
-        let (recovered, set) = match &self.recovered {
-            Some((entries, peers)) => (*entries, peers),
-            None => (0, &NONE),
-        };
-        let later = self.log.iter().enumerate().skip(recovered).rev();
-        let mut changes = later.filter_map(|(at, (_, entry))| match entry {
-            Entry::Peers(peers) => Some((at + 1, peers)),
-            _ => None,
-        });
-        changes.next().unwrap_or((recovered, set))
+impl Peer {
+    /// Returns a voter whose node ID and address are its ordinal.
+    pub fn voter(ordinal: usize) -> Self {
+        Self {
+            id: ordinal,
+            address: ordinal,
+            votes: true,
+        }
     }
 
-    pub fn voters(&self) -> impl Iterator<Item = usize> {
-        let voters = self.peers().1.iter().filter(|(_, votes)| **votes);
-        voters.map(|(voter, _)| *voter)
+    pub fn socket(&self) -> SocketAddr {
+        socket(self.address)
+    }
+
+    /// Returns this peer as Consul's API lists it.
+    pub fn listed_as(&self, node: &str) -> RaftServer {
+        RaftServer {
+            id: self.id.to_string(),
+            node: node.to_owned(),
+            address: self.socket().to_string(),
+            leader: false,
+            voter: self.votes,
+        }
+    }
+}
+
+impl Raft {
+    pub fn bootstrap(&mut self, peers: impl IntoIterator<Item = Peer>) {
+        self.log = vec![(1, Entry::Peers(peers.into_iter().collect()))];
+        self.term = self.term.max(1);
+    }
+
+    /// Does what a `peers.json` with one peer does: the whole log becomes a snapshot.
+    pub fn recover(&mut self, peer: Peer) {
+        self.snapshot = Some((self.log.len(), peer));
     }
 
     pub fn is_empty(&self) -> bool {
-        !self.volume.has_data
+        self.log.is_empty()
     }
 
-    pub fn votes(&self, server: usize) -> bool {
-        self.peers().1.get(&server) == Some(&true)
+    pub fn term(&self) -> u64 {
+        self.term
     }
 
-    pub fn end(&self) -> (u64, usize) {
-        (self.log.last().map_or(0, |last| last.0), self.log.len())
+    /// Returns the term and the index of the last entry.
+    pub fn end(&self) -> (u64, u64) {
+        let term = self.log.last().map_or(0, |(term, _)| *term);
+        (term, self.log.len() as u64)
     }
 
-    pub fn writes(&self) -> BTreeSet<u32> {
-        let write = |(_, entry): &(u64, Entry)| {
-            if let Entry::Write(write) = entry {
-                Some(*write)
-            } else {
-                None
+    pub fn snapshot_length(&self) -> usize {
+        self.snapshot.map_or(0, |(length, _)| length)
+    }
+
+    /// Returns this state with only the first entries of its log.
+    pub fn up_to(&self, length: usize) -> Self {
+        Self {
+            log: self.log[..length].to_vec(),
+            ..*self
+        }
+    }
+
+    pub fn writes(&self) -> impl Iterator<Item = usize> {
+        self.log.iter().filter_map(|(_, entry)| match entry {
+            Entry::Write(write) => Some(*write),
+            Entry::Noop | Entry::Peers(_) => None,
+        })
+    }
+
+    pub fn has(&self, write: usize) -> bool {
+        self.writes().any(|own| own == write)
+    }
+
+    /// Returns the length of the log since which the latest Raft peers count, and these peers.
+    pub fn configuration(&self) -> (usize, &[Peer]) {
+        for index in (self.snapshot_length()..self.log.len()).rev() {
+            if let (_, Entry::Peers(peers)) = &self.log[index] {
+                return (index + 1, peers);
             }
+        }
+        match &self.snapshot {
+            Some((length, peer)) => (*length, std::slice::from_ref(peer)),
+            None => (0, &[]),
+        }
+    }
+
+    pub fn peers(&self) -> &[Peer] {
+        self.configuration().1
+    }
+
+    pub fn peer(&self, id: usize) -> Option<Peer> {
+        self.peers().iter().find(|peer| peer.id == id).copied()
+    }
+
+    pub fn peer_at(&self, address: usize) -> Option<Peer> {
+        let mut peers = self.peers().iter();
+        peers.find(|peer| peer.address == address).copied()
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Peer> {
+        self.peers().iter().filter(|peer| peer.votes)
+    }
+
+    pub fn has_voter(&self, id: usize) -> bool {
+        self.peer(id).is_some_and(|peer| peer.votes)
+    }
+
+    /// Whether more than half of the voters pass the test.
+    pub fn has_majority(&self, test: impl Fn(&Peer) -> bool) -> bool {
+        let (mut passed, mut voters) = (0, 0);
+        for peer in self.peers() {
+            voters += usize::from(peer.votes);
+            passed += usize::from(peer.votes && test(peer));
+        }
+        2 * passed > voters
+    }
+
+    /// Whether this server would vote for the node ID `id` in a new term. An empty server votes for
+    /// anybody.
+    pub fn would_vote_for(&self, id: usize, candidate: &Self) -> bool {
+        self.is_empty() || self.has_voter(id) && self.end() <= candidate.end()
+    }
+
+    /// Takes up to `most` of a leader's entries, but always its whole snapshot. Returns how many of
+    /// the leader's entries this server then has.
+    fn follow(&mut self, leader: &Self, most: usize) -> usize {
+        // Entries of the same index and term count as equal, and so do all entries before them.
+        // That can be wrong after a recovery, and for the entries of two clusters.
+        let mut common = self.log.len().min(leader.log.len());
+        while common > 0 && self.log[common - 1].0 != leader.log[common - 1].0 {
+            common -= 1;
+        }
+        let sent = (common + most).clamp(leader.snapshot_length(), leader.log.len());
+        if common < leader.snapshot_length().max(self.snapshot_length()) {
+            self.log = leader.log[..sent].to_vec();
+        } else if common < sent {
+            self.log.truncate(common);
+            self.log.extend_from_slice(&leader.log[common..sent]);
+        }
+        self.snapshot = leader.snapshot;
+        sent
+    }
+
+    /// Returns the next change that a leader makes for a server that is alive in gossip.
+    /// `member.votes` says whether that server has caught up.
+    pub fn reconcile(&self, member: Peer) -> Option<Change> {
+        // Consul first removes another server that it lists at this address.
+        if let Some(other) = self.peer_at(member.address)
+            && other.id != member.id
+        {
+            return Some(Change::Remove(other.id));
+        }
+        let votes = match self.peer(member.id) {
+            None => false,
+            Some(listed) if listed.address != member.address => listed.votes,
+            Some(listed) if !listed.votes && member.votes => true,
+            Some(_) => return None,
         };
-        self.log.iter().filter_map(write).collect()
+        Some(Change::Set(Peer { votes, ..member }))
     }
 }
 
-impl Server {
-    /// The disk, and what the server knows as a leader. `None` if it does not lead.
-    pub fn leading(&mut self) -> Option<(&mut Disk, &mut Lead)> {
-        match &mut self.role {
-            Role::Leader(lead) => Some((&mut self.disk, lead)),
-            _ => None,
+impl Node {
+    pub fn new(id: usize) -> Self {
+        Self {
+            id,
+            ..Self::default()
         }
     }
 
-    pub fn see_term(&mut self, term: u64) {
-        if term > self.disk.term {
-            (self.disk.term, self.disk.vote) = (term, None);
-            (self.role, self.leader) = (Role::Follower, None);
-        }
+    fn follow(&mut self, leader: Option<usize>) {
+        (self.role, self.leader, self.has_contact) = (Role::Follower, leader, true);
     }
+}
 
-    pub fn lead(&self) -> Option<&Lead> {
-        if let Role::Leader(lead) = &self.role {
-            Some(lead)
-        } else {
-            None
-        }
-    }
-
-    /// Returns whether the server votes for a candidate. The rules are those of `requestVote` in
-    /// hashicorp/raft, but a server also votes if it knows a leader.
-    pub fn grants(&mut self, candidate: usize, term: u64, end: (u64, usize)) -> bool {
-        let peers = self.disk.peers().1.clone();
-        // A server that has no Raft peers in its log votes for any candidate.
-        if (!peers.is_empty() && !peers.contains_key(&candidate)) || term < self.disk.term {
-            return false;
-        }
-        self.see_term(term);
-        if !peers.is_empty() && peers.get(&candidate) != Some(&true) {
-            return false;
-        }
-        let granted = match self.disk.vote {
-            Some(vote) => vote == candidate,
-            None => self.disk.end() <= end,
-        };
-        self.disk.vote = if granted {
-            Some(candidate)
-        } else {
-            self.disk.vote
-        };
-        granted
+impl Lead {
+    /// Returns how many entries a node ID has confirmed.
+    pub fn matched(&self, id: usize) -> usize {
+        self.matched.get(&id).copied().unwrap_or_default()
     }
 }

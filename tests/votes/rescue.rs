@@ -1,6 +1,6 @@
 //! Searches for a case in which `convene rescue` makes a cluster worse. Production's `next` decides
 //! each step, from a view of a small model of Consul and Kubernetes ([`world`], [`consul`],
-//! [`look`]).
+//! [`view`]).
 //!
 //! Six properties must hold ([`properties`]):
 //!
@@ -17,7 +17,7 @@
 //!
 //! [`trial::Limit`] names what no rule can prevent, and a schedule below shows each limit.
 //!
-//! The model assumes that a look and its action are one step, and that an action either succeeds or
+//! The model assumes that a view and its action are one step, and that an action either succeeds or
 //! has no effect. Only an adoption changes one server after the other. No server gets an address
 //! that another one had. A disk does not return once its server has joined with an empty directory.
 //! Servers with convene follow a short stand-in for its rules, in which the marker is the fence. The
@@ -28,10 +28,10 @@ mod consul;
 mod disk;
 mod effects;
 mod events;
-mod look;
 mod properties;
 mod schedule;
 mod trial;
+mod view;
 mod weaker;
 mod world;
 
@@ -71,11 +71,12 @@ fn broken(setup: Setup, rules: Rules, moves: &[Move]) -> Option<Broken> {
     }
 }
 
-fn random_schedules() -> impl Iterator<Item = (Setup, Vec<Move>)> {
+/// Returns clusters without end, each with a schedule from `moves`.
+fn draw(moves: fn(&mut Rng, Setup) -> Vec<Move>) -> impl Iterator<Item = (Setup, Vec<Move>)> {
     let mut random = Rng::with_seed(SEED);
     std::iter::repeat_with(move || {
         let setup = schedule::setup(&mut random);
-        (setup, schedule::moves(&mut random, setup.size))
+        (setup, moves(&mut random, setup))
     })
 }
 
@@ -90,19 +91,11 @@ fn rescued(events: &[Event], names: Names) -> Vec<Move> {
         .collect()
 }
 
-fn rare_schedules() -> impl Iterator<Item = (Setup, Vec<Move>)> {
-    let mut random = Rng::with_seed(SEED);
-    std::iter::repeat_with(move || {
-        let setup = schedule::setup(&mut random);
-        (setup, schedule::rare_moves(&mut random, setup))
-    })
-}
-
 #[test]
 fn a_rescue_keeps_its_promises() {
     let mut counts: BTreeMap<String, u32> = BTreeMap::new();
-    let rare = rare_schedules().take(schedules(1200) as usize / 3);
-    for (setup, moves) in rare.chain(random_schedules().take(schedules(1200) as usize)) {
+    let rare = draw(schedule::rare_moves).take(schedules(1200) / 3);
+    for (setup, moves) in rare.chain(draw(schedule::moves).take(schedules(1200))) {
         let (end, mut reached) = run(setup, Rules::Production, &moves);
         match end {
             Ok(()) => {}
@@ -169,7 +162,7 @@ fn each_rule_of_the_first_release_breaks_a_promise() {
         (Rules::StartsEveryClaim, Broken::Worse),
         (Rules::UndoesEndedRollout, Broken::Worse),
     ] {
-        let schedules = random_schedules()
+        let schedules = draw(schedule::moves)
             .take(100_000)
             .filter(|(setup, moves)| rules.may_matter(setup.size, moves));
         assert_only_they_fail(rules, expected, schedules);
@@ -186,7 +179,7 @@ fn each_rule_that_guessed_breaks_a_promise() {
         (Rules::KeepsClaims, Broken::Rival),
         (Rules::RepeatsChanges, Broken::Fights),
     ] {
-        assert_only_they_fail(rules, expected, rare_schedules().take(2000));
+        assert_only_they_fail(rules, expected, draw(schedule::rare_moves).take(2000));
     }
     let moves = rescued(&[ExpectOne, Damage(vec![2]), Settle(0)], Names::Broken);
     let ends = [Rules::IgnoresExpect, Rules::Production]
@@ -310,7 +303,7 @@ fn consul_loses_writes_by_itself() {
 fn empty_servers_can_elect_a_server_that_a_rescue_has_started() {
     let events = [BadRollout, Write(ALL.to_vec()), Wipe(vec![1, 2]), Kubelet];
     let mut moves = rescued(&events, Names::Nobody);
-    moves.splice(5..5, [Move::Look(0), Move::Look(0)]);
+    moves.splice(5..5, [Move::Round(0), Move::Round(0)]);
     let setup = Setup {
         size: 5,
         keeps_addresses: true,
@@ -332,7 +325,7 @@ fn data_that_was_given_up_can_return_in_the_middle_of_a_fence() {
     moves.push(Move::Begin(0, Names::These(vec![0, 1, 2])));
     // The rescue waits for an election, saves, makes a snapshot, and empties one server. Then the
     // others return.
-    moves.extend(vec![Move::Look(0); 4]);
+    moves.extend(vec![Move::Round(0); 4]);
     moves.extend([Heal(ALL.to_vec()), Settle(1)].map(Move::World));
     let (end, _) = run(Setup { size: 5, ..PLAIN }, Rules::Production, &moves);
     assert_eq!(end, Err(End::Limit(Limit::ReturnedBeforeFence)));

@@ -1,15 +1,13 @@
 //! Decides whether a server may start. `Rules::Convene` is convene's real decision. The other rules
 //! are weaker, and lose writes. This proves that the tests can find lost writes.
 
-use crate::raft::Server;
-use crate::world::name;
-use convene::server::cluster::ledger::Volume;
+use crate::facts::{name, peer, start_facts};
+use crate::raft::{self, socket};
+use crate::world::Server;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
-use convene::server::start::decide::{Decision, Expect, Identity, Rule, Start, StartFacts, decide};
+use convene::server::start::decide::{Decision, Rule, Start, StartFacts, decide};
 use convene_consul::RaftServer;
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -40,7 +38,7 @@ pub enum Rules {
     ForgetsClaims,
     /// convene, but data of plain Consul is old if the marker has another node ID.
     DistrustsPlainData,
-    /// convene, but a server leaves for the voters elsewhere although these leave too.
+    /// convene, but a server relies on the voters of another StatefulSet although these leave too.
     LeavesAnyway,
     /// convene, but an error of the Kubernetes API is treated like a missing marker.
     ErrorsAreAnswers,
@@ -53,49 +51,27 @@ pub enum Rules {
     None,
 }
 
-pub fn address(server: usize) -> SocketAddr {
-    SocketAddr::new(
-        IpAddr::from([10, 0, 0, u8::try_from(server).unwrap()]),
-        8300,
-    )
-}
-
 /// Returns what a running server reports about its cluster.
-pub fn status(leader: Option<usize>, peers: impl Iterator<Item = usize>) -> Status {
-    let peers: Vec<usize> = peers.collect();
-    let listed = |server: &usize| RaftServer {
+pub fn status(leader: Option<usize>, peers: &[raft::Peer]) -> Status {
+    if peers.is_empty() {
+        return Status::Uninitialized;
+    }
+    let listed = |peer: &raft::Peer| RaftServer {
         id: String::new(),
-        node: name(*server),
-        address: address(*server).to_string(),
-        leader: leader == Some(*server),
+        leader: leader == Some(peer.id),
         voter: true,
+        ..peer.listed_as(&name(peer.id))
     };
-    let view = View {
-        leader: leader.map(address),
-        raft_peers: peers.iter().copied().map(address).collect(),
+    Status::InCluster(View {
+        leader: leader.map(socket),
+        raft_peers: peers.iter().map(raft::Peer::socket).collect(),
         servers: Some(peers.iter().map(listed).collect()),
         ..View::default()
-    };
-    if view.raft_peers.is_empty() {
-        Status::Uninitialized
-    } else {
-        Status::InCluster(view)
-    }
+    })
 }
 
-fn peer(server: usize, status: Option<&Status>) -> Peer {
-    let status = status
-        .cloned()
-        .unwrap_or_else(|| Status::Unknown("was not asked yet".to_owned()));
-    Peer {
-        name: name(server),
-        addresses: BTreeSet::from([address(server).ip()]),
-        service: Vec::new(),
-        serf_port: None,
-        is_discovered: true,
-        node_name: None,
-        status,
-    }
+fn not_asked() -> Status {
+    Status::Unknown("was not asked yet".to_owned())
 }
 
 /// Returns what a server has found out about the others.
@@ -108,12 +84,15 @@ pub fn peers(number: usize, replicas: usize, server: &Server) -> Vec<Peer> {
                 Status::InCluster(view) => Some(view),
                 _ => None,
             });
-        views.any(|view| view.raft_peers.contains(&address(other)))
+        views.any(|view| view.raft_peers.contains(&socket(other)))
     };
     let others = (0..crate::world::MOST)
         .filter(|other| *other != number && (*other < replicas || is_listed(*other)));
     others
-        .map(|other| peer(other, server.discovered.get(&other)))
+        .map(|other| {
+            let status = server.discovered.get(&other).cloned();
+            peer(name(other), other, status.unwrap_or_else(not_asked))
+        })
         .collect()
 }
 
@@ -138,9 +117,7 @@ impl Rules {
             archive: false,
         });
         let mut peers = peers(number, replicas, server);
-        let is_asked = peers.iter().all(
-            |peer| !matches!(&peer.status, Status::Unknown(why) if why == "was not asked yet"),
-        );
+        let is_asked = peers.iter().all(|peer| peer.status != not_asked());
         let mut marker = self.weaken(marker);
         self.ignore(&mut peers, &mut marker);
         let discovery = Discovery {
@@ -150,7 +127,7 @@ impl Rules {
         };
         let mut lacks_it = discovery
             .in_cluster()
-            .map(|(_, view)| !view.raft_peers.contains(&address(number)));
+            .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
         let is_enough = match self {
             Self::None => true,
             Self::OneList | Self::EveryListThatAnswers if !server.disk.is_empty() => true,
@@ -163,7 +140,20 @@ impl Rules {
                 if self == Self::DistrustsPlainData {
                     volume.state.get_or_insert_default();
                 }
-                return decide_for(number, &volume, &marker, &discovery, is_lone_copy);
+                // The Kubernetes API answers again before a server with data stops waiting for it.
+                let waited = match marker {
+                    MarkerStatus::Unreadable(_) => Duration::ZERO,
+                    _ => Duration::from_secs(3600),
+                };
+                return match decide(&StartFacts {
+                    copy_beside: is_lone_copy.then_some("another server"),
+                    marker: &marker,
+                    waited,
+                    ..start_facts(&name(number), number, replicas, &volume, &discovery)
+                }) {
+                    Decision::Start(start) => Some(start),
+                    Decision::Wait(_) | Decision::Refuse(_) => None,
+                };
             }
         };
         at_once.filter(|_| is_enough)
@@ -206,39 +196,5 @@ impl Rules {
             _ => {}
         }
         marker
-    }
-}
-
-fn decide_for(
-    number: usize,
-    volume: &Volume,
-    marker: &MarkerStatus,
-    discovery: &Discovery,
-    is_lone_copy: bool,
-) -> Option<Start> {
-    // The Kubernetes API answers again before a server with data stops waiting for it.
-    let waited = match marker {
-        MarkerStatus::Unreadable(_) => 0,
-        _ => 3600,
-    };
-    let decision = decide(&StartFacts {
-        pod_name: &name(number),
-        node_name: &name(number),
-        identity: Identity::default(),
-        own_addresses: BTreeSet::from([address(number).ip()]),
-        expect: Expect::Servers(discovery.replicas.unwrap_or_default()),
-        user_expect: None,
-        adopt_volume: None,
-        forces_bootstrap: false,
-        damage: None,
-        volume,
-        copy_beside: is_lone_copy.then_some("another server"),
-        marker,
-        discovery,
-        waited: Duration::from_secs(waited),
-    });
-    match decision {
-        Decision::Start(start) => Some(start),
-        Decision::Wait(_) | Decision::Refuse(_) => None,
     }
 }

@@ -1,77 +1,49 @@
 //! Schedules: random numbers become events, and events that usually happen together have a name.
 
+use crate::raft::{ALL_ENTRIES, Cluster};
+use crate::search::{Draw, Draws};
 use crate::world::{Event, World};
 
-/// Stands for "all entries": no log is longer than this.
-pub const ALL: usize = 1000;
-
-/// Random numbers for an event: its kind, two servers, and a set of servers. If the first number
-/// matches no server, the event uses the current leader instead.
-pub type Draw = (u8, usize, usize, u8);
-
-/// One above the highest kind of event in a [`Draw`].
-pub const KINDS: u8 = 184;
+/// Returns the limits of the draws for [`events`].
+pub fn draws(size: usize) -> Draws {
+    Draws {
+        kinds: 184,
+        length: 90,
+        size,
+    }
+}
 
 /// Turns random numbers into events. The result is often several events that usually happen
 /// together.
-pub fn events(world: &World, (kind, a, b, some): Draw) -> Vec<Event> {
-    let size = world.servers.len();
-    let leader = if a < size {
-        a
-    } else {
-        world.leader().unwrap_or(a % size)
-    };
-    let a = a % size;
-    let all = (0..size).collect();
-    let some: Vec<usize> = (0..size)
-        .filter(|server| some & (1 << server) != 0)
-        .collect();
+pub fn events(world: &World, draw: &Draw) -> Vec<Event> {
+    let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
+    let (size, all) = (world.size(), world.all());
+    let leader = world.leader().filter(|_| draw.is_at_leader).unwrap_or(a);
+    let start = |server| started(&[server], size);
     match kind {
         0..18 => elected(a, &some),
         18..20 => vec![Event::Stand(a), Event::Ask(a, some)],
         20..22 => vec![Event::Ask(a, some), Event::Win(a)],
         22..36 => written(leader, &some),
-        36..50 => vec![Event::Send(leader, b, ALL), Event::Commit(leader)],
+        36..50 => replicated(leader, &[b]),
         50..54 => vec![Event::Send(leader, b, some.len())],
         54..56 => vec![Event::Commit(leader)],
         56..58 => vec![Event::Remove(leader, b)],
-        58..62 => vec![
-            Event::Wipe(b),
-            Event::Remove(leader, b),
-            Event::Discover(b, all),
-            Event::Start(b),
-        ],
-        62..67 => vec![
-            Event::Add(leader, b),
-            Event::Send(leader, b, ALL),
-            Event::Commit(leader),
-        ],
+        58..62 => [vec![Event::Wipe(b), Event::Remove(leader, b)], start(b)].concat(),
+        62..67 => [vec![Event::Add(leader, b)], replicated(leader, &[b])].concat(),
         67..71 => vec![Event::Promote(leader, b)],
         71..74 => vec![Event::Cut(a, b)],
         74..77 => vec![Event::Heal(a, b)],
         77..82 => vec![Event::Kill(a)],
         82..85 => vec![Event::Wipe(a)],
-        85..87 => vec![
-            Event::Restore(a, some.len(), b == a),
-            Event::Discover(a, all),
-            Event::Start(a),
-        ],
+        85..87 => [vec![Event::Restore(a, some.len(), b == a)], start(a)].concat(),
         87..90 => vec![Event::Discover(a, some)],
         90..94 => vec![Event::Start(a)],
-        100..103 => vec![Event::Anew(some)],
-        103..106 => vec![
-            Event::Recover(a, b == a),
-            Event::Discover(a, all),
-            Event::Start(a),
-        ],
+        100..103 => vec![Event::Reinstall(some)],
+        103..106 => [vec![Event::Recover(a, b == a)], start(a)].concat(),
         106..108 => {
-            let recovery = vec![
-                Event::Anew(vec![]),
-                Event::Recover(a, false),
-                Event::Discover(a, all),
-                Event::Start(a),
-            ];
-            [recovery, elected(a, &[]), written(a, &[])].concat()
+            let recovery = vec![Event::Reinstall(vec![]), Event::Recover(a, false)];
+            [recovery, start(a), elected(a, &[]), written(a, &[])].concat()
         }
         108..116 => some.iter().map(|server| Event::Ready(*server)).collect(),
         116..119 => vec![Event::Copy(a)],
@@ -83,17 +55,9 @@ pub fn events(world: &World, (kind, a, b, some): Draw) -> Vec<Event> {
         134..138 => left(leader, b),
         138..140 => vec![Event::RecordRemoval(b), Event::Remove(leader, b)],
         140..142 => vec![Event::RecordRemoval(b)],
-        142..146 => joined(leader, b, &all),
+        142..146 => joined(leader, b, size),
         146 => vec![Event::Backup],
-        147 => {
-            let start =
-                |server: &usize| vec![Event::Discover(*server, all.clone()), Event::Start(*server)];
-            let starts = all.iter().flat_map(start);
-            [Event::RestoreAll(b == a)]
-                .into_iter()
-                .chain(starts)
-                .collect()
-        }
+        147 => [vec![Event::RestoreAll(b == a)], started(&all, size)].concat(),
         148 => vec![Event::DeleteMarker],
         149..152 => vec![Event::Kill(b), Event::CleanUp(leader, b)],
         152..154 => vec![Event::Lose(some)],
@@ -110,7 +74,7 @@ pub fn events(world: &World, (kind, a, b, some): Draw) -> Vec<Event> {
         175 => scaled_down(1 + b, size),
         176..179 => vec![Event::Interrupt],
         179..181 => vec![Event::Replace(b)],
-        _ => vec![Event::Discover(a, all), Event::Start(a)],
+        _ => start(a),
     }
 }
 
@@ -119,7 +83,7 @@ pub fn left(leader: usize, server: usize) -> Vec<Event> {
     vec![
         Event::Leave(server),
         Event::Remove(leader, server),
-        Event::Send(leader, server, ALL),
+        Event::Send(leader, server, ALL_ENTRIES),
         Event::Commit(leader),
         Event::Stop(server),
     ]
@@ -132,18 +96,13 @@ pub fn scaled_down(replicas: usize, size: usize) -> Vec<Event> {
 }
 
 /// Returns the events by which a server starts, joins, and becomes a voter.
-pub fn joined(leader: usize, server: usize, all: &[usize]) -> Vec<Event> {
-    let sent = || vec![Event::Send(leader, server, ALL), Event::Commit(leader)];
-    let start = vec![
-        Event::Discover(server, all.to_vec()),
-        Event::Start(server),
-        Event::Add(leader, server),
-    ];
+fn joined(leader: usize, server: usize, size: usize) -> Vec<Event> {
     [
-        start,
-        sent(),
+        started(&[server], size),
+        vec![Event::Add(leader, server)],
+        replicated(leader, &[server]),
         vec![Event::Promote(leader, server)],
-        sent(),
+        replicated(leader, &[server]),
         vec![Event::Ready(server)],
     ]
     .concat()
@@ -160,12 +119,13 @@ pub fn elected(server: usize, by: &[usize]) -> Vec<Event> {
 /// Returns the events of a write that the leader `at` sends to the servers `to`. The write is
 /// acknowledged if a majority has it.
 pub fn written(at: usize, to: &[usize]) -> Vec<Event> {
-    let sends = to.iter().map(|to| Event::Send(at, *to, ALL));
-    [Event::Write(at)]
-        .into_iter()
-        .chain(sends)
-        .chain([Event::Commit(at)])
-        .collect()
+    [vec![Event::Write(at)], replicated(at, to)].concat()
+}
+
+/// Returns the events by which the leader `at` sends its log to the servers `to`, and commits.
+pub fn replicated(at: usize, to: &[usize]) -> Vec<Event> {
+    let sends = to.iter().map(|to| Event::Send(at, *to, ALL_ENTRIES));
+    sends.chain([Event::Commit(at)]).collect()
 }
 
 /// Returns the events by which servers find each other and start.

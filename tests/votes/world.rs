@@ -1,21 +1,22 @@
 //! The servers and the network between them. An [`Event`] that is impossible at the moment changes
 //! nothing.
 
+mod consul;
 mod disks;
-mod elections;
 mod records;
 
-use crate::raft::{Disk, Entry, Peers, Role, Server};
+use crate::facts::name;
+use crate::raft::{Cluster, Entry, Node, Peer, Raft};
 use crate::rules::{Rules, status};
 use convene::server::cluster::ledger::Volume;
 use convene::server::cluster::marker::{LatestData, Marker};
 use convene::server::peers::Status;
 use convene::volume::State;
-pub use records::name;
 use records::{is_old, owner};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Something that happens in the model. The numbers name servers, unless a comment says otherwise.
+/// Something that happens in the model. The numbers are ordinals of servers, unless a comment says
+/// otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// A voter begins a new term as a candidate.
@@ -84,7 +85,7 @@ pub enum Event {
     DeleteMarker,
     /// The StatefulSet is deleted and created again. The claims of these servers are deleted too,
     /// except those that the schedule may not lose.
-    Anew(Vec<usize>),
+    Reinstall(Vec<usize>),
     /// Somebody runs `convene recover` on this server, and declares the data of all stopped servers
     /// lost. With `true`, the agent runs, so that the recovery counts from the next start.
     Recover(usize, bool),
@@ -101,6 +102,32 @@ pub enum Event {
 
 /// The highest number of servers in a schedule.
 pub const MOST: usize = 5;
+
+#[derive(Debug, Clone, Default)]
+pub struct Disk {
+    pub raft: Raft,
+    /// What convene knows of this data.
+    pub volume: Volume,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Server {
+    pub disk: Disk,
+    /// The PersistentVolumeClaim that the server mounts.
+    claim: usize,
+    /// The agent, while it runs.
+    node: Option<Node>,
+    /// Whether convene prepares the server's start.
+    is_prepared: bool,
+    /// Whether the server has asked to leave the cluster.
+    has_asked: bool,
+    /// What the other servers have answered since this server stopped.
+    pub discovered: BTreeMap<usize, Status>,
+    /// Earlier copies of the server's disk.
+    copies: Vec<Disk>,
+    /// The server's disk while it is not mounted.
+    unmounted: Option<Disk>,
+}
 
 /// All servers and the network between them.
 #[derive(Debug, Clone)]
@@ -133,8 +160,8 @@ pub struct World {
     /// Whether a leader may lack acknowledged writes, as with plain Consul.
     pub forgives: bool,
     /// Every acknowledged write, with its term.
-    acknowledged: BTreeMap<u32, u64>,
-    writes: u32,
+    acknowledged: BTreeMap<usize, u64>,
+    writes: usize,
     backup: Option<Backup>,
 }
 
@@ -142,7 +169,19 @@ pub struct World {
 #[derive(Debug, Clone)]
 struct Backup {
     disks: Vec<Disk>,
-    acknowledged: BTreeMap<u32, u64>,
+    acknowledged: BTreeMap<usize, u64>,
+}
+
+impl Disk {
+    pub fn is_empty(&self) -> bool {
+        !self.volume.has_data
+    }
+
+    /// Whether convene has recorded that this data is on this claim.
+    fn is_on(&self, claim: usize) -> bool {
+        let state = self.volume.state.as_ref();
+        state.is_some_and(|state| state.claim_uid == Some(claim.to_string()))
+    }
 }
 
 impl World {
@@ -167,7 +206,8 @@ impl World {
             owners,
             ..Marker::default()
         };
-        let peers: Peers = (0..size).map(|server| (server, true)).collect();
+        let mut raft = Raft::default();
+        raft.bootstrap((0..size).map(Peer::voter));
         let server = |number: usize| {
             let state = State {
                 in_cluster: true,
@@ -177,20 +217,18 @@ impl World {
                 ..State::default()
             };
             let disk = Disk {
-                log: vec![(1, Entry::Peers(peers.clone()))],
-                term: 1,
+                raft: raft.clone(),
                 volume: Volume {
                     has_data: true,
                     node_id: Some(node_id(number)),
                     has_peers_json: false,
                     state: Some(state),
                 },
-                ..Disk::default()
             };
             Server {
                 disk,
                 claim: number,
-                running: true,
+                node: Some(Node::new(number)),
                 ..Server::default()
             }
         };
@@ -217,36 +255,34 @@ impl World {
         }
     }
 
+    /// Applies events up to the first error.
+    pub fn play(&mut self, events: &[Event]) -> Result<(), String> {
+        events.iter().try_for_each(|event| self.apply(event))
+    }
+
     /// Applies an event. Returns an error if a leader lacks an acknowledged write.
     pub fn apply(&mut self, event: &Event) -> Result<(), String> {
+        if !self.allows(event) {
+            return Ok(());
+        }
         match event {
             Event::Stand(server) => self.stand(*server),
             Event::Ask(server, voters) => voters.iter().for_each(|voter| self.ask(*server, *voter)),
-            Event::Win(server) => return self.win(*server),
-            Event::StepDown(at) => {
-                let voters = self.servers[*at].disk.voters();
-                let (reached, lost): (Vec<usize>, Vec<usize>) =
-                    voters.partition(|voter| self.reaches(*at, *voter));
-                if self.leads(*at) && reached.len() <= lost.len() {
-                    (self.servers[*at].role, self.servers[*at].leader) = (Role::Follower, None);
-                }
-            }
+            Event::Win(server) if self.win(*server) => return self.check_writes(*server),
+            Event::StepDown(at) => self.step_down(*at),
             Event::Write(at) if self.leads(*at) => {
                 self.writes += 1;
                 self.append(*at, Entry::Write(self.writes));
             }
-            Event::Send(from, to, most) => self.send(*from, *to, *most),
-            Event::Commit(at) => self.commit(*at),
-            Event::Remove(at, server) if self.may_lose(*server) => self.change(*at, *server, None),
-            Event::CleanUp(at, server) if self.may_clean_up(*at, *server) => {
-                self.change(*at, *server, None);
-            }
-            Event::Add(at, server) => self.change(*at, *server, Some(false)),
-            Event::Promote(at, server) => self.change(*at, *server, Some(true)),
+            Event::Send(from, to, most) => self.replicate(*from, *to, *most),
+            Event::Commit(at) => self.acknowledge(*at),
+            Event::Remove(at, server) | Event::CleanUp(at, server) => self.remove(*at, *server),
+            Event::Add(at, server) => self.admit(*at, *server, false),
+            Event::Promote(at, server) => self.admit(*at, *server, true),
             Event::Cut(a, b) => _ = self.cut.insert((*a.min(b), *a.max(b))),
             Event::Heal(a, b) => _ = self.cut.remove(&(*a.min(b), *a.max(b))),
             Event::Kill(server) => self.kill(*server),
-            Event::Wipe(server) if self.may_lose(*server) => self.wipe(*server),
+            Event::Wipe(server) => self.wipe(*server),
             Event::Copy(server) => {
                 let copy = self.servers[*server].disk.clone();
                 // Kubernetes lists the claims only of servers that were ready.
@@ -256,7 +292,7 @@ impl World {
                     self.servers[*server].copies.push(copy);
                 }
             }
-            Event::Restore(server, copy, replaces_claim) if self.may_lose(*server) => {
+            Event::Restore(server, copy, replaces_claim) => {
                 let copies = &self.servers[*server].copies;
                 // On the same claim, nobody notices a copy of the latest disk.
                 let is_noticed =
@@ -270,9 +306,7 @@ impl World {
                 }
             }
             // Nobody moves a disk that is not there.
-            Event::Move(server)
-                if self.may_lose(*server) && self.servers[*server].unmounted.is_none() =>
-            {
+            Event::Move(server) if self.servers[*server].unmounted.is_none() => {
                 let disk = self.servers[*server].disk.clone();
                 self.lose(*server, disk);
                 self.replace_claim(*server);
@@ -284,11 +318,10 @@ impl World {
             Event::Ready(server) => self.record_ready(*server),
             // A server can be removed only after it has become a voter.
             Event::RecordRemoval(server)
-                if self.may_lose(*server)
-                    && !self.api_fails
+                if !self.api_fails
                     && self
                         .leader()
-                        .is_some_and(|leader| self.servers[leader].disk.votes(*server)) =>
+                        .is_some_and(|leader| self.raft(leader).has_voter(*server)) =>
             {
                 self.record_removal(*server);
                 self.lost.insert(*server);
@@ -298,25 +331,23 @@ impl World {
             Event::Interrupt => self.interrupts = true,
             Event::Replace(server) => self.replace_without_convene(*server),
             Event::DeleteMarker => self.delete_marker(),
-            Event::Anew(lost) => {
+            Event::Reinstall(lost) => {
                 (0..self.servers.len()).for_each(|server| self.kill(server));
                 self.lose_claims(lost);
             }
             Event::Lose(lost) => self.lose_claims(lost),
-            Event::Unmount(server) if self.may_lose(*server) && self.knows_claim(*server) => {
+            Event::Unmount(server) if self.knows_claim(*server) => {
                 let disk = std::mem::take(&mut self.servers[*server].disk);
                 self.lose(*server, Disk::default());
                 self.servers[*server].unmounted.get_or_insert(disk);
             }
-            Event::Mount(server) if self.may_lose(*server) => {
+            Event::Mount(server) => {
                 if let Some(disk) = self.servers[*server].unmounted.take() {
                     self.lose(*server, disk);
                 }
             }
-            Event::Recover(server, runs) if self.may_recover(*server) => {
-                self.recover(*server, *runs);
-            }
-            Event::Discover(server, others) if !self.servers[*server].running => {
+            Event::Recover(server, runs) => self.recover(*server, *runs),
+            Event::Discover(server, others) if !self.runs(*server) => {
                 self.servers[*server].is_prepared = true;
                 for other in others.iter().filter(|other| *other != server) {
                     let status = self.status(*server, *other);
@@ -332,9 +363,9 @@ impl World {
         Ok(())
     }
 
-    /// Returns an event without what the schedule may not lose, so that another world can repeat it.
-    pub fn allowed(&self, event: &Event) -> Option<Event> {
-        let fits = match event {
+    /// Whether the schedule may lose what an event loses.
+    fn allows(&self, event: &Event) -> bool {
+        match event {
             Event::Wipe(server)
             | Event::Remove(_, server)
             | Event::Restore(server, ..)
@@ -344,11 +375,17 @@ impl World {
             | Event::Mount(server) => self.may_lose(*server),
             Event::CleanUp(at, server) => self.may_clean_up(*at, *server),
             Event::Recover(server, _) => self.may_recover(*server),
-            Event::Lose(servers) => return Some(Event::Lose(self.may_lose_claims(servers))),
-            Event::Anew(servers) => return Some(Event::Anew(self.may_lose_claims(servers))),
             _ => true,
-        };
-        fits.then(|| event.clone())
+        }
+    }
+
+    /// Returns an event without what the schedule may not lose, so that another world can repeat it.
+    pub fn allowed(&self, event: &Event) -> Option<Event> {
+        match event {
+            Event::Lose(servers) => Some(Event::Lose(self.may_lose_claims(servers))),
+            Event::Reinstall(servers) => Some(Event::Reinstall(self.may_lose_claims(servers))),
+            _ => self.allows(event).then(|| event.clone()),
+        }
     }
 
     /// Returns those of these servers whose claims the schedule may lose one after the other.
@@ -360,28 +397,16 @@ impl World {
         servers.iter().copied().filter(has_new_claim).collect()
     }
 
-    fn leads(&self, server: usize) -> bool {
-        self.servers[server].lead().is_some()
-    }
-
-    /// Returns the leader with the highest term.
-    pub fn leader(&self) -> Option<usize> {
-        (0..self.servers.len())
-            .filter(|server| self.leads(*server))
-            .max_by_key(|server| self.servers[*server].disk.term)
+    pub fn runs(&self, server: usize) -> bool {
+        self.node(server).is_some()
     }
 
     /// Returns whether all servers vote and have the same log as the leader, with every
     /// acknowledged write.
     pub fn is_healthy(&self, leader: usize) -> bool {
-        let disk = &self.servers[leader].disk;
-        let follows =
-            |(at, server): (usize, &Server)| server.disk.log == disk.log && disk.votes(at);
-        self.servers.iter().enumerate().all(follows)
-            && self
-                .acknowledged
-                .keys()
-                .all(|write| disk.writes().contains(write))
+        let raft = self.raft(leader);
+        (0..self.size()).all(|at| self.raft(at).log == raft.log && raft.has_voter(at))
+            && self.acknowledged.keys().all(|write| raft.has(*write))
     }
 
     /// Returns what the server `asking` finds out about the server `asked`.
@@ -390,35 +415,29 @@ impl World {
         if self.is_cut(asking, asked) {
             return Status::Unknown("is silent".to_owned());
         }
-        if !server.running && server.is_prepared && server.disk.is_empty() {
+        if !self.runs(asked) && server.is_prepared && server.disk.is_empty() {
             return Status::Empty;
         }
-        if !server.running {
+        if !self.runs(asked) {
             return Status::NotRunning("refuses the server port".to_owned());
         }
-        status(server.leader, server.disk.peers().1.keys().copied())
+        status(self.leader_of(asked), self.raft(asked).peers())
     }
 
     pub fn may_lose(&self, server: usize) -> bool {
         let is_lost = |other: &usize| *other == server || self.lost.contains(other);
-        let has_majority = |disk: &Disk| {
-            let (gone, left): (Vec<usize>, Vec<usize>) = disk.voters().partition(is_lost);
-            left.len() > gone.len()
-        };
         let mut others = (0..self.servers.len()).filter(|other| !is_lost(other));
         // Check the majority in each server's own list of voters, since a recovery makes that list
         // shorter.
         self.losses == self.servers.len()
             || (self.lost.len() < self.losses || self.lost.contains(&server))
-                && others.all(|other| has_majority(&self.servers[other].disk))
+                && others.all(|other| self.raft(other).has_majority(|voter| !is_lost(&voter.id)))
     }
 
     /// Autopilot removes less than half of the voters, and only while a majority runs.
     fn may_clean_up(&self, leader: usize, server: usize) -> bool {
-        let voters = || self.servers[leader].disk.voters();
-        let down = voters().filter(|voter| !self.servers[*voter].running);
-        !self.servers[server].running
-            && 2 * down.count() < voters().count()
+        !self.runs(server)
+            && self.raft(leader).has_majority(|voter| self.runs(voter.id))
             && self.may_lose(server)
     }
 
@@ -427,13 +446,14 @@ impl World {
     }
 
     fn reaches(&self, a: usize, b: usize) -> bool {
-        self.servers[a].running && self.servers[b].running && !self.is_cut(a, b)
+        self.runs(a) && self.runs(b) && !self.is_cut(a, b)
     }
 
     fn kill(&mut self, server: usize) {
         // A server that stops before it has recorded the last recovery returns without its data.
-        let Server { running, disk, .. } = &self.servers[server];
-        if *running && is_old(self.marker.as_ref(), server, disk) && !self.may_lose(server) {
+        let disk = &self.servers[server].disk;
+        if self.runs(server) && is_old(self.marker.as_ref(), server, disk) && !self.may_lose(server)
+        {
             self.has_lost_majority = true;
         }
         let Server {
@@ -461,7 +481,7 @@ impl World {
     fn start(&mut self, number: usize) {
         let server = &self.servers[number];
         let is_asked = server.discovered.len() + 1 == self.servers.len();
-        if server.running
+        if self.runs(number)
             || number >= self.replicas
             || server.disk.volume.has_peers_json && !is_asked
         {
@@ -482,17 +502,17 @@ impl World {
         let needs_marker = start.archive || self.servers[number].disk.is_empty();
         let is_unreadable = self.api_fails && self.rules.have_marker();
         if needs_marker && is_unreadable && self.rules != Rules::ErrorsAreAnswers
-            || !self.record_start(number, &start)
+            || !self.record_start(number, start)
         {
             return;
         }
         let server = &mut self.servers[number];
         let disk = &mut server.disk;
         if std::mem::take(&mut disk.volume.has_peers_json) {
-            disk.recovered = Some((disk.log.len(), Peers::from([(number, true)])));
+            disk.raft.recover(Peer::voter(number));
         }
         disk.volume.has_data = true;
-        server.running = true;
+        server.node = Some(Node::new(number));
         self.node_ids[number] = disk.volume.node_id.clone().unwrap_or_default();
         self.bootstrap();
     }

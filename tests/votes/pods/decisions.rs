@@ -1,15 +1,14 @@
 //! Starts and stops the servers. convene's own code decides. The model only shows it what it would
 //! see, and carries its steps out.
 
-use super::consul::{Agent, Peer as RaftPeer};
 use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
-use crate::rules::address;
-use crate::world::name;
-use convene::server::cluster::ledger::{AgentStart, Ledger, NodeId, Volume};
+use crate::facts::{agent_start, name, peer, start_facts};
+use crate::raft::{Change, Cluster, Node, Peer as RaftPeer, ip, socket};
+use convene::server::cluster::ledger::{Ledger, Volume};
 use convene::server::cluster::marker::MarkerStatus;
 use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{
-    Decision, Expect, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
+    Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
 use convene::server::stop::leadership::NextLeader;
 use convene::server::stop::leave::rules::{
@@ -17,20 +16,13 @@ use convene::server::stop::leave::rules::{
     WhyStay, next_step,
 };
 use convene::server::stop::other_voters::OtherVoters;
-use convene::volume::State;
-use convene_consul::RaftServer;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// An agent leaves the WAN for this many seconds, and then the LAN.
 const WAN_LEAVE: u64 = 5;
 /// convene stops the agent this many seconds after the deletion of its Pod at the latest.
 const LAST_MOMENT: u64 = GRACE_PERIOD - 5;
-
-fn socket(host: u8) -> SocketAddr {
-    address(host.into())
-}
 
 /// The start.
 impl World {
@@ -65,7 +57,7 @@ impl World {
     }
 
     fn volume(&self, server: usize) -> Volume {
-        let id = self.pods[server].disk.id;
+        let id = self.pods[server].id;
         Volume {
             has_data: id.is_some(),
             node_id: id.map(|id| id.to_string()),
@@ -74,24 +66,20 @@ impl World {
     }
 
     fn decide(&self, server: usize, discovery: &Discovery, waited: u64) -> Decision {
+        let (name, volume) = (name(server), self.volume(server));
         decide(&StartFacts {
-            pod_name: &name(server),
-            node_name: &name(server),
             identity: Identity {
                 namespace: Some("default"),
                 ..Identity::default()
             },
-            own_addresses: [socket(self.pods[server].address).ip()].into(),
-            expect: Expect::Servers(self.pods.len().try_into().unwrap()),
-            user_expect: None,
-            adopt_volume: None,
-            forces_bootstrap: false,
-            volume: &self.volume(server),
-            damage: None,
-            copy_beside: None,
-            marker: &MarkerStatus::Unused,
-            discovery,
             waited: Duration::from_secs(waited),
+            ..start_facts(
+                &name,
+                self.pods[server].address,
+                self.size(),
+                &volume,
+                discovery,
+            )
         })
     }
 
@@ -102,19 +90,13 @@ impl World {
             marker: MarkerStatus::Unused,
             volume: self.volume(server),
         };
-        ledger.start(&AgentStart {
-            archive: start.archive,
-            votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-            node_id: NodeId::Chosen {
-                new: String::new(),
-                inherited: inherited_node_id(start, discovery, &name(server)),
-            },
-            cluster_id: String::new(),
-            settings: State::default(),
-        });
+        let inherited = inherited_node_id(start, discovery, &name(server));
+        ledger.start(&agent_start(start, String::new(), inherited, String::new()));
         let address = self.pods[server].address;
-        let mut listed = self.pods.iter().flat_map(|pod| pod.disk.peers());
-        let is_listed = listed.any(|peer| peer.address == address);
+        let is_listed = self
+            .pods
+            .iter()
+            .any(|pod| pod.raft.peer_at(address).is_some());
         self.has_started_blindly |= start.rule == Rule::Bootstrap && is_listed;
         self.has_said_data_lost |= start.rule == Rule::Vote;
         self.start_agent(server, ledger.volume.node_id);
@@ -123,22 +105,21 @@ impl World {
     /// Without a node ID on its disk, Consul chooses a new one.
     fn start_agent(&mut self, server: usize, node_id: Option<String>) {
         let pod = &mut self.pods[server];
-        pod.disk.id = node_id.map(|id| id.parse().unwrap()).or(pod.disk.id);
-        if pod.disk.id.is_none() {
-            pod.disk.id = Some(self.owners.len());
+        pod.id = node_id.map(|id| id.parse().unwrap()).or(pod.id);
+        let id = *pod.id.get_or_insert_with(|| {
             self.owners.push(server);
-        }
-        (pod.phase, pod.has_left) = (Phase::Running(Agent::default()), false);
+            self.owners.len() - 1
+        });
+        (pod.phase, pod.has_left) = (Phase::Running(Node::new(id)), false);
     }
 
     fn remove_predecessor(&mut self, server: usize) {
         let Some(leader) = self.leader().filter(|_| !self.has_acls) else {
             return;
         };
-        let mut peers = self.pods[leader].disk.peers().to_vec();
-        if let Some(at) = peers.iter().position(|it| self.owners[it.id] == server) {
-            peers.remove(at);
-            self.change(leader, peers, &self.all());
+        let mut peers = self.raft(leader).peers().iter();
+        if let Some(old) = peers.find(|peer| self.owners[peer.id] == server) {
+            self.change_peers(leader, Change::Remove(old.id), &self.all());
         }
     }
 
@@ -147,49 +128,38 @@ impl World {
         let others = self.all().into_iter().filter(|other| *other != server);
         let peers = others
             .filter(|other| self.pods[*other].exists())
-            .map(|other| self.ask(other));
+            .map(|other| self.query(other));
         Discovery {
             peers: peers.collect(),
             ..Discovery::default()
         }
     }
 
-    fn ask(&self, server: usize) -> Peer {
+    fn query(&self, server: usize) -> Peer {
         let pod = &self.pods[server];
         let status = match pod.agent() {
             _ if pod.is_paused => Status::Unknown("is silent".to_owned()),
-            None if pod.disk.id.is_none() => Status::Empty,
+            None if pod.id.is_none() => Status::Empty,
             None => Status::Starting,
-            Some(_) if pod.disk.log.is_empty() => Status::Uninitialized,
+            Some(_) if pod.raft.is_empty() => Status::Uninitialized,
             Some(agent) => Status::InCluster(self.view(server, agent)),
         };
-        let ip = socket(pod.address).ip();
         Peer {
-            name: ip.to_string(),
-            addresses: [ip].into(),
-            service: Vec::new(),
-            serf_port: None,
-            is_discovered: true,
             node_name: Some(name(server)).filter(|_| !pod.is_paused),
-            status,
+            ..peer(ip(pod.address).to_string(), pod.address, status)
         }
     }
 
-    fn view(&self, server: usize, agent: &Agent) -> View {
-        let disk = &self.pods[server].disk;
-        let listed = |peer: &RaftPeer| RaftServer {
-            id: peer.id.to_string(),
-            node: name(self.owners[peer.id]),
-            address: socket(peer.address).to_string(),
-            leader: false,
-            voter: peer.votes,
-        };
+    fn view(&self, server: usize, agent: &Node) -> View {
+        let raft = self.raft(server);
+        let listed = |peer: &RaftPeer| peer.listed_as(&name(self.owners[peer.id]));
+        // Before its first contact, an agent tells only addresses.
         let tells = agent.has_contact && !self.has_acls;
         View {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
-            raft_peers: disk.peers().iter().map(|it| socket(it.address)).collect(),
-            servers: tells.then(|| disk.peers().iter().map(listed).collect()),
-            log_end: Some(disk.end()),
+            raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
+            servers: tells.then(|| raft.peers().iter().map(listed).collect()),
+            log_end: Some(raft.end()),
         }
     }
 }
@@ -201,7 +171,7 @@ impl World {
         if pod.stop.is_some() {
             return;
         }
-        if self.rules == Rules::Plain || !pod.answers() || pod.disk.peers().len() < 2 {
+        if self.rules == Rules::Plain || !pod.answers() || pod.raft.peers().len() < 2 {
             return self.kill(server);
         }
         let request = LeaveRequest {
@@ -245,13 +215,13 @@ impl World {
     ) -> Option<Stage> {
         let now = Duration::from_secs(waited);
         loop {
-            facts.note(self.look(server), now);
+            facts.note(self.observe(server), now);
             match next_step(&facts) {
                 LeaveStep::Wait => return Some(Stage::Deciding(facts)),
                 LeaveStep::OfferLeadership(choice) => {
                     match choice {
-                        NextLeader::Lower => self.transfer(server, 0..server),
-                        _ => self.transfer(server, (0..self.pods.len()).rev()),
+                        NextLeader::Lower => self.transfer_with_token(server, 0..server),
+                        _ => self.transfer_with_token(server, (0..self.pods.len()).rev()),
                     }
                     facts.note_offer(!self.leads(server));
                 }
@@ -266,7 +236,7 @@ impl World {
                 }
                 LeaveStep::Restart(_) => return self.restart(server),
                 LeaveStep::Stay(WhyStay::LowestStops) => {
-                    self.transfer(server, 0..self.pods.len());
+                    self.transfer_with_token(server, 0..self.pods.len());
                     return None;
                 }
                 LeaveStep::Stay(_) | LeaveStep::GiveUp => return None,
@@ -278,59 +248,56 @@ impl World {
         if !self.other_voters(server).allow_restart() {
             return Some(Stage::Restarting);
         }
-        self.transfer(server, (0..self.pods.len()).rev());
+        self.transfer_with_token(server, (0..self.pods.len()).rev());
         None
     }
 
     fn leave(&mut self, server: usize, since: u64) -> Option<Stage> {
         // Consul transfers leadership itself, without a token. It may choose a server that leaves too.
-        self.hand_over(server, (0..self.pods.len()).rev());
+        self.transfer_leadership(server, (0..self.pods.len()).rev());
         let pod = &mut self.pods[server];
         pod.has_left = self.now >= since + WAN_LEAVE;
-        let mut peers = pod.disk.peers().iter();
-        let is_listed = peers.any(|peer| Some(peer.id) == pod.disk.id);
-        is_listed.then_some(Stage::Leaving(since))
+        pod.raft.peer(pod.id?).map(|_| Stage::Leaving(since))
     }
 
     /// convene transfers leadership, which needs a token.
-    fn transfer(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
+    fn transfer_with_token(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
         if !self.has_acls {
-            self.hand_over(server, candidates);
+            self.transfer_leadership(server, candidates);
         }
     }
 
-    fn hand_over(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
+    fn transfer_leadership(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
         for candidate in candidates {
             if self.leads(server) {
-                self.elect(candidate, &self.all());
+                self.hold_election(candidate, &self.all());
             }
         }
     }
 
-    fn answering_at(&self, address: u8) -> Option<usize> {
+    fn answering_at(&self, address: usize) -> Option<usize> {
         let mut pods = self.pods.iter();
         pods.position(|pod| pod.address == address && pod.answers())
     }
 
     fn other_voters(&self, server: usize) -> OtherVoters {
         let pod = &self.pods[server];
-        let peers = || pod.disk.peers().iter();
+        let peers = || pod.raft.peers().iter();
         let voters = || peers().filter(|peer| peer.votes || self.has_acls);
         let sees_leader = |voter: &&RaftPeer| {
             self.answering_at(voter.address)
-                .is_some_and(|at| at != server && self.pods[at].agent().unwrap().leader.is_some())
+                .is_some_and(|at| at != server && self.leader_of(at).is_some())
         };
-        let socket = |peer: &RaftPeer| socket(peer.address);
         OtherVoters {
-            voters: voters().map(socket).collect(),
+            voters: voters().map(RaftPeer::socket).collect(),
             includes_this: peers().any(|peer| peer.address == pod.address),
             behind: [].into(),
-            know_leader: voters().filter(sees_leader).map(socket).collect(),
+            know_leader: voters().filter(sees_leader).map(RaftPeer::socket).collect(),
             joining: voters().count() < peers().count(),
         }
     }
 
-    fn look(&self, server: usize) -> Seen {
+    fn observe(&self, server: usize) -> Seen {
         let pod = &self.pods[server];
         let others = || {
             let others = self.all().into_iter().filter(move |other| *other != server);
@@ -344,7 +311,7 @@ impl World {
                 Some(leader) if leader == server => Leader::This,
                 Some(_) => Leader::Another,
             },
-            other_peers: match pod.disk.peers() {
+            other_peers: match pod.raft.peers() {
                 [only] if only.address != pod.address => OtherPeers::Listed,
                 [_] if others().any(|other| other.answers()) => OtherPeers::LeftButRun,
                 [_] => OtherPeers::LeftAndStopped,
@@ -363,10 +330,10 @@ impl World {
     }
 
     fn siblings(&self, server: usize) -> Siblings {
-        let peers = self.pods[server].disk.peers().iter();
-        let lowest = peers.min_by_key(|peer| self.owners[peer.id]).unwrap();
+        let peers = self.pods[server].raft.peers().iter();
+        let first = peers.min_by_key(|peer| self.owners[peer.id]).unwrap();
         let mut pods = self.pods.iter();
-        match pods.position(|pod| pod.address == lowest.address && pod.agent().is_some()) {
+        match pods.position(|pod| pod.address == first.address && pod.agent().is_some()) {
             _ if self.rules == Rules::AlwaysLeaves => Siblings::MayRun,
             Some(at) if at == server => Siblings::LowestIsThis,
             Some(_) => Siblings::LowestAnswers,

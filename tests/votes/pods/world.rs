@@ -1,6 +1,6 @@
 //! The Pods, and what happens to them. An [`Event`] that is impossible at the moment changes nothing.
 
-use super::consul::{Agent, Disk, Entry, Peer};
+use crate::raft::{Cluster, Node, Peer, Raft};
 use convene::server::stop::leave::rules::LeaveFacts;
 use std::collections::BTreeSet;
 
@@ -19,11 +19,11 @@ pub enum Rules {
     InheritsBesideALeader,
     /// A server waits until all other servers have a Pod.
     WaitsForAll,
-    /// The lowest number leaves like any other server.
+    /// The server with the first ordinal leaves like any other server.
     AlwaysLeaves,
 }
 
-/// The numbers name servers, unless a comment says otherwise.
+/// The numbers are ordinals of servers, unless a comment says otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// A server stands for election, and its requests reach these servers.
@@ -43,7 +43,7 @@ pub enum Event {
     /// The Pods of these servers are deleted at once.
     Delete(Vec<usize>),
     /// A server gets a new Pod at this address.
-    Return(usize, u8),
+    Return(usize, usize),
 }
 
 #[derive(Debug, Clone)]
@@ -52,7 +52,7 @@ pub enum Phase {
     Away(u64),
     /// convene has prepared the start since this time.
     Preparing(u64),
-    Running(Agent),
+    Running(Node),
 }
 
 /// How far a server has come whose Pod was deleted.
@@ -74,8 +74,10 @@ pub enum Stage {
 #[derive(Debug, Clone)]
 pub struct Pod {
     /// The address of the present Pod, or of the last one.
-    pub address: u8,
-    pub disk: Disk,
+    pub address: usize,
+    /// The node ID on the disk. `None` until an agent has run with this disk.
+    pub id: Option<usize>,
+    pub raft: Raft,
     pub phase: Phase,
     pub stop: Option<Stop>,
     pub is_paused: bool,
@@ -94,27 +96,20 @@ pub struct World {
     /// The server that has, or had, each node ID.
     pub owners: Vec<usize>,
     /// How many addresses were used.
-    addresses: u8,
+    addresses: usize,
     /// How many writes were tried.
-    pub writes: u32,
-    pub acknowledged: BTreeSet<u32>,
+    pub writes: usize,
+    pub acknowledged: BTreeSet<usize>,
     /// The acknowledged writes that a later leader has lacked.
-    pub lost: BTreeSet<u32>,
+    pub lost: BTreeSet<usize>,
     pub has_said_data_lost: bool,
     /// Whether an empty server has found no cluster, and started at an address that Raft lists.
     pub has_started_blindly: bool,
 }
 
 impl Pod {
-    pub fn agent(&self) -> Option<&Agent> {
+    pub fn agent(&self) -> Option<&Node> {
         match &self.phase {
-            Phase::Running(agent) => Some(agent),
-            Phase::Away(_) | Phase::Preparing(_) => None,
-        }
-    }
-
-    pub fn agent_mut(&mut self) -> Option<&mut Agent> {
-        match &mut self.phase {
             Phase::Running(agent) => Some(agent),
             Phase::Away(_) | Phase::Preparing(_) => None,
         }
@@ -131,21 +126,15 @@ impl Pod {
 }
 
 impl World {
-    /// Returns a cluster that server 0 leads. Each server's number is its address and its node ID.
+    /// Returns a cluster that server 0 leads. Each server's ordinal is its address and its node ID.
     pub fn formed(size: usize, rules: Rules, has_acls: bool) -> Self {
-        let peer = |id: usize| Peer {
-            id,
-            address: u8::try_from(id).unwrap(),
-            votes: true,
-        };
+        let mut raft = Raft::default();
+        raft.bootstrap((0..size).map(Peer::voter));
         let pod = |id: usize| Pod {
-            address: peer(id).address,
-            disk: Disk {
-                id: Some(id),
-                log: vec![(1, Entry::Peers((0..size).map(peer).collect()))],
-                term: 1,
-            },
-            phase: Phase::Running(Agent::default()),
+            address: id,
+            id: Some(id),
+            raft: raft.clone(),
+            phase: Phase::Running(Node::new(id)),
             stop: None,
             is_paused: false,
             has_left: false,
@@ -157,22 +146,18 @@ impl World {
             pods: (0..size).map(pod).collect(),
             now: 0,
             owners: (0..size).collect(),
-            addresses: peer(size).address,
+            addresses: size,
             writes: 0,
             acknowledged: BTreeSet::new(),
             lost: BTreeSet::new(),
             has_said_data_lost: false,
             has_started_blindly: false,
         };
-        world.elect(0, &world.all());
+        world.hold_election(0, &world.all());
         world
     }
 
-    pub fn all(&self) -> Vec<usize> {
-        (0..self.pods.len()).collect()
-    }
-
-    pub fn new_address(&self) -> u8 {
+    pub fn new_address(&self) -> usize {
         self.addresses
     }
 
@@ -187,15 +172,15 @@ impl World {
 
     pub fn apply(&mut self, event: &Event) {
         match event {
-            Event::Elect(server, reached) => self.elect(*server, reached),
+            Event::Elect(server, reached) => self.hold_election(*server, reached),
             Event::Write(reached) => self.write(reached),
             Event::Autopilot(reached) => self.autopilot(reached),
             Event::Pass(seconds) => self.pass(*seconds),
             Event::Kill(server) => self.kill(*server),
             Event::Wipe(server) => {
                 self.kill(*server);
-                self.pods[*server].disk = Disk::default();
-                self.pods[*server].is_lost = true;
+                let pod = &mut self.pods[*server];
+                (pod.id, pod.raft, pod.is_lost) = (None, Raft::default(), true);
             }
             Event::Pause(server) => self.pods[*server].is_paused = self.pods[*server].exists(),
             Event::Resume(server) => self.pods[*server].is_paused = false,
@@ -222,7 +207,7 @@ impl World {
         while self.now < end {
             let is_busy = self.now < calm || self.pods.iter().any(|pod| pod.stop.is_some());
             self.now = if is_busy { self.now + 1 } else { end };
-            self.notice_lost_leaders();
+            self.expire_leaders();
             self.autopilot(&self.all());
             // In this order, the others notice only a second later that server 0 has stopped.
             for server in self.all().into_iter().rev() {
@@ -261,7 +246,7 @@ impl World {
             // In each round, another server is the first candidate.
             for server in all.iter().cycle().skip(round).take(all.len()) {
                 if self.leader().is_none() {
-                    self.elect(*server, &all);
+                    self.hold_election(*server, &all);
                 }
                 self.autopilot(&all);
             }
@@ -269,23 +254,22 @@ impl World {
                 return;
             }
         }
-        self.notice_lost_leaders();
+        self.expire_leaders();
     }
 
     /// Whether all servers vote, and each has every acknowledged write.
     pub fn is_whole(&self) -> bool {
         let is_back = |pod: &Pod| !pod.is_lost && pod.answers();
-        let has_all = |pod: &Pod| pod.disk.writes().is_superset(&self.acknowledged);
+        let has_all = |pod: &Pod| self.acknowledged.iter().all(|write| pod.raft.has(*write));
         self.leader()
-            .is_some_and(|leader| self.voters(leader) == self.pods.len())
+            .is_some_and(|leader| self.raft(leader).voters().count() == self.pods.len())
             && self.pods.iter().all(|pod| is_back(pod) && has_all(pod))
     }
 
     /// Whether a write was acknowledged, no leader has lacked it, and a disk still has it.
-    pub fn keeps(&self, write: u32) -> bool {
-        let has_it = |pod: &Pod| pod.disk.writes().contains(&write);
+    pub fn keeps(&self, write: usize) -> bool {
         self.acknowledged.contains(&write)
             && !self.lost.contains(&write)
-            && self.pods.iter().any(has_it)
+            && self.pods.iter().any(|pod| pod.raft.has(write))
     }
 }

@@ -1,13 +1,16 @@
 //! What the agents do: gossip, elections, replication and autopilot. An election is one step.
 
-use super::disk::{Entry, Peer, Raft};
-use super::world::{Fault, SERVERS, World};
+use super::disk::Disk;
+use super::world::{Fault, SERVERS, World, Write};
+use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
 
-#[derive(Debug, Clone, Copy)]
+pub const ALL: &[usize] = &[0, 1, 2, 3, 4];
+
+#[derive(Debug, Clone)]
 pub struct Agent {
+    pub node: Node,
     /// Agents with the same number know each other by gossip.
-    pub pool: u32,
-    pub leader: Option<usize>,
+    pub pool: usize,
     /// An agent that has once met a server with data forms no new cluster.
     pub may_bootstrap: bool,
 }
@@ -28,21 +31,49 @@ pub enum Harm {
     ClustersMet,
 }
 
-impl World {
-    pub fn raft(&self, at: usize) -> &Raft {
+impl Cluster for World {
+    fn size(&self) -> usize {
+        SERVERS
+    }
+
+    fn raft(&self, at: usize) -> &Raft {
         &self.servers[at].disk.raft
     }
 
-    pub fn leader_of(&self, at: usize) -> Option<usize> {
-        self.servers[at].agent?.leader
+    fn raft_mut(&mut self, at: usize) -> &mut Raft {
+        &mut self.servers[at].disk.raft
     }
 
-    pub fn leads(&self, at: usize) -> bool {
-        self.leader_of(at) == Some(at)
+    fn node(&self, at: usize) -> Option<&Node> {
+        Some(&self.servers[at].agent.as_ref()?.node)
     }
 
-    pub fn leaders(&self) -> Vec<usize> {
-        (0..SERVERS).filter(|at| self.leads(*at)).collect()
+    fn node_mut(&mut self, at: usize) -> Option<&mut Node> {
+        Some(&mut self.servers[at].agent.as_mut()?.node)
+    }
+
+    /// Gossip overrides the stored address.
+    fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
+        if self.servers[from].disk.id == peer.id {
+            return Some(from);
+        }
+        let mut found = None;
+        for (at, server) in self.servers.iter().enumerate() {
+            if server.disk.id == peer.id && self.knows(from, at) {
+                found = Some(at);
+                break;
+            }
+            if server.agent.is_some() && server.address() == peer.address && at != from {
+                found = Some(at);
+            }
+        }
+        found.filter(|to| self.can_talk(from, *to))
+    }
+}
+
+impl World {
+    pub fn disk(&self, at: usize) -> &Disk {
+        &self.servers[at].disk
     }
 
     /// Returns the servers that this one sees alive in gossip, with itself.
@@ -58,14 +89,14 @@ impl World {
     }
 
     pub fn join(&mut self, at: usize, other: usize) {
-        let Some(agent) = self.servers[other].agent else {
+        let Some(Agent { pool, .. }) = self.servers[other].agent else {
             return;
         };
         if self.knows(at, other) {
             return;
         }
         for member in self.pool(at) {
-            self.servers[member].agent.as_mut().unwrap().pool = agent.pool;
+            self.servers[member].agent.as_mut().unwrap().pool = pool;
         }
         let pool = self.pool(other);
         let has_data = pool.iter().any(|it| !self.raft(*it).is_empty());
@@ -88,24 +119,6 @@ impl World {
         }
     }
 
-    /// Returns the server that gets a call for a peer. Gossip overrides the stored address.
-    fn reach(&self, from: usize, peer: &Peer) -> Option<usize> {
-        if self.servers[from].disk.id == peer.id {
-            return Some(from);
-        }
-        let mut found = None;
-        for (at, server) in self.servers.iter().enumerate() {
-            if server.disk.id == peer.id && self.knows(from, at) {
-                found = Some(at);
-                break;
-            }
-            if server.agent.is_some() && server.address() == peer.address && at != from {
-                found = Some(at);
-            }
-        }
-        found.filter(|to| self.can_talk(from, *to))
-    }
-
     fn can_talk(&self, from: usize, to: usize) -> bool {
         self.servers[from].fault != Some(Fault::PortClosed)
             && self.servers[to].fault != Some(Fault::PortClosed)
@@ -116,6 +129,7 @@ impl World {
         if !self.raft(at).is_empty()
             || !self.servers[at]
                 .agent
+                .as_ref()
                 .is_some_and(|it| it.may_bootstrap || self.bootstraps_alone)
         {
             return;
@@ -134,15 +148,14 @@ impl World {
     }
 
     pub fn form(&mut self, servers: &[usize]) {
-        let peers = servers.iter().map(|at| self.peer(*at, true)).collect();
-        let raft = Raft {
+        let mut formed = Disk {
             cluster: self.number(),
-            term: 1,
-            log: vec![(1, Entry::Peers(peers))],
-            ..Raft::default()
+            ..Disk::default()
         };
+        let peers = servers.iter().map(|at| self.peer(*at, true));
+        formed.raft.bootstrap(peers);
         for at in servers {
-            self.servers[*at].disk.raft = raft.clone();
+            self.servers[*at].disk.replace_raft(formed.clone());
         }
     }
 
@@ -155,54 +168,56 @@ impl World {
     }
 
     /// Lets a server without a leader ask for votes. A server that has a leader gives none.
-    pub fn elect(&mut self, at: usize) {
-        let (disk, raft) = (&self.servers[at].disk, self.raft(at));
-        if self.servers[at].agent.is_none_or(|it| it.leader.is_some()) || !raft.has_voter(disk.id) {
+    pub fn hold_election(&mut self, at: usize) {
+        if self.leader_of(at).is_some() {
             return;
         }
-        let voters: Vec<_> = (raft.peers().iter())
-            .filter_map(|peer| self.reach(at, peer))
-            .filter(|it| self.leader_of(*it).is_none() && self.raft(*it).grants(disk))
-            .collect();
-        if !raft.has_majority(|peer| self.reach(at, peer).is_some_and(|it| voters.contains(&it))) {
+        let leaderless = Vec::from_iter((0..SERVERS).filter(|it| self.leader_of(*it).is_none()));
+        let Some(supporters) = self.pre_vote(at, &leaderless) else {
             return;
+        };
+        if self.lacks_write(at) {
+            self.harm = self.harm.or(self.harm_of_election(at, &supporters));
         }
-        let needs_empty = !raft.has_majority(|peer| {
-            self.reach(at, peer).is_some_and(|it| {
-                let disk = &self.servers[it].disk;
-                voters.contains(&it) && (!disk.raft.is_empty() || disk.has_set_aside)
-            })
-        });
-        if needs_empty && self.lacks_write(at) {
-            self.harm.get_or_insert(Harm::EmptyServerVoted);
-        }
-        let has_emptied = voters
-            .iter()
-            .any(|it| self.servers[*it].disk.has_set_aside && self.raft(*it).is_empty());
-        if has_emptied && self.raft(at).is_given_up && self.lacks_write(at) {
-            self.harm.get_or_insert(Harm::GivenUpServerWon);
-        }
-        let term = voters.iter().map(|it| self.raft(*it).term).max();
-        self.servers[at].disk.raft.term = term.unwrap() + 1;
-        self.set_leader(at, Some(at));
-        self.append(at, Entry::Noop, &voters);
+        self.elect(at, &supporters);
+        self.publish(at, &supporters);
     }
 
-    fn set_leader(&mut self, at: usize, leader: Option<usize>) {
-        self.servers[at].agent.as_mut().unwrap().leader = leader;
+    /// Returns why a server that lacks a write can win, if empty servers are the cause.
+    fn harm_of_election(&self, candidate: usize, supporters: &[usize]) -> Option<Harm> {
+        let is_empty = |at: &usize| self.raft(*at).is_empty();
+        let has_set_aside = |at: &usize| self.disk(*at).has_set_aside;
+        let mut without_lost = supporters.to_vec();
+        without_lost.retain(|at| !is_empty(at) || has_set_aside(at));
+        if self.pre_vote(candidate, &without_lost).is_none() {
+            return Some(Harm::EmptyServerVoted);
+        }
+        let has_emptied = without_lost.iter().any(is_empty);
+        (has_emptied && self.disk(candidate).is_given_up).then_some(Harm::GivenUpServerWon)
     }
 
     /// Whether a server lacks an acknowledged write of its cluster.
     pub fn lacks_write(&self, at: usize) -> bool {
-        let raft = self.raft(at);
-        (self.acknowledged.iter()).any(|it| it.cluster == raft.cluster && !raft.has(it.number))
+        let Disk { cluster, raft, .. } = self.disk(at);
+        (self.acknowledged.iter()).any(|it| it.cluster == *cluster && !raft.has(it.number))
     }
 
-    /// Appends an entry, and returns whether it is committed.
-    pub fn append(&mut self, leader: usize, entry: Entry, to: &[usize]) -> bool {
+    /// Each leader appends a write, and sends it to these servers.
+    pub fn write(&mut self, to: &[usize]) {
+        for leader in 0..SERVERS {
+            let (cluster, number) = (self.disk(leader).cluster, self.number());
+            if self.leads(leader) {
+                self.append(leader, Entry::Write(number));
+                if self.publish(leader, to) {
+                    self.acknowledged.push(Write { cluster, number });
+                }
+            }
+        }
+    }
+
+    /// Replicates a new entry, and returns whether it is committed.
+    fn publish(&mut self, leader: usize, to: &[usize]) -> bool {
         self.changes += 1;
-        let raft = &mut self.servers[leader].disk.raft;
-        raft.log.push((raft.term, entry));
         let is_committed = self.replicate(leader, to);
         if is_committed && self.lacks_write(leader) {
             self.harm.get_or_insert(Harm::LeaderLacksWrite);
@@ -210,100 +225,52 @@ impl World {
         is_committed
     }
 
-    /// Sends the log to the peers among these servers. Returns whether a majority has taken it.
+    /// If a server leads, it sends its log to the peers among these servers. Returns whether the
+    /// whole log is committed.
     pub fn replicate(&mut self, leader: usize, to: &[usize]) -> bool {
-        let raft = std::mem::take(&mut self.servers[leader].disk.raft);
-        let (mut taken, mut term) = (vec![self.servers[leader].disk.id], raft.term);
-        for peer in raft.peers() {
-            let Some(at) = self.reach(leader, peer) else {
+        if !self.leads(leader) {
+            return false;
+        }
+        let (cluster, recoveries) = (self.disk(leader).cluster, self.disk(leader).recoveries);
+        for peer in self.raft(leader).peers().to_vec() {
+            let Some(at) = self.route(leader, &peer).filter(|at| to.contains(at)) else {
                 continue;
             };
-            if at == leader || !to.contains(&at) {
-                continue;
-            }
-            let own = &mut self.servers[at].disk.raft;
-            if !own.is_empty() && own.cluster != raft.cluster {
+            if !self.raft(at).is_empty() && self.disk(at).cluster != cluster {
                 self.harm.get_or_insert(Harm::ClustersMet);
-            } else if own.term > raft.term {
-                term = term.max(own.term);
-            } else {
-                own.follow(&raft);
-                self.set_leader(at, Some(leader));
-                taken.push(peer.id);
+            } else if self.send(leader, &peer, ALL_ENTRIES) {
+                let disk = &mut self.servers[at].disk;
+                (disk.cluster, disk.recoveries, disk.is_given_up) = (cluster, recoveries, false);
             }
         }
-        let is_committed = raft.has_majority(|peer| taken.contains(&peer.id));
-        if term > raft.term {
-            self.changes += 1;
-            self.set_leader(leader, None);
-        }
-        self.servers[leader].disk.raft = Raft { term, ..raft };
+        self.commit(leader);
+        let is_committed = self.has_committed_all(leader);
+        // The leader has seen a later term.
+        self.changes += u32::from(!self.leads(leader));
         self.forget_unmounted();
-        self.expire();
+        self.expire_leaders();
         is_committed
-    }
-
-    /// Leaders without a majority step down, and followers forget a leader that is silent.
-    pub fn expire(&mut self) {
-        for at in 0..SERVERS {
-            if self.leads(at) && !(self.raft(at)).has_majority(|it| self.reach(at, it).is_some()) {
-                self.set_leader(at, None);
-            }
-        }
-        for at in 0..SERVERS {
-            let Some(leader) = self.leader_of(at) else {
-                continue;
-            };
-            let mut peers = self.raft(leader).peers().iter();
-            if !self.leads(leader) || !peers.any(|it| self.reach(leader, it) == Some(at)) {
-                self.set_leader(at, None);
-            }
-        }
     }
 
     /// Makes the next change of the Raft peers. Returns whether there was one.
     pub fn autopilot(&mut self, leader: usize) -> bool {
-        if !self.leads(leader) {
-            return false;
-        }
-        let (mut peers, pool) = (self.raft(leader).peers().to_vec(), self.pool(leader));
-        for &at in &pool {
-            let new = self.peer(at, false);
-            let same_address =
-                (peers.iter()).find(|it| it.address == new.address && it.id != new.id);
-            if let Some(old) = same_address {
-                return self.remove_peer(leader, old.id);
-            }
-            match peers.iter_mut().find(|it| it.id == new.id) {
-                None => peers.push(new),
-                Some(peer) if peer.address != new.address => peer.address = new.address,
-                Some(peer) if !peer.votes && self.leader_of(at) == Some(leader) => {
-                    peer.votes = true
-                }
-                Some(_) => continue,
-            }
-            return self.change_peers(leader, peers);
-        }
-        let dead =
-            (peers.iter()).find(|it| pool.iter().all(|at| self.servers[*at].disk.id != it.id));
-        match dead {
-            Some(dead) if self.setup.cleans_up => self.remove_peer(leader, dead.id),
-            _ => false,
-        }
+        self.leads(leader)
+            && (self.next_change(leader)).is_some_and(|change| self.change_peers(leader, change))
     }
 
-    pub fn remove_peer(&mut self, leader: usize, id: u32) -> bool {
-        let mut peers = self.raft(leader).peers().to_vec();
-        peers.retain(|peer| peer.id != id);
-        id != self.servers[leader].disk.id && self.change_peers(leader, peers)
+    /// Autopilot admits the servers that are alive in gossip, and then removes the others.
+    fn next_change(&self, leader: usize) -> Option<Change> {
+        let (raft, pool) = (self.raft(leader), self.pool(leader));
+        let member = |at: &usize| self.peer(*at, self.leader_of(*at) == Some(leader));
+        let is_dead = |peer: &&Peer| pool.iter().all(|at| self.disk(*at).id != peer.id);
+        let dead = raft.peers().iter().find(is_dead);
+        let clean_up = dead.filter(|_| self.setup.cleans_up);
+        (pool.iter().find_map(|at| raft.reconcile(member(at))))
+            .or(clean_up.map(|peer| Change::Remove(peer.id)))
     }
 
-    /// Raft allows a change only when the last one is committed.
-    fn change_peers(&mut self, leader: usize, peers: Vec<Peer>) -> bool {
-        self.replicate(leader, ALL)
-            && self.leads(leader)
-            && self.append(leader, Entry::Peers(peers.into()), ALL)
+    /// Returns whether the change is committed.
+    pub fn change_peers(&mut self, leader: usize, change: Change) -> bool {
+        self.replicate(leader, ALL) && self.change(leader, change) && self.publish(leader, ALL)
     }
 }
-
-pub const ALL: &[usize] = &[0, 1, 2, 3, 4];

@@ -1,13 +1,14 @@
 //! What each action does to the world. This follows `rescue/commands.rs`.
 
 use super::consul::ALL;
-use super::disk::Raft;
-use super::look::{ip, ordinal};
+use super::disk::Disk;
+use super::view::ordinal;
 use super::world::{SERVERS, World};
+use crate::raft::{Change, Cluster, ip};
 use convene_tools::rescue::Action;
 
 /// The archives of one rescue.
-pub type Saved = [Option<Raft>; SERVERS];
+pub type Saved = [Option<Disk>; SERVERS];
 
 impl World {
     /// Returns whether the action's commands succeed.
@@ -15,7 +16,7 @@ impl World {
         match action {
             Action::Save(servers) => {
                 for at in servers.iter().map(|it| ordinal(it)) {
-                    saved[at] = Some(self.raft(at).clone());
+                    saved[at] = Some(self.disk(at).clone());
                 }
             }
             // No later action reads these archives. Neither `convene recover` nor snapshots are in
@@ -55,7 +56,7 @@ impl World {
                 self.restart_after_change(ordinal(server));
             }
             Action::ReplaceDisk(server) => self.delete_claim(ordinal(server)),
-            Action::Lead { server, .. } => self.lead(ordinal(server)),
+            Action::Lead { server, .. } => self.force_leader(ordinal(server)),
             // The new cluster has another ID, so convene starts no earlier data.
             Action::RemoveMarker => {
                 self.recoveries += 1;
@@ -63,31 +64,29 @@ impl World {
             }
             Action::RemovePeer(id) => {
                 let leader = self.leaders()[0];
-                return self.remove_peer(leader, id.parse().unwrap());
+                return self.change_peers(leader, Change::Remove(id.parse().unwrap()));
             }
             Action::NewToken => self.setup.hides_facts = false,
             other => panic!("nothing in this world calls for {other:?}"),
         }
-        self.expire();
+        self.expire_leaders();
         true
     }
 
     /// One server after the other gets the data and starts, while the leaders go on.
-    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &Raft) {
+    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &Disk) {
         for server in stopped {
             self.servers[ordinal(server)].stop();
         }
         for at in servers.iter().map(|it| ordinal(it)) {
             let server = &mut self.servers[at];
             server.disk.set_aside();
-            server.disk.raft = data.clone();
+            server.disk.replace_raft(data.clone());
             server.stop();
             self.start(at);
-            self.expire();
+            self.expire_leaders();
             for leader in 0..SERVERS {
-                if self.leads(leader) {
-                    self.replicate(leader, ALL);
-                }
+                self.replicate(leader, ALL);
             }
         }
     }
@@ -102,7 +101,7 @@ impl World {
         } else {
             return false;
         }
-        self.expire();
+        self.expire_leaders();
         true
     }
 
@@ -117,15 +116,15 @@ impl World {
     }
 
     /// With convene, the marker ends all other agents, and none starts with its old data again.
-    fn lead(&mut self, at: usize) {
+    fn force_leader(&mut self, at: usize) {
         self.write_peers_json(at);
         if self.setup.has_convene {
             self.recoveries += 1;
-            self.servers[at].disk.raft.recoveries = self.recoveries;
+            self.servers[at].disk.recoveries = self.recoveries;
             for (other, server) in self.servers.iter_mut().enumerate() {
                 server.agent = None;
                 if other != at {
-                    server.disk.raft = Raft::default();
+                    server.disk.replace_raft(Disk::default());
                     server.unmounted = None;
                 }
             }

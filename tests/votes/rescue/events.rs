@@ -2,6 +2,7 @@
 
 use super::disk::Disk;
 use super::world::{Fault, SERVERS, Storage, World};
+use crate::raft::{Change, Cluster};
 
 /// How long an event takes, in seconds.
 const EVENT: i64 = 10;
@@ -56,7 +57,7 @@ impl World {
         self.now += EVENT;
         match event {
             Event::Write(to) => self.write(to),
-            Event::Elect(at) => self.elect(*at),
+            Event::Elect(at) => self.hold_election(*at),
             Event::Autopilot => (0..SERVERS).for_each(|at| _ = self.autopilot(at)),
             Event::Kubelet => self.kubelet(),
             Event::Settle(first) => self.settle(*first),
@@ -80,7 +81,7 @@ impl World {
             Event::SelfHeal => self.self_heals = true,
             Event::ExpectOne => self.bootstraps_alone = true,
         }
-        self.expire();
+        self.expire_leaders();
     }
 
     /// Changes each of the servers that has a Pod within reach. No rescue is to blame for the
@@ -96,7 +97,7 @@ impl World {
 
     fn leave(&mut self, at: usize) {
         if let Some(leader) = self.leader_of(at) {
-            self.remove_peer(leader, self.servers[at].disk.id);
+            self.change_peers(leader, Change::Remove(self.disk(at).id));
         }
         self.delete_pod(at);
     }
@@ -123,7 +124,7 @@ impl World {
     fn unmount(&mut self, at: usize) {
         let server = &mut self.servers[at];
         if self.setup.storage != Storage::EmptyDir
-            && server.disk.raft.is_usable()
+            && server.disk.is_usable()
             && server.fault != Some(Fault::OffTooLong)
         {
             server.unmounted = Some(std::mem::take(&mut server.disk));
@@ -134,7 +135,7 @@ impl World {
 
     fn damage(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        server.disk.raft.is_damaged = !server.disk.raft.is_empty();
+        server.disk.is_damaged = !server.disk.raft.is_empty();
         server.stop();
     }
 

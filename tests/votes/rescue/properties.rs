@@ -2,8 +2,9 @@
 //! rescue.
 
 use super::consul::{ALL, Harm};
-use super::disk::{Disk, Peer};
+use super::disk::Disk;
 use super::world::{Fault, SERVERS, Storage, World};
+use crate::raft::{Cluster, Peer};
 use std::collections::BTreeSet;
 
 /// A promise that was broken.
@@ -38,12 +39,12 @@ pub enum Broken {
 /// What becomes of a cluster without more help: when all faults heal, and when all servers then
 /// restart.
 #[derive(Debug, Clone, Copy)]
-pub struct Fate {
+pub struct Forecast {
     pub harm: Option<Harm>,
     works: [bool; 2],
 }
 
-impl Fate {
+impl Forecast {
     pub fn is_worse_than(self, other: Self) -> bool {
         let fails = (0..2).any(|it| other.works[it] && !self.works[it]);
         other.harm.is_none() && (self.harm.is_some() || fails)
@@ -52,7 +53,7 @@ impl Fate {
 
 impl World {
     /// The data of the servers that the person has given up does not return.
-    pub fn fate(&self, given_up: &[usize]) -> Fate {
+    pub fn forecast(&self, given_up: &[usize]) -> Forecast {
         let mut world = self.clone();
         world.setup.is_ordered = false;
         for at in 0..SERVERS {
@@ -75,7 +76,7 @@ impl World {
         }
         world.settle(1);
         let works = [healed, world.works()];
-        Fate {
+        Forecast {
             harm: world.harm,
             works,
         }
@@ -119,7 +120,7 @@ impl World {
         let others = (0..self.replicas).filter(|at| *at != forced);
         others.clone().any(|at| {
             let disk = self.servers[at].real_disk();
-            disk.raft.is_usable()
+            disk.is_usable()
                 && disk.raft.has_voter(disk.id)
                 && (disk.raft)
                     .has_majority(|peer| others.clone().any(|it| self.votes_as(it, peer, disk)))
@@ -129,14 +130,14 @@ impl World {
     fn votes_as(&self, at: usize, peer: &Peer, candidate: &Disk) -> bool {
         let server = &self.servers[at];
         let address = if self.setup.keeps_addresses {
-            at as u32 + 1
+            at + 1
         } else {
             server.address()
         };
         let disk = server.real_disk();
         (disk.id == peer.id || address == peer.address)
-            && !disk.raft.is_damaged
-            && disk.raft.grants(candidate)
+            && !disk.is_damaged
+            && disk.raft.would_vote_for(candidate.id, &candidate.raft)
     }
 
     /// Whether one server leads, and each Pod that has a node follows it and votes. ACLs
@@ -160,19 +161,19 @@ impl World {
 
     /// Whether most servers have data, but no node.
     pub fn lacks_nodes(&self) -> bool {
-        let unseen = (self.servers.iter()).filter(|it| it.lacks_node() && it.disk.raft.is_usable());
+        let unseen = (self.servers.iter()).filter(|it| it.lacks_node() && it.disk.is_usable());
         2 * unseen.count() > self.replicas
     }
 
     /// Returns the node IDs that a server lists, but whose disks are gone or damaged.
-    pub fn destroyed_peers(&self) -> impl Iterator<Item = u32> {
+    pub fn destroyed_peers(&self) -> impl Iterator<Item = usize> {
         (self.servers.iter())
             .flat_map(|server| server.disk.raft.peers())
             .map(|peer| peer.id)
             .filter(|id| {
                 self.servers
                     .iter()
-                    .all(|it| it.real_disk().id != *id || it.disk.raft.is_damaged)
+                    .all(|it| it.real_disk().id != *id || it.disk.is_damaged)
             })
     }
 
@@ -181,21 +182,21 @@ impl World {
     pub fn hides_a_cluster(&self) -> bool {
         let seen = Vec::from_iter((0..SERVERS).filter_map(|at| {
             let has_data = self.servers[at].agent.is_some() && !self.raft(at).is_empty();
-            has_data.then(|| self.raft(at).cluster)
+            has_data.then(|| self.disk(at).cluster)
         }));
         let mut clusters = BTreeSet::from_iter(self.acknowledged.iter().map(|it| it.cluster));
         for at in 0..SERVERS {
-            let raft = &self.servers[at].real_disk().raft;
-            if raft.is_usable() && Some(raft.cluster) != self.predecessor {
-                clusters.insert(raft.cluster);
+            let disk = self.servers[at].real_disk();
+            if disk.is_usable() && Some(disk.cluster) != self.predecessor {
+                clusters.insert(disk.cluster);
             }
         }
         clusters.len() > 1 && clusters.iter().any(|it| !seen.contains(it))
     }
 
     /// Returns the servers with data that do not list the newest server as a voter.
-    pub fn strangers_to_newest(&self) -> Vec<usize> {
-        let usable = (0..SERVERS).filter(|at| self.raft(*at).is_usable());
+    pub fn unaware_of_newest(&self) -> Vec<usize> {
+        let usable = (0..SERVERS).filter(|at| self.disk(*at).is_usable());
         let newest = usable.clone().max_by_key(|at| self.raft(*at).end());
         let id = newest.map_or(0, |at| self.servers[at].disk.id);
         usable.filter(|at| !self.raft(*at).has_voter(id)).collect()
@@ -204,13 +205,13 @@ impl World {
     /// Whether a disk has data, and nothing is wrong but lost disks and addresses.
     pub fn must_be_rescued(&self) -> bool {
         let usable: Vec<_> = (0..SERVERS)
-            .filter(|at| self.raft(*at).is_usable())
+            .filter(|at| self.disk(*at).is_usable())
             .collect();
         let Some(&last) = usable.last() else {
             return false;
         };
         last < self.replicas
-            && (usable.iter()).all(|at| self.raft(*at).cluster == self.raft(last).cluster)
+            && (usable.iter()).all(|at| self.disk(*at).cluster == self.disk(last).cluster)
             && self.servers.iter().all(|server| server.fault.is_none())
             && self.revisions.newest == self.revisions.good
     }

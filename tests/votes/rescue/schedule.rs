@@ -48,7 +48,7 @@ pub fn setup(random: &mut Rng) -> Setup {
     }
 }
 
-pub fn moves(random: &mut Rng, size: usize) -> Vec<Move> {
+pub fn moves(random: &mut Rng, Setup { size, .. }: Setup) -> Vec<Move> {
     let mut moves = Vec::new();
     for _ in 0..random.usize(1..=5) {
         for _ in 0..random.usize(..3) {
@@ -63,7 +63,7 @@ pub fn moves(random: &mut Rng, size: usize) -> Vec<Move> {
     for _ in 0..random.usize(..12) {
         let terminal = usize::from(random.u8(..6) == 0);
         moves.push(match random.u8(..20) {
-            0..8 => Move::Look(terminal),
+            0..8 => Move::Round(terminal),
             8 => Move::Fail(terminal),
             9 => Move::Finish(terminal),
             10 => Move::Begin(random.usize(..2), names(random, size)),
@@ -185,7 +185,7 @@ pub fn rare_moves(random: &mut Rng, setup: Setup) -> Vec<Move> {
         moves.push(match random.u8(..6) {
             0 => Move::Fail(0),
             1 => Move::World(Event::Settle(random.usize(..size))),
-            _ => Move::Look(0),
+            _ => Move::Round(0),
         });
     }
     moves.push(Move::Finish(0));

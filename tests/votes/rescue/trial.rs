@@ -3,17 +3,18 @@
 use super::consul::{ALL, Harm};
 use super::effects::Saved;
 use super::events::Event;
-use super::look::{NAMES, ordinal, time};
 use super::properties::Broken;
+use super::view::{NAMES, ordinal, time};
 use super::weaker::Rules;
 use super::world::{Fault, SERVERS, Setup, World};
+use crate::raft::Cluster;
 use convene_tools::rescue::{
     Action, Consent, Failed, FailureKind, History, Loss, Next, Request, Step, begin,
 };
 use std::collections::BTreeSet;
 
-/// A rescue has ended after so many looks.
-const MAX_LOOKS: usize = 80;
+/// A rescue has ended after so many rounds.
+const MAX_ROUNDS: usize = 80;
 
 /// One item of a schedule. A person has two terminals, so that two rescues can run at once.
 #[derive(Debug, Clone)]
@@ -21,8 +22,8 @@ pub enum Move {
     World(Event),
     /// Begins a rescue in this terminal, and interrupts the one that runs there.
     Begin(usize, Names),
-    /// The rescue looks once, and does what follows.
-    Look(usize),
+    /// One round of the rescue: it collects a view, and acts on it.
+    Round(usize),
     /// The same, but an action fails.
     Fail(usize),
     /// The rescue runs to its end.
@@ -55,7 +56,7 @@ pub enum Limit {
     /// Consul does this by itself, also after a rescue. If an action leads to it, that is
     /// [`Broken::Worse`].
     Consul(Harm),
-    /// A look reads only the disks of servers that run. So a rescue can start a server with the
+    /// A view has only the disks of servers that run. So a rescue can start a server with the
     /// data of another cluster, or say that Consul works while such data lies on a disk.
     HiddenCluster,
     /// The rescue has only started a server, as Kubernetes or a person would. Then empty servers
@@ -112,8 +113,8 @@ impl Trial {
             match next {
                 Move::World(event) => self.happen(event)?,
                 Move::Begin(terminal, names) => self.begin(*terminal, names),
-                Move::Look(terminal) => _ = self.look(*terminal, true)?,
-                Move::Fail(terminal) => _ = self.look(*terminal, false)?,
+                Move::Round(terminal) => _ = self.round(*terminal, true)?,
+                Move::Fail(terminal) => _ = self.round(*terminal, false)?,
                 Move::Finish(terminal) => _ = self.finish(*terminal)?,
             }
         }
@@ -139,8 +140,8 @@ impl Trial {
         if self.rescue_without(&[])? {
             return Ok(());
         }
-        let strangers = self.world.strangers_to_newest();
-        if !strangers.is_empty() && self.rescue_without(&strangers)? {
+        let stale = self.world.unaware_of_newest();
+        if !stale.is_empty() && self.rescue_without(&stale)? {
             return Err(End::Limit(Limit::StaleVoter));
         }
         Err(End::Broken(Broken::NotRescued))
@@ -149,7 +150,7 @@ impl Trial {
     /// The person names these servers, those without usable data, and the node IDs of destroyed
     /// disks.
     fn rescue_without(&mut self, servers: &[usize]) -> Result<bool, End> {
-        let unusable = (0..SERVERS).filter(|at| !self.world.raft(*at).is_usable());
+        let unusable = (0..SERVERS).filter(|at| !self.world.disk(*at).is_usable());
         let named = unusable.chain(servers.iter().copied()).collect();
         self.begin(0, &Names::These(named));
         let ids = self.world.destroyed_peers().map(|id| id.to_string());
@@ -192,7 +193,7 @@ impl Trial {
             let is_named = match names {
                 Names::Nobody => false,
                 Names::Broken => {
-                    !server.disk.raft.is_usable()
+                    !server.disk.is_usable()
                         || matches!(server.fault, Some(Fault::NodeOff | Fault::Pending))
                 }
                 Names::These(servers) => servers.contains(at),
@@ -206,7 +207,7 @@ impl Trial {
         for at in &given_up {
             let server = &mut self.world.servers[*at];
             let disk = server.unmounted.as_mut().unwrap_or(&mut server.disk);
-            disk.raft.is_given_up = true;
+            disk.is_given_up = true;
         }
         self.rescues[terminal] = Some(Rescue {
             request: Request {
@@ -226,29 +227,29 @@ impl Trial {
 
     /// Returns whether the rescue ends with a whole cluster.
     fn finish(&mut self, terminal: usize) -> Result<bool, End> {
-        for look in 0..MAX_LOOKS {
-            if let Some(is_whole) = self.look(terminal, true)? {
+        for round in 0..MAX_ROUNDS {
+            if let Some(is_whole) = self.round(terminal, true)? {
                 return Ok(is_whole);
             }
-            self.happen(&Event::Settle(look % SERVERS))?;
+            self.happen(&Event::Settle(round % SERVERS))?;
         }
         Err(End::Broken(Broken::Endless))
     }
 
-    /// If the rescue has ended, returns whether the cluster is whole.
-    fn look(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, End> {
+    /// Collects a view, and acts on it. If the rescue has ended, returns whether the cluster is whole.
+    fn round(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, End> {
         let Some(mut rescue) = self.rescues[terminal].take() else {
             return Ok(Some(false));
         };
         self.world.now += 1;
-        // A look tries a write, unless ACLs refuse it.
+        // To collect a view, the rescue tries a write, unless ACLs refuse it.
         for leader in self.world.leaders() {
-            if !self.world.setup.hides_facts && self.world.leads(leader) {
+            if !self.world.setup.hides_facts {
                 self.world.replicate(leader, ALL);
             }
         }
         self.check_harm()?;
-        let view = self.rules.look(&self.world);
+        let view = self.rules.view(&self.world);
         rescue.given_up.retain(|at| {
             let is_seen = view
                 .server(NAMES[*at])
@@ -315,7 +316,7 @@ impl Trial {
             // That rule is to show a later harm.
             Action::Scale(replicas @ 2..) if self.rules != Rules::StartsEveryClaim => {
                 let starts_unsaved = (self.world.replicas..*replicas as usize).any(|at| {
-                    self.world.raft(at).is_usable()
+                    self.world.disk(at).is_usable()
                         && !rescue.saved_stopped.contains(&at)
                         && !rescue.request.lost.contains(NAMES[at])
                 });
@@ -378,7 +379,7 @@ impl Trial {
         if let Action::ReplaceDisk(server) = &step.action {
             gone.push(ordinal(server));
         }
-        let before = self.world.fate(&gone);
+        let before = self.world.forecast(&gone);
         let hides_a_cluster = self.world.hides_a_cluster();
         if matches!(step.loss, Loss::Writes(_) | Loss::Cluster(_)) {
             self.world.give_up(&rescue.given_up);
@@ -394,7 +395,7 @@ impl Trial {
         }
         self.check(step, &rescue.request).map_err(End::Broken)?;
         gone.retain(|at| rescue.given_up.contains(at));
-        let after = self.world.fate(&gone);
+        let after = self.world.forecast(&gone);
         if !after.is_worse_than(before) {
             return Ok(is_done);
         }

@@ -3,6 +3,7 @@
 use super::events::Event;
 use super::trial::Move;
 use super::world::{Fault, World};
+use crate::raft::Cluster;
 use convene_tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
 use convene_tools::rescue::{Action, History, Loss, Next, Request, Step, next, plan};
 
@@ -25,7 +26,7 @@ pub enum Rules {
     CountsKeys,
     /// The servers of a cluster get other data one by one, while their leader runs.
     ReplacesWhileRunning,
-    /// A server is emptied without a look at how it then starts.
+    /// A server is emptied although its `bootstrap_expect` is 1.
     IgnoresExpect,
     /// A server that looks empty keeps its claim.
     KeepsClaims,
@@ -46,8 +47,8 @@ impl Rules {
                     .any(|it| matches!(it, Move::World(Event::DeleteClaims(_))))
     }
 
-    pub fn look(self, world: &World) -> ClusterView {
-        let mut view = world.look();
+    pub fn view(self, world: &World) -> ClusterView {
+        let mut view = world.view();
         let best = view.best().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
         let fewest = view.all().filter_map(|it| Some(it.stored?.keys)).min();

@@ -1,7 +1,8 @@
 //! A StatefulSet with its Pods and claims, and what Kubernetes does with them.
 
 use super::consul::{ALL, Agent, Harm};
-use super::disk::{Disk, Entry, Raft};
+use super::disk::Disk;
+use crate::raft::{Change, Cluster, Node};
 use std::collections::BTreeMap;
 
 /// The highest number of servers.
@@ -65,7 +66,7 @@ pub enum Fault {
 #[derive(Debug, Clone, Copy)]
 pub struct Pod {
     pub created: i64,
-    pub address: u32,
+    pub address: usize,
     pub revision: i64,
     pub starts: i32,
     /// When the container started, if it runs.
@@ -89,8 +90,8 @@ pub struct Server {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Write {
-    pub cluster: u32,
-    pub number: u32,
+    pub cluster: usize,
+    pub number: usize,
 }
 
 /// The revisions of the StatefulSet. A Pod starts only with the `good` one.
@@ -127,14 +128,14 @@ pub struct World {
     pub acknowledged: Vec<Write>,
     pub harm: Option<Harm>,
     /// The cluster of [`Past::Predecessor`].
-    pub predecessor: Option<u32>,
+    pub predecessor: Option<usize>,
     /// Grows whenever a server starts, or a log or a term changes.
     pub changes: u32,
-    numbers: u32,
+    numbers: usize,
 }
 
 impl Server {
-    pub fn address(&self) -> u32 {
+    pub fn address(&self) -> usize {
         self.pod.map_or(0, |pod| pod.address)
     }
 
@@ -152,8 +153,8 @@ impl Server {
     }
 
     pub fn has(&self, write: Write) -> bool {
-        let raft = &self.real_disk().raft;
-        raft.is_usable() && raft.has(write.number)
+        let disk = self.real_disk();
+        disk.is_usable() && disk.raft.has(write.number)
     }
 
     /// Ends the container. The Pod stays.
@@ -216,25 +217,15 @@ impl World {
             }
         }
         if self.setup.past == Past::Predecessor {
-            self.predecessor = Some(self.raft(size).cluster);
+            self.predecessor = Some(self.disk(size).cluster);
             self.acknowledged.clear();
         }
     }
 
     /// Returns a number that nothing else has.
-    pub fn number(&mut self) -> u32 {
+    pub fn number(&mut self) -> usize {
         self.numbers += 1;
         self.numbers
-    }
-
-    /// Each leader appends a write, and sends it to these servers.
-    pub fn write(&mut self, to: &[usize]) {
-        for leader in 0..SERVERS {
-            let (cluster, number) = (self.raft(leader).cluster, self.number());
-            if self.leads(leader) && self.append(leader, Entry::Write(number), to) {
-                self.acknowledged.push(Write { cluster, number });
-            }
-        }
     }
 
     /// Forgets the writes that only these servers have, or that no disk has any more.
@@ -261,7 +252,7 @@ impl World {
     }
 
     pub fn write_peers_json(&mut self, at: usize) {
-        self.servers[at].disk.raft.peers_json = Some(self.peer(at, true));
+        self.servers[at].disk.peers_json = Some(self.peer(at, true));
         self.servers[at].stop();
     }
 
@@ -288,7 +279,7 @@ impl World {
 
     pub fn create_pod(&mut self, at: usize) {
         let address = if self.setup.keeps_addresses {
-            at as u32 + 1
+            at + 1
         } else {
             self.number()
         };
@@ -317,13 +308,13 @@ impl World {
 
     pub fn start(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        let (Some(pod), None) = (&mut server.pod, server.agent) else {
+        let (Some(pod), None) = (&mut server.pod, &server.agent) else {
             return;
         };
         let crashes = match server.fault {
             Some(Fault::KeptApart | Fault::Pending | Fault::NodeOff | Fault::KubeletOff) => return,
             Some(Fault::Crashes | Fault::OffTooLong) => true,
-            _ => server.disk.raft.is_damaged || pod.revision != self.revisions.good,
+            _ => server.disk.is_damaged || pod.revision != self.revisions.good,
         };
         if crashes {
             pod.starts += 2;
@@ -340,13 +331,13 @@ impl World {
         if disk.id == 0 {
             (disk.id, disk.first_start) = (number, self.now);
         }
-        if let Some(peer) = disk.raft.peers_json.take() {
-            disk.raft.snapshot = Some((disk.raft.log.len(), peer));
+        if let Some(peer) = disk.peers_json.take() {
+            disk.raft.recover(peer);
         }
         disk.members.insert((at, address));
         server.agent = Some(Agent {
+            node: Node::new(disk.id),
             pool: number,
-            leader: None,
             may_bootstrap: true,
         });
         self.changes += 1;
@@ -357,8 +348,8 @@ impl World {
     /// moves aside, and an empty server starts only once a leader has removed its predecessor.
     fn convene_lets_start(&mut self, at: usize) -> bool {
         let disk = &mut self.servers[at].disk;
-        if !disk.raft.is_empty() && disk.raft.recoveries < self.recoveries {
-            disk.raft = Raft::default();
+        if !disk.raft.is_empty() && disk.recoveries < self.recoveries {
+            disk.replace_raft(Disk::default());
         }
         if !disk.raft.is_empty() || self.servers.iter().all(|it| it.real_disk().raft.is_empty()) {
             return true;
@@ -367,22 +358,19 @@ impl World {
             return false;
         };
         let address = self.servers[at].address();
-        let old = (self.raft(leader).peers().iter()).find(|peer| peer.address == address);
-        old.copied()
-            .is_none_or(|old| self.remove_peer(leader, old.id))
+        let old = self.raft(leader).peer_at(address);
+        old.is_none_or(|old| self.change_peers(leader, Change::Remove(old.id)))
     }
 
     /// Lets all happen that happens without help. `first` is the first candidate.
     pub fn settle(&mut self, first: usize) {
-        self.expire();
+        self.expire_leaders();
         for _ in 0..10 {
             let before = self.changes;
             self.kubelet();
-            (0..SERVERS).for_each(|at| self.elect((first + at) % SERVERS));
+            (0..SERVERS).for_each(|at| self.hold_election((first + at) % SERVERS));
             for at in 0..SERVERS {
-                if self.leads(at) {
-                    self.replicate(at, ALL);
-                }
+                self.replicate(at, ALL);
                 while self.harm.is_none() && self.autopilot(at) {}
             }
             let has_pods = self.servers[..self.replicas]

@@ -1,8 +1,8 @@
 //! What happens to the servers' disks and PersistentVolumeClaims: they are lost, copied, restored and replaced.
 
 use super::records::{is_old, owner};
-use super::{Backup, World};
-use crate::raft::{Disk, Server};
+use super::{Backup, Disk, Server, World};
+use crate::raft::Cluster;
 use convene::server::cluster::ledger::Volume;
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ impl World {
             let servers = self.servers.iter();
             servers.flat_map(|server| [&server.disk].into_iter().chain(&server.unmounted))
         };
-        let kept: BTreeSet<u32> = disks().flat_map(Disk::writes).collect();
+        let kept: BTreeSet<_> = disks().flat_map(|disk| disk.raft.writes()).collect();
         self.acknowledged.retain(|write, _| kept.contains(write));
     }
 
@@ -58,9 +58,7 @@ impl World {
     /// Whether convene has recorded that a server's data is on its present claim. If not, nobody can tell an
     /// empty disk there from a new one.
     pub(super) fn knows_claim(&self, server: usize) -> bool {
-        let Server { disk, claim, .. } = &self.servers[server];
-        let state = disk.volume.state.as_ref();
-        state.and_then(|state| state.claim_uid.as_ref()) == Some(&claim.to_string())
+        self.servers[server].disk.is_on(self.servers[server].claim)
     }
 
     /// Whether a disk is a copy on a new claim, while another server still has its claim.
@@ -73,7 +71,7 @@ impl World {
             let mut servers = self.servers.iter();
             servers.any(|server| server.claim.to_string() == *uid)
         };
-        state.claim_uid.as_ref() != Some(&claim.to_string()) && state.claims.values().any(exists)
+        !disk.is_on(*claim) && state.claims.values().any(exists)
     }
 
     /// Copies all disks, if the cluster is healthy: volumes from before a server had caught up are no
@@ -100,13 +98,7 @@ impl World {
             return;
         };
         let is_current = |(server, disk): (usize, &Disk)| {
-            let claim = disk
-                .volume
-                .state
-                .as_ref()
-                .and_then(|state| state.claim_uid.as_ref());
-            claim == Some(&self.servers[server].claim.to_string())
-                && !is_old(self.marker.as_ref(), server, disk)
+            disk.is_on(self.servers[server].claim) && !is_old(self.marker.as_ref(), server, disk)
         };
         if !replaces_claims && !disks.iter().enumerate().all(is_current) {
             return;
@@ -144,7 +136,8 @@ impl World {
         if leader == server {
             return;
         }
-        let copied = self.servers[leader].disk.clone();
+        let mut raft = self.raft(leader).clone();
+        raft.vote = None;
         self.kill(server);
         self.replace_claim(server);
         self.node_ids[server] = self.new_name("id");
@@ -155,8 +148,7 @@ impl World {
                 node_id,
                 ..Volume::default()
             },
-            vote: None,
-            ..copied
+            raft,
         };
     }
 }

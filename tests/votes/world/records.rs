@@ -1,22 +1,18 @@
 //! What the servers record, by convene's own code: [`Ledger`] changes a server's volume and the marker. The
 //! model only decides when that happens, and whether the server is killed between the two writes.
 
-use super::World;
-use crate::raft::{Disk, Role};
-use crate::rules::{Rules, address, peers};
-use convene::server::cluster::ledger::{AgentStart, Ledger, NodeId, ReadyView, Volume, WriteFirst};
+use super::{Disk, World};
+use crate::facts::{agent_start, name};
+use crate::raft::{Cluster, Peer};
+use crate::rules::{Rules, peers};
+use convene::server::cluster::ledger::{Ledger, ReadyView, Volume, WriteFirst};
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::cluster::pending_recovery::why_void;
 use convene::server::peers::{Discovery, Status};
-use convene::server::start::decide::{Rule, Start};
+use convene::server::start::decide::Start;
 use convene::server::stop::other_voters::OtherVoters;
-use convene::volume::{RaftPeer, State};
+use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-
-/// The server's name in the marker.
-pub fn name(server: usize) -> String {
-    format!("consul-server-{server}")
-}
 
 /// Returns a server's claim in the form in which Kubernetes stores the marker's owners.
 pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
@@ -97,8 +93,8 @@ impl World {
         let recovery = new.ids.iter().find(|id| id.starts_with("recovery"));
         if recovery.is_some() && recovery != self.last_recovery.as_ref() {
             self.last_recovery = recovery.cloned();
-            let kept = self.servers[writer].disk.writes();
-            self.acknowledged.retain(|write, _| kept.contains(write));
+            let kept = &self.servers[writer].disk.raft;
+            self.acknowledged.retain(|write, _| kept.has(*write));
             self.lost = (0..self.servers.len())
                 .filter(|other| *other != writer)
                 .collect();
@@ -156,39 +152,21 @@ impl World {
     }
 
     /// Does what convene does before an agent starts. Returns false if the server was killed meanwhile.
-    pub(super) fn record_start(&mut self, number: usize, start: &Start) -> bool {
+    pub(super) fn record_start(&mut self, number: usize, start: Start) -> bool {
         let new = self.new_name("id");
-        let starting = AgentStart {
-            archive: start.archive,
-            votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-            node_id: NodeId::Chosen {
-                inherited: Some(new.clone()),
-                new,
-            },
-            cluster_id: self.new_name("cluster"),
-            settings: State {
-                bootstrap_expect: start.bootstrap_expect,
-                ..State::default()
-            },
-        };
+        let starting = agent_start(start, new.clone(), Some(new), self.new_name("cluster"));
         self.record(number, |ledger| ledger.start(&starting))
     }
 
     /// Returns whether a server votes and receives the leader's log.
     pub(super) fn is_ready(&self, server: usize) -> bool {
-        let Some(at) = self.leader().filter(|_| self.servers[server].running) else {
+        let Some(at) = self.leader() else {
             return false;
         };
-        let Role::Leader(lead) = &self.servers[at].role else {
-            return false;
-        };
+        let lead = self.lead(at).unwrap();
         let is_reached = at == server
-            || self.servers[server].leader == Some(at)
-                && lead
-                    .held
-                    .get(&server)
-                    .is_some_and(|held| *held >= lead.begun);
-        lead.committed >= lead.begun && is_reached && self.servers[at].disk.votes(server)
+            || self.leader_of(server) == Some(at) && lead.matched(server) >= lead.begun;
+        lead.committed >= lead.begun && is_reached && self.raft(at).has_voter(server)
     }
 
     pub(super) fn record_ready(&mut self, server: usize) {
@@ -217,25 +195,21 @@ impl World {
 
     /// Returns the Raft peers that a server's agent reports.
     pub(super) fn raft_peers(&self, server: usize) -> Vec<RaftPeer> {
-        let peers = self.servers[server].disk.peers().1;
-        let peer = |(peer, voter): (&usize, &bool)| RaftPeer {
-            id: self.node_ids[*peer].clone(),
-            address: address(*peer),
-            voter: *voter,
+        let peer = |peer: &Peer| RaftPeer {
+            id: self.node_ids[peer.id].clone(),
+            address: peer.socket(),
+            voter: peer.votes,
         };
-        peers.iter().map(peer).collect()
+        self.raft(server).peers().iter().map(peer).collect()
     }
 
     /// Whether a majority has the Raft peers that a server knows.
     fn has_committed_peers(&self, server: usize) -> bool {
-        let (since, _) = self.servers[server].disk.peers();
-        let leader = self.servers[server]
-            .leader
-            .map(|leader| &self.servers[leader]);
-        leader.is_some_and(|leader| {
-            let log = &self.servers[server].disk.log;
-            let committed = leader.lead().map_or(0, |lead| lead.committed);
-            since <= committed && leader.disk.log.starts_with(&log[..since.min(log.len())])
+        let raft = self.raft(server);
+        let (since, _) = raft.configuration();
+        self.leader_of(server).is_some_and(|leader| {
+            let committed = self.lead(leader).map_or(0, |lead| lead.committed);
+            since <= committed && self.raft(leader).log.starts_with(&raft.log[..since])
         })
     }
 
@@ -250,23 +224,27 @@ impl World {
 
     /// Returns what a server finds out about the other voters before it stops.
     pub fn others(&self, server: usize) -> OtherVoters {
-        let disk = &self.servers[server].disk;
-        let sees_leader = |peer: &usize| {
-            *peer != server && self.reaches(server, *peer) && self.servers[*peer].leader.is_some()
+        let raft = self.raft(server);
+        let sees_leader = |Peer { id, .. }: &&Peer| {
+            *id != server && self.reaches(server, *id) && self.leader_of(*id).is_some()
         };
         OtherVoters {
-            voters: disk.voters().map(address).collect(),
-            includes_this: disk.peers().1.contains_key(&server),
+            voters: raft.voters().map(Peer::socket).collect(),
+            includes_this: raft.peer(server).is_some(),
             behind: [].into(),
-            know_leader: disk.voters().filter(sees_leader).map(address).collect(),
-            joining: disk.voters().count() < disk.peers().1.len(),
+            know_leader: raft
+                .voters()
+                .filter(sees_leader)
+                .map(Peer::socket)
+                .collect(),
+            joining: raft.voters().count() < raft.peers().len(),
         }
     }
 
     /// A server is about to ask whether it may leave, if the others keep a quorum.
     pub(super) fn ask_to_leave(&mut self, server: usize) {
         let may_leave = self.others(server).keep_quorum_after_leave();
-        if !self.servers[server].running || !may_leave {
+        if !self.runs(server) || !may_leave {
             return;
         }
         let raft_peers = if self.has_committed_peers(server) {
@@ -279,14 +257,13 @@ impl World {
 
     /// Stops a server that was asked to leave, whether it has left or not.
     pub(super) fn stop(&mut self, server: usize) {
-        if !self.servers[server].running {
+        if !self.runs(server) {
             return;
         }
-        let lists_it = |at: usize| self.servers[at].disk.peers().1.contains_key(&server);
+        let lists_it = |at: usize| self.raft(at).peer(server).is_some();
         let mut others = (0..self.servers.len()).filter(|other| self.reaches(server, *other));
-        let is_removed = others.any(|other| {
-            other != server && !lists_it(other) && !self.servers[other].disk.peers().1.is_empty()
-        });
+        let is_removed =
+            others.any(|other| other != server && !lists_it(other) && !self.raft(other).is_empty());
         let has_left = self.servers[server].has_asked && is_removed && !lists_it(server);
         let returns = server < self.replicas;
         if has_left || self.rules == Rules::GivesUpItsPart && !returns {
@@ -301,28 +278,19 @@ impl World {
     /// Returns whether `convene recover` may run on a server. The user declares the data of all
     /// stopped servers lost.
     pub(super) fn may_recover(&self, server: usize) -> bool {
-        let (disk, peers) = (
-            &self.servers[server].disk,
-            self.servers[server].disk.peers().1,
-        );
-        let others = || (0..self.servers.len()).filter(|other| *other != server);
-        let remain = || others().filter(|other| self.servers[*other].running);
-        let gone = others()
-            .filter(|other| peers.get(other) == Some(&true) && !self.servers[*other].running)
-            .count();
-        let voters = peers.values().filter(|votes| **votes).count();
-        let rank = |server: usize| (self.servers[server].disk.end(), std::cmp::Reverse(server));
-        let claim = self.servers[server].claim.to_string();
+        let raft = self.raft(server);
+        let mut remain = (0..self.size()).filter(|other| *other != server && self.runs(*other));
+        let rank = |server: usize| (self.raft(server).end(), std::cmp::Reverse(server));
         // Without a state file, plain Consul has written the data, and nobody has copied it.
-        let state = disk.volume.state.as_ref();
-        let has_own_claim = state.is_none_or(|state| state.claim_uid.as_ref() == Some(&claim));
-        !peers.is_empty()
+        let has_own_claim =
+            self.servers[server].disk.volume.state.is_none() || self.knows_claim(server);
+        !raft.is_empty()
             && !self.api_fails
             && server < self.replicas
             && has_own_claim
             && self.leader().is_none()
-            && gone * 2 >= voters
-            && remain().all(|other| self.reaches(server, other) && rank(other) < rank(server))
+            && !raft.has_majority(|voter| voter.id == server || self.runs(voter.id))
+            && remain.all(|other| self.reaches(server, other) && rank(other) < rank(server))
     }
 
     /// Writes `peers.json`. If the agent does not run, also gives the cluster its new ID.
@@ -330,9 +298,7 @@ impl World {
         let raft_peers = self.raft_peers(server);
         self.kill(server);
         // By the time of a recovery, the other servers have noticed that there is no leader.
-        self.servers
-            .iter_mut()
-            .for_each(|server| server.leader = None);
+        self.expire_leaders();
         let id = self.new_name("recovery");
         let node_id = self.servers[server].disk.volume.node_id.clone();
         let node_id = node_id.unwrap_or_default();

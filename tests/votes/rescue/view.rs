@@ -1,13 +1,12 @@
 //! Fills a view with what `tools::collect` could see of the world, and with nothing else.
 
 use super::world::{self, Fault, SERVERS, World};
+use crate::raft::{Cluster, Peer, ip, socket};
 use convene_kubernetes::LogLine;
 use convene_tools::cluster::{
-    Agent, Claim, ClusterView, Disk, Known, Member, PodState, RaftServer, Rollout, Server, Storage,
-    Stored,
+    Agent, Claim, ClusterView, Disk, Known, Member, PodState, Rollout, Server, Storage, Stored,
 };
 use k8s_openapi::jiff::Timestamp;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub const NAMES: [&str; SERVERS] = ["consul-0", "consul-1", "consul-2", "consul-3", "consul-4"];
 
@@ -15,28 +14,20 @@ pub fn ordinal(name: &str) -> usize {
     NAMES.iter().position(|it| *it == name).unwrap()
 }
 
-pub fn ip(address: u32) -> IpAddr {
-    Ipv4Addr::from_bits((10 << 24) + address).into()
-}
-
-fn socket(address: u32) -> SocketAddr {
-    SocketAddr::new(ip(address), 8300)
-}
-
 pub fn time(seconds: i64) -> Timestamp {
     Timestamp::from_second(seconds).unwrap()
 }
 
 impl World {
-    pub fn look(&self) -> ClusterView {
+    pub fn view(&self) -> ClusterView {
         let (revisions, has_claims) = (self.revisions, self.setup.storage == world::Storage::Claim);
         ClusterView {
             name: "consul".to_owned(),
             now: time(self.now),
-            servers: (0..self.replicas).map(|at| self.look_at(at)).collect(),
+            servers: (0..self.replicas).map(|at| self.server_view(at)).collect(),
             extra: (self.replicas..SERVERS)
                 .filter(|at| has_claims && self.servers[*at].claim.is_some())
-                .map(|at| self.look_at(at))
+                .map(|at| self.server_view(at))
                 .collect(),
             has_claim_templates: has_claims,
             has_marker: Some(self.setup.has_convene),
@@ -52,7 +43,7 @@ impl World {
         }
     }
 
-    fn look_at(&self, at: usize) -> Server {
+    fn server_view(&self, at: usize) -> Server {
         let real = &self.servers[at];
         let mut server = Server {
             name: NAMES[at].to_owned(),
@@ -94,10 +85,9 @@ impl World {
         }
         server.settings.bootstraps_alone = self.bootstraps_alone;
         if self.leads(at) && server.has_data() && !self.setup.hides_facts {
-            let raft = self.raft(at);
             server.stored = Some(Stored {
-                keys: raft.keys(),
-                services: raft.writes().count() - raft.keys(),
+                keys: real.disk.keys(),
+                services: real.disk.raft.writes().count() - real.disk.keys(),
                 ..Stored::default()
             });
         }
@@ -126,7 +116,7 @@ impl World {
             // An agent creates the directory at its start.
             has_raft: self.servers[at].agent.is_some() || !real.raft.is_empty(),
             has_set_aside: real.has_set_aside,
-            has_peers_json: real.raft.peers_json.is_some(),
+            has_peers_json: real.peers_json.is_some(),
             has_convene: self.setup.has_convene,
             first_start: (real.id != 0).then(|| time(real.first_start)),
             ..Disk::default()
@@ -145,10 +135,10 @@ impl World {
         let has_id = self.setup.has_connect && leader.is_some();
         let mut agent = Agent {
             leader: leader.map(|it| socket(self.servers[it].address())),
-            peers: raft.peers().iter().map(|it| socket(it.address)).collect(),
+            peers: raft.peers().iter().map(Peer::socket).collect(),
             commits: Some(leader.is_some()),
             log_end: (raft.log.len() > raft.snapshot_length()).then(|| raft.end()),
-            cluster_id: has_id.then(|| raft.cluster.to_string()),
+            cluster_id: has_id.then(|| self.disk(at).cluster.to_string()),
             ..Agent::default()
         };
         if self.setup.hides_facts {
@@ -159,16 +149,10 @@ impl World {
         if raft.is_empty() {
             return agent;
         }
-        agent.keys = Some(raft.keys());
+        agent.keys = Some(self.disk(at).keys());
         agent.raft = Some(Vec::from_iter(raft.peers().iter().map(|peer| {
             let member = (pool.iter()).find(|it| self.servers[**it].address() == peer.address);
-            RaftServer {
-                id: peer.id.to_string(),
-                node: member.map_or("(unknown)", |it| NAMES[*it]).to_owned(),
-                address: socket(peer.address).to_string(),
-                leader: false,
-                voter: peer.votes,
-            }
+            peer.listed_as(member.map_or("(unknown)", |it| NAMES[*it]))
         })));
         agent
     }

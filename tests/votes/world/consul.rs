@@ -1,0 +1,130 @@
+//! Raft in single steps, so that anything can happen between two of them. Each server's ordinal is
+//! its node ID in Raft and its address.
+
+use super::records::is_old;
+use super::{Server, World, name};
+use crate::raft::{ALL_ENTRIES, Change, Cluster, Node, Peer, Raft};
+
+impl Cluster for World {
+    fn size(&self) -> usize {
+        self.servers.len()
+    }
+
+    fn raft(&self, at: usize) -> &Raft {
+        &self.servers[at].disk.raft
+    }
+
+    fn raft_mut(&mut self, at: usize) -> &mut Raft {
+        &mut self.servers[at].disk.raft
+    }
+
+    fn node(&self, at: usize) -> Option<&Node> {
+        self.servers[at].node.as_ref()
+    }
+
+    fn node_mut(&mut self, at: usize) -> Option<&mut Node> {
+        self.servers[at].node.as_mut()
+    }
+
+    fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
+        self.reaches(from, peer.id).then_some(peer.id)
+    }
+}
+
+impl World {
+    /// If no cluster exists, the servers bootstrap one as soon as all replicas run.
+    pub(super) fn bootstrap(&mut self) {
+        let expect = u32::try_from(self.replicas).ok();
+        let waits = |Server { disk, .. }: &&mut Server| {
+            let state = disk.volume.state.as_ref();
+            disk.raft.is_empty() && state.and_then(|state| state.bootstrap_expect) == expect
+        };
+        let running = Vec::from_iter(self.servers.iter_mut().filter(|it| it.node.is_some()));
+        if running.len() == self.replicas && running.iter().all(waits) {
+            for Server { disk, .. } in running {
+                disk.raft.bootstrap((0..self.replicas).map(Peer::voter));
+            }
+        }
+    }
+
+    /// Returns an error if a new leader lacks an acknowledged write.
+    pub(super) fn check_writes(&self, leader: usize) -> Result<(), String> {
+        let (raft, term) = (self.raft(leader), self.raft(leader).term());
+        // Check only writes up to the term of this leader. Votes can arrive late, so a leader of a
+        // later term may already have acknowledged more writes. The late leader may lack those,
+        // since it can commit nothing.
+        let lacks: Vec<_> = (self.acknowledged.iter())
+            .filter(|(write, acknowledged_in)| **acknowledged_in <= term && !raft.has(**write))
+            .map(|(write, _)| write)
+            .collect();
+        if lacks.is_empty() || self.forgives {
+            return Ok(());
+        }
+        Err(format!(
+            "server {leader} leads in term {term} without the acknowledged {lacks:?}"
+        ))
+    }
+
+    pub(super) fn replicate(&mut self, leader: usize, to: usize, most: usize) {
+        let Some(peer) = self.raft(leader).peer(to) else {
+            return;
+        };
+        // A server that has started to vote without data gets the whole log at once. So the only
+        // server with data does not fail while it copies its log, which takes about a second.
+        let marker = self.marker.as_ref();
+        let votes = marker.is_some_and(|marker| marker.started_to_vote(&name(to)));
+        self.send(leader, &peer, if votes { ALL_ENTRIES } else { most });
+    }
+
+    /// Commits, and acknowledges the writes. A lost server is back if it has all of them.
+    pub(super) fn acknowledge(&mut self, leader: usize) {
+        if !self.leads(leader) || !self.confirm_first(leader) {
+            return;
+        }
+        let Some(length) = self.commit(leader) else {
+            return;
+        };
+        let committed = self.raft(leader).up_to(length);
+        self.voters = committed.voters().map(|voter| voter.id).collect();
+        for write in committed.writes() {
+            self.acknowledged.entry(write).or_insert(committed.term());
+        }
+        let is_back = |server: &usize| {
+            let mut others = (0..self.size()).filter(|other| !self.lost.contains(other));
+            self.runs(*server)
+                && committed.has_voter(*server)
+                && self.raft(*server).log.starts_with(&committed.log)
+                && !is_old(self.marker.as_ref(), *server, &self.servers[*server].disk)
+                && others.all(|other| self.raft(other).has_voter(*server))
+        };
+        self.lost = self
+            .lost
+            .iter()
+            .copied()
+            .filter(|it| !is_back(it))
+            .collect();
+    }
+
+    pub(super) fn remove(&mut self, leader: usize, server: usize) {
+        if self.raft(leader).peer(server).is_some() && self.change(leader, Change::Remove(server)) {
+            self.lost.insert(server);
+        }
+    }
+
+    /// A leader adds a server that runs, or gives it a vote if it has caught up.
+    pub(super) fn admit(&mut self, leader: usize, server: usize, votes: bool) {
+        let Some(lead) = self.lead(leader) else {
+            return;
+        };
+        let member = Peer {
+            votes: lead.matched(server) >= lead.committed,
+            ..Peer::voter(server)
+        };
+        if let Some(Change::Set(peer)) = self.raft(leader).reconcile(member)
+            && peer.votes == votes
+            && self.runs(server)
+        {
+            self.change(leader, Change::Set(peer));
+        }
+    }
+}
