@@ -1,5 +1,5 @@
 //! Tests `convene rescue` and `convene doctor` as programs: with a simulated Kubernetes API, simulated
-//! agents, and a scripted `kubectl`. `crates/tools/src/rescue/tests.rs` has the rules.
+//! agents, and a scripted `kubectl`. The tests of the rules stand beside each rule.
 
 use crate::support::http::{Request, serve};
 use crate::support::kubernetes::Kubernetes;

@@ -22,7 +22,7 @@
 //! that another one had. A disk does not return once its server has joined with an empty directory.
 //! Servers with convene follow a short stand-in for its rules, in which the marker is the fence. The
 //! model has no catalog, gossip keys, full disks, snapshots to restore, or correction of
-//! `bootstrap_expect=1`: `crates/tools/src/rescue/tests.rs` has those cases.
+//! `bootstrap_expect=1`: `crates/tools/src/rescue/rules` has those cases.
 
 mod consul;
 mod disk;

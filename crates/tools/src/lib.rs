@@ -6,10 +6,11 @@
 mod agent;
 pub mod cluster;
 pub mod collect;
+#[cfg(test)]
+mod fixtures;
 pub mod inject;
 pub mod kubectl;
 pub mod problems;
-
 pub mod rescue;
 pub mod show;
 mod zones;

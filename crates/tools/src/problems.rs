@@ -37,4 +37,6 @@ pub use setup::is_convenes_init;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 
 #[cfg(test)]
+mod fixtures;
+#[cfg(test)]
 mod tests;

@@ -31,4 +31,6 @@ pub use rules::{missing, plan};
 pub use run::rescue;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod fixtures;
+#[cfg(test)]
+mod tests;

@@ -43,10 +43,9 @@ pub struct Objects {
     pub claims: Known<Vec<PersistentVolumeClaim>>,
     pub policies: Known<Vec<NetworkPolicy>>,
     pub storage_classes: Known<Vec<StorageClass>>,
-    /// Whether deploy/components/secure creates the cluster's tokens and certificates.
-    pub has_secure: bool,
-    /// Its Pod, and what that logged in the last ten minutes.
+    /// The Pod of deploy/components/secure, which creates the cluster's tokens and certificates.
     pub secure: Option<Pod>,
+    /// What that Pod logged in the last ten minutes.
     pub secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,

@@ -59,7 +59,7 @@ impl ClusterView {
     }
 
     pub fn is_created_by_secure(&self, name: &str) -> bool {
-        self.objects.has_secure && OF_SECURE.contains(&name)
+        self.objects.secure.is_some() && OF_SECURE.contains(&name)
     }
 }
 

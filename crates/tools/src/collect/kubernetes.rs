@@ -101,7 +101,6 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
     objects.secure = secure.unwrap_or_default().pop();
-    objects.has_secure = objects.secure.is_some();
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
     if let Some(pod) = &objects.secure {
         let log = kube.log(&pod.name_any(), SECURE_CONTAINER).await;

@@ -3,8 +3,7 @@
 use super::check::Finding;
 use super::logged::last_errors;
 use super::pods::volumes_empty;
-use super::services::keep_addresses;
-use super::setup;
+use super::setup::{self, keep_addresses};
 use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
 use convene_consul::quorum::{is_majority, needed};
@@ -238,3 +237,6 @@ pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
                remove suspicion_mult, or components/locks";
     Some(view.finding(format!("clients: {clients}"), fix))
 }
+
+#[cfg(test)]
+pub(super) mod tests;

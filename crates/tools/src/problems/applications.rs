@@ -56,3 +56,37 @@ fn runs_sync(pod: &Pod) -> bool {
                 .any(|word| word == "sync" || word.ends_with("katalog-sync-daemon"))
         })
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+    use k8s_openapi::api::core::v1::Pod;
+
+    pub const CASES: &[Case] = &[(
+        "NotSynced",
+        |view| applications(view, "node2"),
+        |view| applications(view, "node1"),
+    )];
+
+    /// Two Pods with annotations for Consul, `web-1` on node1 and `web-2` on `other_node`. `convene
+    /// sync` runs only on node1.
+    fn applications(view: &mut ClusterView, other_node: &str) {
+        let pod = |name: &str, node: &str, change: Value| {
+            let mut pod = typed::<Pod>(json!({
+                "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node, "containers": []}
+            }));
+            merge(&mut pod, &change);
+            pod
+        };
+        let named = |domain: &str| json!({"metadata": {"annotations": {format!("{domain}/service-names"): "web"}}});
+        *known(&mut view.objects.all_pods) = vec![
+            pod(
+                "client",
+                "node1",
+                json!({"spec": {"containers": [{"name": "sync", "args": ["sync"]}]}}),
+            ),
+            pod("web-1", "node1", named("convene.dev")),
+            pod("web-2", other_node, named("katalog-sync.wish.com")),
+        ];
+    }
+}

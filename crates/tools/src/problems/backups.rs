@@ -52,3 +52,57 @@ pub fn backups_prunable(view: &ClusterView) -> Option<Finding> {
     );
     (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+    use k8s_openapi::api::batch::v1::CronJob;
+
+    pub const CASES: &[Case] = &[
+        (
+            "BackupOverdue",
+            |view| backup(view, json!({"lastSuccessfulTime": LONG_AGO})),
+            |view| backup(view, json!({"lastSuccessfulTime": NOW})),
+        ),
+        (
+            "BackupOverdue",
+            |view| backup(view, json!({})),
+            // This run has not ended yet.
+            |view| backup(view, json!({"active": [{"name": "consul-backup-1"}]})),
+        ),
+        (
+            "BackupOverdue",
+            |view| {
+                backup(view, json!({"lastSuccessfulTime": NOW}));
+                known(&mut view.objects.backups)[0]
+                    .spec
+                    .as_mut()
+                    .unwrap()
+                    .suspend = Some(true);
+            },
+            // The first run is still to come.
+            |view| backup(view, json!({"lastScheduleTime": null})),
+        ),
+    ];
+
+    /// A CronJob for backups whose last run began just now.
+    fn backup(view: &mut ClusterView, status: Value) {
+        let mut backup = typed(json!({
+            "metadata": {"name": "consul-backup"},
+            "spec": {"schedule": "@hourly", "jobTemplate": {}},
+            "status": {"lastScheduleTime": JUST_NOW},
+        }));
+        merge::<CronJob>(&mut backup, &json!({ "status": status }));
+        view.objects.backups = Known::Is(vec![backup]);
+    }
+
+    #[test]
+    fn backups_that_kubectl_can_prune_need_a_volume_that_stays() {
+        for (policy, expected) in [("Delete", &["ClaimsDeleted"][..]), ("Retain", &[])] {
+            let mut view = deploy_server(3);
+            let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
+            view.objects.prunable = Some(typed(volume));
+            assert_eq!(reasons(&view), expected);
+        }
+    }
+}

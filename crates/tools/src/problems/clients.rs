@@ -72,3 +72,41 @@ fn is_in_crash_loop(status: &ContainerStatus) -> bool {
         waits || has_failed && status.restart_count > 0
     })
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[
+        (
+            "ClientsCrash",
+            |view| client(view, "default", "consul-server", crash_loop()),
+            |view| client(view, "default", "consul-server", json!({"running": {}})),
+        ),
+        (
+            "ClientsCrash",
+            |view| client(view, "shop", "consul-server.default.svc", crash_loop()),
+            // A client of other servers.
+            |view| client(view, "shop", "consul-server", crash_loop()),
+        ),
+        (
+            "ClientsCrash",
+            |view| client(view, "default", "a", json!({"terminated": {"exitCode": 1}})),
+            |view| client(view, "default", "a", json!({"terminated": {"exitCode": 0}})),
+        ),
+    ];
+
+    /// A client that joins `name`, and whose container has restarted into this state.
+    fn client(view: &mut ClusterView, namespace: &str, name: &str, state: Value) {
+        let args = json!(["agent", format!("-retry-join={name}")]);
+        known(&mut view.objects.all_pods).push(typed(json!({
+            "metadata": {"name": "client", "namespace": namespace},
+            "spec": {"containers": [{"name": "consul", "image": "hashicorp/consul", "args": args}]},
+            "status": {"containerStatuses": [{"name": "consul", "restartCount": 3, "state": state}]},
+        })));
+    }
+
+    fn crash_loop() -> Value {
+        json!({"waiting": {"reason": "CrashLoopBackOff"}})
+    }
+}

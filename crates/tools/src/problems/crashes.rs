@@ -139,3 +139,20 @@ pub(super) fn last_words(log: &str) -> String {
         .collect();
     quoted.join(" ")
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[(
+        "OutOfMemory",
+        |view| killed(view, TWO_MINUTES_AGO),
+        |view| killed(view, "2026-01-01T11:40:00Z"),
+    )];
+
+    /// A server that runs again, after the kernel has killed it.
+    fn killed(view: &mut ClusterView, time: &str) {
+        let end = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
+        container(view, json!({"running": {}}), json!({"terminated": end}));
+    }
+}

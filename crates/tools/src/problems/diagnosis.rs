@@ -184,7 +184,7 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
     });
     let details: Vec<_> = ended.as_deref().into_iter().chain(line).collect();
     details.first()?;
-    let fix = if view.objects.has_secure {
+    let fix = if view.objects.secure.is_some() {
         let delete = view.kubectl(
             "delete secret -l app.kubernetes.io/managed-by=consul-secure \
              --field-selector metadata.name=consul-server-tls",
@@ -474,3 +474,6 @@ pub fn data_diverged(view: &ClusterView) -> Option<Finding> {
         view.has_diverged(server).then_some((details, fix))
     })
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -134,3 +134,6 @@ pub(super) fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
     };
     number.try_into().ok()
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -123,7 +123,7 @@ impl ClusterView {
     /// Returns the command that runs `command` in the Consul container of a server, with the
     /// management token if its Secret is known.
     pub(super) fn manage(&self, server: &str, command: &str) -> String {
-        if !self.objects.has_secure {
+        if self.objects.secure.is_none() {
             return self.exec(server, command);
         }
         let read = "get secret consul-management-acl -o jsonpath='{.data.token}'";

@@ -90,3 +90,61 @@ fn is_local_name(name: &str, namespace: &str, service: Option<&str>) -> bool {
         None => !name.contains(':'),
     }
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[(
+        "ForeignServers",
+        |view| merge_with(view, "statefulset", "-retry-join=consul"),
+        // The other servers are meant to join these.
+        |view| merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
+    )];
+
+    /// Three Pods of the namespace `other` become Raft peers. These servers have `--discover=own`, and
+    /// the other ones have `flag`.
+    fn merge_with(view: &mut ClusterView, own: &str, flag: &str) {
+        set_variable(view, "CONVENE_DISCOVER", own);
+        for number in 10..13 {
+            agents(view).for_each(|agent| agent.peers.push(address(number)));
+            let container = json!({"name": "consul", "args": ["consul", "agent", flag]});
+            known(&mut view.objects.all_pods).push(typed(json!({
+                "metadata": {"name": format!("consul-{number}"), "namespace": "other"},
+                "spec": {"containers": [container], "subdomain": "consul"},
+                "status": {"podIPs": [{"ip": address(number).ip()}]},
+            })));
+        }
+    }
+
+    #[test]
+    fn raft_peers_are_foreign_only_if_no_manifest_looks_for_them() {
+        for (own, flag, is_foreign) in [
+            ("dns:consul", "--discover=dns:consul", true),
+            ("k8s:app=consul", "-retry-join=consul-0.consul", true),
+            ("statefulset", "-retry-join=consul.other.svc:8301", true),
+            ("dns:consul.other", "-retry-join=consul", false),
+            ("dns:consul", "-retry-join=consul-0.consul.default", false),
+            ("dns:consul", "-retry-join=10.0.0.1", false),
+            ("dns:consul", "-retry-join=consul.example.org", false),
+            ("dns:consul", "-retry-join=$JOIN", false),
+            ("dns:consul", "-retry-join=provider=k8s", false),
+            ("dns:consul", "-config-dir=/config", false),
+        ] {
+            let mut view = deploy_server(3);
+            merge_with(&mut view, own, flag);
+            let found = reasons(&view).contains(&"ForeignServers");
+            assert_eq!(found, is_foreign, "{own} {flag}");
+            assert_eq!(show::picture_json(&view, &examine(&view))["raft_peers"], 6);
+            assert!(show::picture(&view).contains("3 of 6"));
+        }
+        let mut view = deploy_server(3);
+        merge_with(&mut view, "statefulset", "-retry-join=consul");
+        for pod in known(&mut view.objects.all_pods) {
+            pod.metadata.namespace = Some("default".to_owned());
+        }
+        assert_eq!(reasons(&view), [""; 0], "a second StatefulSet");
+        known(&mut view.objects.all_pods).clear();
+        assert_eq!(reasons(&view), [""; 0], "machines");
+    }
+}

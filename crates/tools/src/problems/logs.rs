@@ -4,20 +4,16 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use super::keys::KeySplit;
-use super::secrets::key_shuts_out;
+use super::secrets::{GOSSIP_SECRET, key_shuts_out, mounts_gossip_secret};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::runs_consul;
 use convene_consul::log::{self, Logged, is_about_gossip_key, sender};
 use convene_kubernetes::pod::{addresses, is_ready};
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-
-/// The Secret of deploy/components/gossip-encryption. Its key `gossip.json` has the agents' setting
-/// `encrypt`.
-pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
 
 pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
     let (_, line) = refused_member(view, Logged::WrongDatacenter)?;
@@ -63,11 +59,6 @@ pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
         ),
     };
     Some(view.finding(format!("{}\n{line}", split.text()), fix))
-}
-
-pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
-    let volumes = json!(pod.volumes).to_string();
-    volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
 }
 
 /// Finds clients that cannot join, since the servers cannot read their messages.
@@ -178,7 +169,7 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
     let line = view.repeated(|line| Logged::TokenUnknown.is_in(line))?;
     let mut variables = view.objects.container.env.iter().flatten();
     let file = variables.find(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
-    let fix = if view.objects.has_secure {
+    let fix = if view.objects.secure.is_some() {
         let restart = view.kubectl(&format!("rollout restart {}", view.object()));
         format!(
             "# consul-secure creates this token in Consul, and says here what it waits for\n\
@@ -208,3 +199,6 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
     };
     Some(view.finding(line, fix))
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -2,8 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::{IN_MANIFEST, commented_out};
-use super::services::keep_addresses;
-use super::setup::{Setup, lacks_token};
+use super::setup::{Setup, keep_addresses, lacks_token};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{is_temporary, words};
 use crate::kubectl::quoted;
@@ -371,3 +370,6 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         fix,
     ))
 }
+
+#[cfg(test)]
+pub(super) mod tests;

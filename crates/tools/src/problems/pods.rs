@@ -499,3 +499,6 @@ pub fn sidecar(view: &ClusterView) -> Option<Finding> {
     );
     Some(view.finding(format!("its container is {name}"), fix))
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,12 +1,16 @@
 //! Checks whether the servers really use the Secrets that they have.
 
 use super::check::Finding;
-use super::logs::{GOSSIP_SECRET, mounts_gossip_secret};
 use crate::cluster::{ClusterView, Server, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
+use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::jiff::SignedDuration;
+use serde_json::json;
 
+/// The Secret of deploy/components/gossip-encryption. Its key `gossip.json` has the agents' setting
+/// `encrypt`.
+pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
 /// `consul-secure` repeats a warning in each round, which takes two minutes at most.
 const REPEATED: SignedDuration = SignedDuration::from_secs(150);
 
@@ -25,6 +29,11 @@ pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
     );
     (!is_ready(pod) || view.is_within(REPEATED, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
+}
+
+pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
+    let volumes = json!(pod.volumes).to_string();
+    volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
 }
 
 /// Finds servers that mount the Secret for gossip, and have no key. Consul ignores each file whose
@@ -76,7 +85,7 @@ fn has_stale_key(server: &Server) -> bool {
 fn stale_keys(view: &ClusterView) -> Option<Finding> {
     let stale = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
     stale.first()?;
-    let fix = if view.objects.has_secure {
+    let fix = if view.objects.secure.is_some() {
         let read = format!(r"get secret {GOSSIP_SECRET} -o jsonpath='{{.data.gossip\.json}}'");
         let install = r#"exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); consul keyring -install="$key" && consul keyring -use="$key"'"#;
         format!(
@@ -91,4 +100,68 @@ fn stale_keys(view: &ClusterView) -> Option<Finding> {
             .to_owned()
     };
     Some(view.finding(format!("old key on {}", names(stale)), fix))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::causes;
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[(
+        "SecretUnusable",
+        |view| secure_warns(view, JUST_NOW),
+        |view| secure_warns(view, LONG_AGO),
+    )];
+
+    /// `consul-secure` is ready, and has warned at this time.
+    fn secure_warns(view: &mut ClusterView, time: &str) {
+        secure(view);
+        view.objects.secure_log = vec![LogLine {
+            time: time.parse().unwrap(),
+            text: format!("WARN text reason={}", Reason::SecretUnusable),
+        }];
+    }
+
+    /// Servers that mount the gossip key `new`, and have these keyrings.
+    fn with_keyrings(keyrings: [&[&str]; 3]) -> ClusterView {
+        let mut view = deploy_server(3);
+        secure(&mut view);
+        let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
+        for (number, keys) in keyrings.into_iter().enumerate() {
+            pod(&mut view, number, volumes.clone());
+            view.servers[number].settings.gossip_key = Some(KeyId::of("new"));
+            disk(&mut view, number).keyring = keys.iter().map(|key| KeyId::of(key)).collect();
+        }
+        view
+    }
+
+    #[test]
+    fn a_secret_without_a_key_is_found() {
+        let mut view = with_keyrings([&[]; 3]);
+        assert_eq!(reasons(&view), [""; 0]);
+        for server in &mut view.servers {
+            server.settings.gossip_key = None;
+        }
+        assert_eq!(reasons(&view), ["SecretUnusable"]);
+        // The rollout that brings the Secret has not reached this server.
+        pod(&mut view, 0, json!({"spec": {"volumes": []}}));
+        assert_eq!(reasons(&view), [""; 0]);
+    }
+
+    #[test]
+    fn an_old_key_on_the_volumes_is_found_before_it_shuts_a_server_out() {
+        assert_eq!(reasons(&with_keyrings([&["new", "old"]; 3])), [""; 0]);
+        for (keyrings, is_cause) in [
+            ([&["old"][..], &["old"], &["old"]], false),
+            ([&["old"], &["old"], &["new"]], true),
+            // A rescue has shared the keys, so the server is about to join.
+            ([&["old", "new"], &["old", "new"], &["new", "old"]], false),
+        ] {
+            let mut view = with_keyrings(keyrings);
+            agent(&mut view, 2).leader = None;
+            assert_eq!(reasons(&view), ["GossipKeyDiffers"], "{keyrings:?}");
+            assert_eq!(!causes(&view).is_empty(), is_cause, "{keyrings:?}");
+            assert!(findings(&view)[0].1.fix.contains("keyring -install"));
+        }
+    }
 }

@@ -3,12 +3,12 @@
 use super::check::Finding;
 use super::exposure::target;
 use super::manifests::{has_quorum, needs_leader, selects};
-use super::setup::{self, Setup};
+use super::setup::{self, Setup, keep_addresses, own_service};
+use crate::cluster::ClusterView;
 use crate::cluster::objects::words;
-use crate::cluster::{ClusterView, Server};
 use crate::collect::pod::cluster_ips;
 use convene_consul::source::Source;
-use convene_kubernetes::pod::{REACHABLE, addresses, is_terminating};
+use convene_kubernetes::pod::{addresses, is_terminating};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::json;
@@ -25,32 +25,6 @@ fn shows_not_ready(service: &Service) -> bool {
 fn is_headless(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
-}
-
-/// Returns the Service that gives a server an address of its own. A server without convene does not
-/// use a Service that selects convene's label, nor any Service if it advertises its Pod's address.
-fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
-    let service = server.service.get()?.as_ref()?;
-    let Some(pod) = &server.pod else {
-        return Some(service);
-    };
-    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
-    let is_unused = if selector.any(|labels| labels.contains_key(REACHABLE)) {
-        !pod.labels().contains_key(REACHABLE)
-    } else {
-        let advertised = server.addresses.first();
-        Setup::of(&view.objects) == Setup::Plain
-            && server.agent.get().is_some()
-            && advertised.is_some_and(|address| addresses(pod).contains(address))
-    };
-    (!is_unused).then_some(service)
-}
-
-/// Whether the address of each server stays the same when the server restarts.
-pub fn keep_addresses(view: &ClusterView) -> bool {
-    view.servers
-        .iter()
-        .all(|server| own_service(view, server).is_some())
 }
 
 /// How the servers depend on a Service to find each other.
@@ -296,4 +270,106 @@ pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
         view.patch_container("lifecycle", &json!({"preStop": null}))
     };
     leaves.then(|| view.finding("", fix))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[
+        (
+            "ServerService",
+            |view| {
+                service(
+                    &mut view.servers[1].service,
+                    json!({"spec": {"selector": {"app": "other"}}}),
+                )
+            },
+            // The server is stopping, and has removed itself from its Service.
+            |view| {
+                let labels = json!({"convene.dev/reachable": "false"});
+                pod(
+                    view,
+                    1,
+                    json!({"metadata": {"deletionTimestamp": JUST_NOW, "labels": labels}}),
+                );
+            },
+        ),
+        (
+            "ServerService",
+            |view| {
+                let selector = json!({"statefulset.kubernetes.io/pod-name": "server-1"});
+                service(
+                    &mut view.servers[1].service,
+                    json!({ "spec": { "selector": selector } }),
+                );
+            },
+            |_| (),
+        ),
+        (
+            "HeadlessService",
+            |view| {
+                service(
+                    &mut view.objects.headless,
+                    json!({"spec": {"publishNotReadyAddresses": false}}),
+                )
+            },
+            |_| (),
+        ),
+        (
+            "HeadlessService",
+            |view| view.objects.headless = Known::Is(None),
+            |view| view.objects.headless = Known::default(),
+        ),
+        (
+            "ServiceNotAdvertised",
+            |view| service_at(view, "10.96.0.7"),
+            |view| {
+                service_at(view, "10.96.0.7");
+                agent(view, 1).peers[1] = "10.96.0.7:8300".parse().unwrap();
+            },
+        ),
+        (
+            "ServiceNotAdvertised",
+            |view| service_at(view, "fd00:10:96::7"),
+            |view| service_at(view, "None"),
+        ),
+        (
+            "PreStopLeave",
+            |view| pre_stop(view, "consul leave"),
+            |view| pre_stop(view, "sleep 5"),
+        ),
+        (
+            "ServerAddress",
+            |view| view.servers[1].service = Known::Is(None),
+            |_| (),
+        ),
+    ];
+
+    /// Gives the Service of server 1 this address.
+    fn service_at(view: &mut ClusterView, address: &str) {
+        let spec = json!({"clusterIP": address, "clusterIPs": [address]});
+        service(&mut view.servers[1].service, json!({ "spec": spec }));
+    }
+
+    fn pre_stop(view: &mut ClusterView, command: &str) {
+        merge(
+            &mut view.objects.container,
+            &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),
+        );
+    }
+
+    #[test]
+    fn a_service_must_follow_a_port_that_has_moved() {
+        let mut view = deploy_server(3);
+        for server in &mut view.servers {
+            server.settings.moved_ports = [(8600, 8653)].into();
+        }
+        assert_eq!(reasons(&view), ["ServerService"]);
+        let ports = json!({"spec": {"ports": [{"port": 8600, "targetPort": 8653}]}});
+        let mut services = known(&mut view.objects.services).iter_mut();
+        let for_applications = services.find(|it| it.metadata.name.as_deref() == Some("consul"));
+        merge(for_applications.unwrap(), &ports);
+        assert_eq!(reasons(&view), [""; 0]);
+    }
 }

@@ -3,10 +3,12 @@
 use super::check::Finding;
 use super::fixes::commented_out;
 use crate::cluster::objects::{Objects, image, words};
-use crate::cluster::{ClusterView, Settings};
+use crate::cluster::{ClusterView, Server, Settings};
 use convene_consul::agent_config::parse_bool;
 use convene_consul::entrypoint::ignored_in;
-use k8s_openapi::api::core::v1::Container;
+use convene_kubernetes::pod::{REACHABLE, addresses};
+use k8s_openapi::api::core::v1::{Container, Service};
+use kube::ResourceExt;
 use serde_json::{Map, json};
 use std::path::Path;
 
@@ -170,6 +172,32 @@ fn inherited(view: &ClusterView) -> Option<&[String]> {
     Some(&disk.variables)
 }
 
+/// Returns the Service that gives a server an address of its own. A server without convene does not
+/// use a Service that selects convene's label, nor any Service if it advertises its Pod's address.
+pub fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
+    let service = server.service.get()?.as_ref()?;
+    let Some(pod) = &server.pod else {
+        return Some(service);
+    };
+    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
+    let is_unused = if selector.any(|labels| labels.contains_key(REACHABLE)) {
+        !pod.labels().contains_key(REACHABLE)
+    } else {
+        let advertised = server.addresses.first();
+        Setup::of(&view.objects) == Setup::Plain
+            && server.agent.get().is_some()
+            && advertised.is_some_and(|address| addresses(pod).contains(address))
+    };
+    (!is_unused).then_some(service)
+}
+
+/// Whether the address of each server stays the same when the server restarts.
+pub fn keep_addresses(view: &ClusterView) -> bool {
+    view.servers
+        .iter()
+        .all(|server| own_service(view, server).is_some())
+}
+
 pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
     let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
     // No command does this, since a rollout with other settings can split the cluster.
@@ -277,3 +305,6 @@ fn give_token(view: &ClusterView) -> String {
         commented_out(&format!("# only when this Secret exists\n{patch}"))
     )
 }
+
+#[cfg(test)]
+pub(super) mod tests;

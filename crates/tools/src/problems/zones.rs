@@ -103,3 +103,34 @@ fn accepts(view: &ClusterView, node: &Node) -> bool {
             .into_iter()
             .all(|(key, value)| node.labels().get(key) == Some(value))
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[
+        (
+            "SameZone",
+            |view| zones(view, &["a", "a", "b", "c"]),
+            |view| zones(view, &["a", "b", "c", "a"]),
+        ),
+        (
+            "SameZone",
+            |view| zones(view, &["a", "a", "a", "b", "c"]),
+            // With two zones, one always has most servers.
+            |view| zones(view, &["a", "a", "b"]),
+        ),
+    ];
+
+    /// Nodes in these zones. The servers run on the first ones.
+    fn zones(view: &mut ClusterView, zones: &[&str]) {
+        let node = |(number, zone): (usize, &&str)| {
+            let labels = json!({"kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone});
+            typed(json!({"metadata": {"name": format!("node{number}"), "labels": labels}}))
+        };
+        view.objects.nodes = Known::Is(zones.iter().enumerate().map(node).collect());
+        for (server, zone) in view.servers.iter_mut().zip(zones) {
+            server.zone = Some((*zone).to_owned());
+        }
+    }
+}

@@ -215,3 +215,102 @@ pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Obst
     let advice = "Make space, and run the rescue again: docs/runbook.md#the-disk-is-full";
     Err(Obstacle::person(what, advice))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::Writes;
+    use crate::rescue::fixtures::*;
+
+    fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> Outcome {
+        let adopt = Action::Adopt {
+            servers: names(servers),
+            stopped: names(stopped),
+            source: name(source),
+        };
+        Ok(vec![save(&[0, 1, 2]), adopt])
+    }
+
+    #[test]
+    fn while_two_clusters_exist_nothing_else_happens() {
+        assert_eq!(two_clusters().writes(), Writes::SeveralLeaders);
+        for change in [
+            (|view| isolate(view, &[0])) as fn(&mut ClusterView),
+            |view| agent(view, 0).log_end = Some((9, 999)),
+            |view| agent(view, 0).cluster_id = None,
+            |view| view.servers[1].stored = None,
+            // Of two empty clusters, the one with more servers stays.
+            |view| view.servers[1].stored = stored(0, 0),
+        ] {
+            assert_eq!(
+                outcome(&changed(two_clusters(), change)),
+                adopt(&[0], &[], 1)
+            );
+        }
+        // Old disks have returned after a recovery, and all keys may have been deleted since.
+        let returned = changed(two_clusters(), |view| {
+            agent(view, 0).cluster_id = Some("c1".into())
+        });
+        assert_eq!(outcome(&returned), Err(Needs::Person));
+    }
+
+    #[test]
+    fn a_person_chooses_between_two_clusters_with_data() {
+        let smaller = allowing(Some(Consent::LoseSmallerCluster));
+        for (stray, main, is_smaller) in [
+            (stored(1, 0), stored(50, 0), true),
+            (stored(0, 1), stored(50, 1), true),
+            (stored(3, 0), stored(2, 50), false),
+            (stored(0, 1), stored(50, 0), false),
+            (stored(50, 0), stored(50, 0), false),
+            (None, stored(50, 0), false),
+            (stored(1, 0), None, false),
+        ] {
+            let mut view = two_clusters();
+            (view.servers[0].stored, view.servers[1].stored) = (stray, main);
+            assert_eq!(outcome(&view), Err(Needs::Person), "{stray:?} {main:?}");
+            let both = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
+            assert!(
+                both.iter()
+                    .all(|flag| (advice(&view) + "\n").contains(flag))
+            );
+            assert_eq!(outcome_of(&view, &lost(&[0])), adopt(&[0], &[], 1));
+            let expected = if is_smaller {
+                adopt(&[0], &[], 1)
+            } else {
+                Err(Needs::Person)
+            };
+            assert_eq!(outcome_of(&view, &smaller), expected, "{stray:?} {main:?}");
+        }
+    }
+
+    #[test]
+    fn all_servers_of_a_cluster_stop_before_one_gets_other_data() {
+        let (mut view, request) = (two_clusters(), lost(&[1, 2]));
+        assert_eq!(outcome_of(&view, &request), adopt(&[1, 2], &[1, 2], 0));
+        let calls = kubectls(&view, &outcome_of(&view, &request).unwrap()[1]);
+        let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
+        let first_move = calls.iter().position(|call| call.contains("mv raft "));
+        assert_eq!((last_stop, first_move), (Some(3), Some(4)));
+        view.servers[2].is_first_process = true;
+        assert_eq!(outcome_of(&view, &request), Err(Needs::Person));
+        // A server that is a cluster by itself need not wait for another one.
+        view.servers[0].is_first_process = true;
+        assert_eq!(outcome(&view), adopt(&[0], &[], 1));
+    }
+
+    #[test]
+    fn a_server_that_has_got_a_copy_keeps_it() {
+        let mut rescue = Rescue::with(&leaderless(3), &lost(&[1, 2]));
+        for action in adopt(&[1, 2], &[], 0).unwrap() {
+            rescue.history.note_action(action, None, ago(60));
+        }
+        for number in 1..3 {
+            let server = &mut rescue.view.servers[number];
+            // Of equal logs, the lowest node ID would lead.
+            (server.node_id, server.addresses) =
+                (Some(format!("-{number}")), vec![ip(number + 10)]);
+            server.settings.bootstraps_alone = true;
+        }
+        assert_eq!(rescue.outcome(), Ok(vec![lead(0, &[1, 2])]));
+    }
+}

@@ -251,3 +251,6 @@ pub fn last(situation: &Situation) -> Plan {
         })
         .collect())
 }
+
+#[cfg(test)]
+mod tests;

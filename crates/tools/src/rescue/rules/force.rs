@@ -434,3 +434,6 @@ pub fn new_cluster(situation: &Situation) -> Plan {
     );
     Ok(vec![step.loses(Loss::Writes(server_names(&view.servers)))])
 }
+
+#[cfg(test)]
+mod tests;

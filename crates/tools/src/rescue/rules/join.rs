@@ -225,3 +225,6 @@ pub fn is_all_lost(situation: &Situation) -> bool {
             .all()
             .all(|server| situation.data(server) == Data::Lost)
 }
+
+#[cfg(test)]
+mod tests;

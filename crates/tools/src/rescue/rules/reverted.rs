@@ -40,3 +40,25 @@ fn reverted_change(situation: &Situation) -> Option<String> {
     }
     with_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::rescue::fixtures::*;
+
+    #[test]
+    fn a_change_that_somebody_takes_back_is_not_repeated() {
+        let after = |view: &ClusterView, action| Rescue::of(view).did(action).outcome().map(drop);
+        let scaled = changed(leaderless(3), |view| scale(view, 1));
+        assert_eq!(after(&scaled, Action::Scale(3)), Err(Needs::Person));
+        assert_eq!(after(&scaled, Action::Scale(1)), Ok(()));
+        let mut view = healthy(3);
+        for (newest, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Person))] {
+            view.rollout.numbers.insert("new".into(), newest);
+            assert_eq!(after(&view, undo(&[2])), expected);
+        }
+        assert_eq!(after(&view, Action::CorrectExpect), Ok(()));
+        let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
+        pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
+        assert_eq!(after(&view, Action::CorrectExpect), Err(Needs::Person));
+    }
+}

@@ -166,7 +166,66 @@ fn corrected(template: &Value, replicas: usize) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::corrected;
+    use crate::cluster::RescueNote;
+    use crate::rescue::fixtures::*;
+
+    #[test]
+    fn only_a_rollout_that_is_under_way_is_taken_back() {
+        let ended = changed(healthy(3), |view| crash(view, 2, ""));
+        assert_eq!(outcome(&ended), Ok(vec![]));
+        let mut view = ended;
+        (view.servers[0].revision, view.servers[1].revision) =
+            (Some("old".into()), Some("old".into()));
+        assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), undo(&[2])]));
+        // The new settings work on another server.
+        assert_eq!(
+            outcome(&changed(view.clone(), |view| view.servers[1].revision =
+                Some("new".into()))),
+            Ok(vec![])
+        );
+        assert_eq!(
+            outcome(&changed(view.clone(), |view| view.servers[2].storage = Storage::Pod)),
+            Err(Needs::Person)
+        );
+        // The last change is the rescue's own.
+        view.rescue = Some(RescueNote {
+            done: ["Expect".to_owned()].into(),
+            ..RescueNote::default()
+        });
+        assert_eq!(outcome(&view), Ok(vec![]));
+
+        let mut all_crash = changed(healthy(3), |view| {
+            (0..3).for_each(|number| crash(view, number, ""))
+        });
+        assert_eq!(outcome(&all_crash), Err(Needs::Person));
+        all_crash.rollout.current = Some("old".into());
+        assert_eq!(outcome(&all_crash), Ok(vec![undo(&[0, 1, 2])]));
+        all_crash.rollout.is_manual = true;
+        assert_eq!(outcome(&all_crash), Err(Needs::Person));
+    }
+
+    #[test]
+    fn a_slow_rollout_is_taken_back_only_after_ten_minutes() {
+        let rollout = |state: &PodState, seconds| {
+            changed(healthy(3), |view| {
+                view.rollout.current = Some("old".into());
+                (0..2).for_each(|number| view.servers[number].revision = Some("old".into()));
+                replace(view, 2, state, seconds);
+            })
+        };
+        for state in waits() {
+            assert_eq!(stops(rollout(&state, 200)).1, Needs::Time, "{state:?}");
+        }
+        let undoes = |view: &ClusterView| {
+            let actions = outcome(view).unwrap_or_default();
+            actions.iter().any(|it| matches!(it, Action::Undo { .. }))
+        };
+        let [unscheduled, _, creating] = waits();
+        assert!(undoes(&rollout(&unscheduled, 600)) && undoes(&rollout(&creating, 600)));
+        let crashed = changed(rollout(&creating, 20), |view| view.servers[2].starts = 2);
+        assert!(undoes(&crashed));
+    }
 
     #[test]
     fn only_a_bootstrap_expect_of_one_is_corrected() {

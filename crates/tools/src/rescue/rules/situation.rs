@@ -203,3 +203,6 @@ pub fn server_names<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Vec<St
         .map(|server| server.name.clone())
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

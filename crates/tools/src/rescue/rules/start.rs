@@ -314,3 +314,6 @@ pub fn scale_by_hand(situation: &Situation) -> String {
         view.kubectl.arguments(&scale).join(" ")
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,12 +1,6 @@
 //! Tries the checks on the manifests of `deploy/examples`, and on what people change in them.
 
-use super::{
-    acls, address, agents, disk, findings, known, manifests, reasons, running, set_variable, typed,
-};
-use crate::cluster::ClusterView;
-use crate::problems::examine;
-use crate::show;
-use serde_json::{Value, json};
+use crate::problems::fixtures::*;
 
 const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
 const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
@@ -21,19 +15,47 @@ const NO_BUDGET: (&str, &str) = ("kind: PodDisruptionBudget", "kind: Other");
 const NO_SERVICE: (&str, &str) = ("kind: Service", "kind: Other");
 const HIDES: (&str, &str) = ("Addresses: true", "Addresses: false");
 const EXEC: (&str, &str) = ("- --probe-port=8510", "- --exec");
+
 const BY_COMMAND: (&str, &str) = (
     "readinessProbe:",
     "readinessProbe: {exec: {command: [/convene/convene, check, ready]}}\n          old:",
 );
+
 const HTTP_PROBE: &str = "httpGet: {path: /ready, port: 8510}";
 const EXEC_PROBE: &str = "exec: {command: [/convene/convene, check, ready]}";
+
 const HOOK: (&str, &str) = (
     "          resources: {requests: {cpu",
     "          lifecycle: {preStop: {exec: {command: [/convene/convene, leave]}}}
           resources: {requests: {cpu",
 );
+
 const SELECTOR: &str = "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
 const LAST_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
+
+pub const CASES: &[Case] = &[
+    ("TokenMissing", acls, |view| {
+        acls(view);
+        set_variable(view, "CONSUL_HTTP_TOKEN", "s3cret");
+    }),
+    (
+        "VariableIgnored",
+        |view| set_variable(view, "CONSUL_LOCAL_CONFIG", "{\"datacenter\": \"eu1\"}"),
+        |view| set_variable(view, "CONSUL_DATA_DIR", "/consul/data"),
+    ),
+    (
+        "BootstrapForced",
+        |view| after_init(view, "-bootstrap-expect=1"),
+        |view| after_init(view, "-bootstrap-expect=3"),
+    ),
+];
+
+/// `convene init` prepares an agent with this flag.
+fn after_init(view: &mut ClusterView, flag: &str) {
+    let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
+    view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
+    args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
+}
 
 fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
     let mut text = manifest.to_owned();
@@ -51,6 +73,36 @@ fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
         of_kind("Service").map(typed).collect(),
         of_kind("PodDisruptionBudget").map(typed).collect(),
     )
+}
+
+fn inherit(view: &mut ClusterView, name: &str) {
+    let source = json!({"secretRef": {"name": "settings"}});
+    view.objects.container.env_from = Some(vec![typed(source)]);
+    disk(view, 0).variables = vec![name.to_owned()];
+}
+
+#[test]
+fn a_sidecar_with_consuls_image_is_not_taken_for_the_agent() {
+    let image = "hashicorp/consul:1.22.6";
+    let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+    for sidecar in ["consul snapshot save backup", "consul snapshot agent"] {
+        for mut main in [
+            json!({"args": ["agent", "-server"]}),
+            json!({"command": ["/scripts/start.sh"], "volumeMounts": mounts}),
+            json!({}),
+        ] {
+            merge(&mut main, &json!({"name": "main", "image": image}));
+            let sidecar = json!({"name": "backup", "image": image, "args": ["sh", "-c", sidecar]});
+            for containers in [[&sidecar, &main], [&main, &sidecar]] {
+                let spec = json!({
+                    "selector": {}, "template": {"spec": {"containers": containers}},
+                    "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+                });
+                let view = view_of(typed(json!({ "spec": spec })));
+                assert_eq!(view.objects.container.name, "main", "{containers:?}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -182,17 +234,11 @@ fn a_bootstrap_flag_is_found_only_after_init_and_beside_other_servers() {
 fn an_expect_above_the_replicas_is_named() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[ONE]);
-        agents(&mut view).for_each(|agent| *agent = super::Agent::default());
+        agents(&mut view).for_each(|agent| *agent = Agent::default());
         let (check, finding) = findings(&view).remove(0);
         assert_eq!(check.reason, "NotBootstrapped");
         assert!(finding.fix.contains("--expect=1"), "{finding:?}");
     }
-}
-
-fn inherit(view: &mut ClusterView, name: &str) {
-    let source = json!({"secretRef": {"name": "settings"}});
-    view.objects.container.env_from = Some(vec![typed(source)]);
-    disk(view, 0).variables = vec![name.to_owned()];
 }
 
 #[test]
@@ -213,7 +259,7 @@ fn ignored_variables_are_named_without_their_values() {
 
 #[test]
 fn a_missing_token_is_found_with_and_without_the_persons_token() {
-    let cases: [(super::Change, bool); 6] = [
+    let cases: [(Change, bool); 6] = [
         (|_| (), true),
         // ACLs hide the agent's settings from the person too.
         (
@@ -270,50 +316,4 @@ fn the_fix_for_a_token_patches_each_container_and_offers_run_where_convene_ends_
         assert_eq!(patch.matches("CONSUL_HTTP_TOKEN_FILE").count(), containers);
         assert_eq!(fix.contains("entrypoint-dns.yaml"), offers_run, "{fix}");
     }
-}
-
-/// Three Pods of the namespace `other` become Raft peers. These servers have `--discover=own`, and
-/// the other ones have `flag`.
-pub(super) fn merge_with(view: &mut ClusterView, own: &str, flag: &str) {
-    set_variable(view, "CONVENE_DISCOVER", own);
-    for number in 10..13 {
-        agents(view).for_each(|agent| agent.peers.push(address(number)));
-        let container = json!({"name": "consul", "args": ["consul", "agent", flag]});
-        known(&mut view.objects.all_pods).push(typed(json!({
-            "metadata": {"name": format!("consul-{number}"), "namespace": "other"},
-            "spec": {"containers": [container], "subdomain": "consul"},
-            "status": {"podIPs": [{"ip": address(number).ip()}]},
-        })));
-    }
-}
-
-#[test]
-fn raft_peers_are_foreign_only_if_no_manifest_looks_for_them() {
-    for (own, flag, is_foreign) in [
-        ("dns:consul", "--discover=dns:consul", true),
-        ("k8s:app=consul", "-retry-join=consul-0.consul", true),
-        ("statefulset", "-retry-join=consul.other.svc:8301", true),
-        ("dns:consul.other", "-retry-join=consul", false),
-        ("dns:consul", "-retry-join=consul-0.consul.default", false),
-        ("dns:consul", "-retry-join=10.0.0.1", false),
-        ("dns:consul", "-retry-join=consul.example.org", false),
-        ("dns:consul", "-retry-join=$JOIN", false),
-        ("dns:consul", "-retry-join=provider=k8s", false),
-        ("dns:consul", "-config-dir=/config", false),
-    ] {
-        let mut view = super::deploy_server(3);
-        merge_with(&mut view, own, flag);
-        let found = reasons(&view).contains(&"ForeignServers");
-        assert_eq!(found, is_foreign, "{own} {flag}");
-        assert_eq!(show::picture_json(&view, &examine(&view))["raft_peers"], 6);
-        assert!(show::picture(&view).contains("3 of 6"));
-    }
-    let mut view = super::deploy_server(3);
-    merge_with(&mut view, "statefulset", "-retry-join=consul");
-    for pod in known(&mut view.objects.all_pods) {
-        pod.metadata.namespace = Some("default".to_owned());
-    }
-    assert_eq!(reasons(&view), [""; 0], "a second StatefulSet");
-    known(&mut view.objects.all_pods).clear();
-    assert_eq!(reasons(&view), [""; 0], "machines");
 }

@@ -1,16 +1,17 @@
-//! Tries the checks for values of the chart that open Consul, or lose its data.
+//! Tries the checks for Services and Ingresses that open Consul.
 
-use super::{agents, deploy_server, findings, known, typed, volume};
-use crate::cluster::ClusterView;
 use crate::problems::Severity::{self, Error, Warning};
-use serde_json::{Value, json};
+use crate::problems::fixtures::*;
 
-fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
-    let found = findings(view).into_iter();
-    found
-        .inspect(|(check, _)| assert_eq!(check.reason, reason))
-        .map(|(check, _)| check.severity)
-        .collect()
+pub const CASES: &[Case] = &[("OpenApi", load_balancer, |view| {
+    load_balancer(view);
+    acls(view);
+    set_variable(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
+})];
+
+fn load_balancer(view: &mut ClusterView) {
+    let service = &mut known(&mut view.objects.services)[1];
+    merge(service, &json!({"spec": {"type": "LoadBalancer"}}));
 }
 
 /// Servers without ACLs whose API is at the port 9501, and a Service with this specification.
@@ -96,45 +97,4 @@ fn an_ingress_is_open_unless_it_asks_for_a_login() {
         known(&mut view.objects.ingresses).push(typed(ingress));
         assert_eq!(severities(&view, "OpenApi"), expected, "{port}");
     }
-}
-
-#[test]
-fn data_beside_a_persistent_volume_is_an_error() {
-    let cases: [(&[&str], &[Severity]); 5] = [
-        (&[r#"-hcl={"data_dir":"/tmp/consul"}"#], &[Error]),
-        (&["-hcl", r#"data_dir = "/var/consul""#], &[Error]),
-        (
-            &[r#"-hcl=data_dir="/tmp""#, "-data-dir=/consul/data"],
-            &[Error],
-        ),
-        (&[r#"-hcl={"data_dir":"/consul/data/deeper"}"#], &[]),
-        (&[r#"-hcl={"log_level":"debug"}"#], &[]),
-    ];
-    for (flags, expected) in cases {
-        let mut view = deploy_server(3);
-        let args = view.objects.container.args.as_mut().unwrap();
-        args.extend(flags.iter().map(ToString::to_string));
-        assert_eq!(
-            severities(&view, "DataNotPersistent"),
-            expected,
-            "{flags:?}"
-        );
-    }
-
-    // A file sets the directory, so only the agent shows it.
-    let mut view = deploy_server(3);
-    view.objects.data_dir = Some("/tmp/consul".to_owned());
-    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
-
-    let mut view = deploy_server(3);
-    let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
-    mounts.push(typed(
-        json!({"name": "tmp", "mountPath": "/consul/data/raft"}),
-    ));
-    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
-
-    // Without a claim, the data may be meant to go.
-    let mut view = deploy_server(3);
-    volume(&mut view, json!({"name": "data", "emptyDir": {}}));
-    assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
 }

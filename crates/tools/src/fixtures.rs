@@ -1,0 +1,54 @@
+//! What the tests of the checks and those of the rescue's rules share.
+
+use crate::cluster::{Agent, ClusterView, Disk, Known};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub fn typed<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+/// Applies a JSON merge patch to an object.
+pub fn merge<T: Serialize + DeserializeOwned>(object: &mut T, change: &Value) {
+    let mut value = json!(object);
+    json_patch::merge(&mut value, change);
+    *object = typed(value);
+}
+
+pub fn changed(mut view: ClusterView, change: impl FnOnce(&mut ClusterView)) -> ClusterView {
+    change(&mut view);
+    view
+}
+
+pub fn known<T>(fact: &mut Known<T>) -> &mut T {
+    let Known::Is(fact) = fact else {
+        panic!("unknown")
+    };
+    fact
+}
+
+pub fn agent(view: &mut ClusterView, number: usize) -> &mut Agent {
+    known(&mut view.servers[number].agent)
+}
+
+pub fn disk(view: &mut ClusterView, number: usize) -> &mut Disk {
+    known(&mut view.servers[number].disk)
+}
+
+/// Fails unless a page shows this output. With `UPDATE`, writes it there.
+pub fn compare_with_manual(command: &str, output: &str) {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbook.md");
+    let (page, begin) = (
+        std::fs::read_to_string(path).unwrap(),
+        format!("```console\n$ {command}\n"),
+    );
+    let (before, rest) = page.split_once(&begin).unwrap();
+    let (shown, after) = rest.split_once("\n```\n").unwrap();
+    let output = anstream::adapter::strip_str(output).to_string();
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(path, format!("{before}{begin}{output}\n```\n{after}")).unwrap();
+    } else {
+        assert_eq!(shown, output, "run `make reference`");
+    }
+}

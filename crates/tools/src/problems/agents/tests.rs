@@ -1,0 +1,206 @@
+//! Tries the checks that use the agents' answers.
+
+use crate::problems::fixtures::*;
+
+pub const CASES: &[Case] = &[
+    (
+        "TwoClusters",
+        |view| agent(view, 2).cluster_id = Some("other".to_owned()),
+        // Without Connect, a cluster has no ID.
+        |view| agent(view, 2).cluster_id = None,
+    ),
+    (
+        "LeaderNotTracked",
+        |view| agent(view, 2).is_leader_untracked = true,
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            view.servers[2].started = JUST_NOW.parse().ok();
+        },
+    ),
+    ("QuorumLost", lose_quorum, |view| {
+        down(view, 1);
+        down(view, 2);
+    }),
+    (
+        "NoLeader",
+        // The others could not be asked, and may run.
+        |view| {
+            lose_leader(view);
+            view.servers[1].agent = Known::default();
+            view.servers[2].agent = Known::default();
+        },
+        silence_all,
+    ),
+    (
+        "NoLeader",
+        // All servers have just started.
+        |view| all_waiting(view, Reason::PeerUnknown),
+        |view| view.servers.clear(),
+    ),
+    (
+        "NoLeader",
+        |view| {
+            never_bootstrapped(view, 3);
+            for server in &mut view.servers {
+                let agent = std::mem::take(&mut server.agent);
+                waiting(server, JUST_NOW, Reason::PeerUnknown);
+                server.agent = agent;
+            }
+        },
+        |_| (),
+    ),
+    ("NoLeader", lose_leader, |_| ()),
+    (
+        "NoLeader",
+        |view| agent(view, 1).leader = Some(address(1)),
+        |view| agent(view, 1).leader = None,
+    ),
+    (
+        "NotBootstrapped",
+        |view| never_bootstrapped(view, 3),
+        |view| *agent(view, 2) = Agent::default(),
+    ),
+    (
+        "DeadVoter",
+        |view| replaced_voter(view, "consul-server-1"),
+        |view| {
+            // The missing voter may be the stopped server, which can return.
+            replaced_voter(view, "consul-server-1");
+            agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = 4);
+        },
+    ),
+    (
+        "DeadVoter",
+        |view| replaced_voter(view, "(unknown)"),
+        |view| {
+            replaced_voter(view, "(unknown)");
+            agents(view).for_each(|agent| agent.members.as_mut().unwrap().truncate(2));
+        },
+    ),
+    (
+        "VoterMissing",
+        |view| agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[2].voter = false),
+        // Without operator:read, it is unknown which servers vote.
+        |view| agents(view).for_each(|agent| agent.raft = None),
+    ),
+    (
+        "AutopilotCleanup",
+        |view| cleanup(view, true),
+        |view| {
+            // Autopilot never removes the leader.
+            *view = deploy_server(1);
+            cleanup(view, true);
+        },
+    ),
+    (
+        "AutopilotCleanup",
+        |view| cleanup(view, true),
+        // Only autopilot can remove a server here.
+        |view| cleanup(view, false),
+    ),
+    (
+        "WritesFail",
+        |view| consul(view, "2.0.4", "5s"),
+        |view| consul(view, "2.0.4", "0s"),
+    ),
+    (
+        "WritesFail",
+        |view| consul(view, "2.1.0", "1m0s"),
+        |view| consul(view, "1.22.6", "5s"),
+    ),
+    (
+        "LocksWithClients",
+        |view| {
+            tuning(view, 0).suspicion_mult = Some(30);
+            tuning(view, 0).alive = Some(4);
+        },
+        |view| tuning(view, 0).suspicion_mult = Some(30),
+    ),
+];
+
+pub const FIXES: &[Fix] = &[
+    (lose_leader, RESCUE),
+    (
+        |view| agent(view, 2).is_leader_untracked = true,
+        "delete pod consul-server-2",
+    ),
+    (
+        |view| {
+            agent(view, 2).is_leader_untracked = true;
+            agent(view, 2).members.as_mut().unwrap().remove(0);
+        },
+        RESCUE,
+    ),
+    (lose_quorum, RESCUE),
+    (
+        |view| agent(view, 2).cluster_id = Some("other".to_owned()),
+        RESCUE,
+    ),
+    (
+        |view| {
+            args(view, &["agent", "-bootstrap-expect=5"]);
+            agents(view).for_each(|agent| *agent = Agent::default());
+        },
+        r#"["agent","-bootstrap-expect=3"]"#,
+    ),
+];
+
+fn never_bootstrapped(view: &mut ClusterView, expect: u32) {
+    agents(view).for_each(|agent| *agent = Agent::default());
+    view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
+}
+
+/// A server whose Pod has not started.
+fn down(view: &mut ClusterView, number: usize) {
+    pod(view, number, json!({"status": {"phase": "Pending"}}));
+    view.servers[number].agent = Known::default();
+}
+
+fn replaced_voter(view: &mut ClusterView, node: &str) {
+    agents(view).for_each(|agent| {
+        let mut voter = agent.raft.as_ref().unwrap()[0].clone();
+        (voter.id, voter.node) = ("gone".to_owned(), node.to_owned());
+        agent.raft.as_mut().unwrap().push(voter);
+    });
+}
+
+fn consul(view: &mut ClusterView, version: &str, handshake_timeout: &str) {
+    let tuning = tuning(view, 1);
+    tuning.version = version.to_owned();
+    tuning.handshake_timeout = handshake_timeout.to_owned();
+}
+
+fn lose_quorum(view: &mut ClusterView) {
+    lose_leader(view);
+    down(view, 1);
+    down(view, 2);
+}
+
+#[test]
+fn an_expect_that_is_never_reached_is_named() {
+    let mut view = deploy_server(3);
+    never_bootstrapped(&mut view, 5);
+    let findings = findings(&view);
+    assert!(
+        findings[0].1.message.contains("-bootstrap-expect"),
+        "{findings:?}"
+    );
+}
+
+#[test]
+fn for_ten_minutes_kubernetes_is_quoted_and_no_rescue_is_advised() {
+    for (created, is_advised) in [
+        (JUST_NOW, false),
+        (TWO_MINUTES_AGO, false),
+        (LONG_AGO, true),
+    ] {
+        let mut view = deploy_server(3);
+        lose_leader(&mut view);
+        for number in 1..3 {
+            replace(&mut view, number, created, "ContainerCreating", ATTACHES);
+        }
+        assert_eq!(reasons(&view)[0], "QuorumLost");
+        assert_eq!(advises(&view, RESCUE), is_advised, "{created}");
+        assert!(show::report(&view, &examine(&view)).contains("AttachVolume"));
+    }
+}

@@ -1,0 +1,251 @@
+//! Tries the checks for the causes of an outage.
+
+use crate::problems::fixtures::*;
+
+pub const CASES: &[Case] = &[
+    (
+        "NotStoring",
+        |view| view.servers[2].is_stalled = true,
+        |view| {
+            view.servers[2].is_stalled = true;
+            view.servers[2].started = JUST_NOW.parse().ok();
+        },
+    ),
+    (
+        "NotStoring",
+        |view| {
+            view.servers[0].disk_wait = Some(10);
+            (0..3).for_each(|number| agent(view, number).commits = None);
+        },
+        |view| view.servers[0].disk_wait = Some(2),
+    ),
+    (
+        "CertificateRejected",
+        |view| {
+            log(
+                view,
+                "agent: error getting server health from server: error=\"x509: certificate has expired\"",
+            )
+        },
+        |view| {
+            log(
+                view,
+                "agent: Failed to check for updates: error=\"x509: certificate signed by unknown authority\"",
+            )
+        },
+    ),
+    (
+        "DiskFull",
+        |view| {
+            log(
+                view,
+                "failed to commit logs: error=\"write /consul/data/raft/raft.db: no space left on device\"",
+            )
+        },
+        |view| log_at(view, &[TWO_MINUTES_AGO], "no space left on device"),
+    ),
+    (
+        "DiskFull",
+        |view| disk(view, 1).used = Some(100),
+        |view| disk(view, 1).used = None,
+    ),
+    (
+        "DiskFull",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(20_000_000);
+        },
+        |view| disk(view, 1).free = Some(20_000_000),
+    ),
+    (
+        "LogSealed",
+        |view| {
+            log(view, "failed to append to logs: segment is sealed");
+            disk(view, 1).free = Some(80_000_000);
+        },
+        |view| log(view, "segment is sealed\n==> Starting Consul agent..."),
+    ),
+    (
+        "DiskNearlyFull",
+        |view| disk(view, 1).used = Some(90),
+        |view| disk(view, 1).used = Some(89),
+    ),
+    (
+        "CertificateRejected",
+        |view| disk(view, 1).certificate_end = JUST_NOW.parse().ok(),
+        |view| disk(view, 1).certificate_end = "2026-01-02T00:00:00Z".parse().ok(),
+    ),
+    (
+        "AuthorityEnds",
+        |view| disk(view, 1).authority_end = "2026-03-31T00:00:00Z".parse().ok(),
+        |view| disk(view, 1).authority_end = "2026-04-02T00:00:00Z".parse().ok(),
+    ),
+    (
+        "DataNotReadable",
+        |view| crash(view, "open /consul/data/node-id: permission denied"),
+        // An agent that works logs this about a file that it does not need.
+        |view| {
+            log(
+                view,
+                "open /consul/data/checkpoint-signature: permission denied",
+            )
+        },
+    ),
+    (
+        "ProbeKillsServers",
+        |view| probe_fails(view, JUST_NOW),
+        // The server hung, and works since its restart.
+        |view| probe_fails(view, "2026-01-01T11:57:50Z"),
+    ),
+    (
+        "ProbeKillsServers",
+        |view| probe_fails(view, JUST_NOW),
+        // One probe has failed during a restart.
+        |view| {
+            probe_fails(view, JUST_NOW);
+            known(&mut view.servers[1].events)[0].count = Some(1);
+        },
+    ),
+    ("VolumesOnOneNode", |view| volume_on(view, "node0"), |_| ()),
+    (
+        "DataDiverged",
+        |view| agent(view, 1).log_end = Some((2, 145)),
+        |view| agent(view, 1).log_end = Some((2, 55)),
+    ),
+    (
+        "DataDiverged",
+        |view| _ = agent(view, 1).raft.as_mut().unwrap().pop(),
+        // This server only lacks the last change of the voters.
+        |view| {
+            agent(view, 1).raft.as_mut().unwrap().pop();
+            agent(view, 1).log_end = Some((2, 99));
+        },
+    ),
+];
+
+pub const FIXES: &[Fix] = &[
+    (
+        |view| crash(view, "open /consul/data/node-id: permission denied"),
+        r#"["chown","-R","100","/consul/data"]"#,
+    ),
+    (
+        |view| crash(view, "open /consul/tls/key.pem: permission denied"),
+        "chown -R 100",
+    ),
+    (
+        |view| {
+            claim(view, json!({}));
+            let size = json!({"spec": {"resources": {"requests": {"storage": "10Gi"}}}});
+            merge(&mut known(&mut view.objects.claims)[0], &size);
+            let name = "data-consul-server-0".to_owned();
+            view.servers[0].storage = Storage::Claim(Claim {
+                name,
+                ..Claim::default()
+            });
+            disk(view, 0).used = Some(100);
+        },
+        r#""storage":"20Gi""#,
+    ),
+];
+
+/// A candidate's line about its connection to an address. All servers have run for long.
+fn vote_fails(view: &mut ClusterView, to: &str) {
+    lose_leader(view);
+    view.servers
+        .iter_mut()
+        .for_each(|server| server.started = LONG_AGO.parse().ok());
+    let target = address(2);
+    let line = format!(
+        "[ERROR] agent.server.raft: failed to make requestVote RPC: target=\"{{Voter a {target}}}\" \
+         error=\"dial tcp 10.244.0.1:0->{to}:8300: i/o timeout\""
+    );
+    log_at(view, &[JUST_NOW], &line);
+}
+
+/// A server whose liveness probe has failed since its container started, or before.
+fn probe_fails(view: &mut ClusterView, time: &str) {
+    let server = &mut view.servers[1];
+    (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
+    let mut event = warning("Liveness probe failed: connection refused");
+    (event.last_timestamp, event.count) = (Some(typed(json!(time))), Some(9));
+    server.events = Known::Is(vec![event]);
+}
+
+#[test]
+fn a_wrong_certificate_costs_one_pod_of_a_cluster_that_works() {
+    let deleted = |view: &ClusterView| {
+        let fix = findings(view).remove(0).1.fix;
+        fix.split_once("delete pod ").unwrap().1.to_owned()
+    };
+    let mut view = deploy_server(3);
+    log(
+        &mut view,
+        "error getting server health: x509: unknown authority",
+    );
+    assert_eq!(deleted(&view), "consul-server-1");
+    for server in &mut view.servers {
+        server.settings.servers_tls = Some(convene_consul::access::Tls {
+            cert_file: Some(format!("/{}.pem", server.name).into()),
+            ..Default::default()
+        });
+    }
+    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    assert_eq!(deleted(&view), "consul-server-2");
+    let fix = findings(&view).remove(0).1.fix;
+    assert!(fix.contains("/consul-server-2.pem") && !fix.contains("/consul-server-0.pem"));
+}
+
+#[test]
+fn no_server_may_fail_beside_one_that_stores_nothing() {
+    let changes: [Change; 2] = [
+        |view| view.servers[2].is_stalled = true,
+        |view| view.servers[2].disk_wait = Some(10),
+    ];
+    for change in changes {
+        let mut view = deploy_server(3);
+        assert_eq!(view.may_fail(), Some(1));
+        change(&mut view);
+        assert_eq!(view.may_fail(), Some(0));
+    }
+}
+
+#[test]
+fn a_closed_port_is_found_only_at_a_present_address() {
+    let mut view = deploy_server(3);
+    vote_fails(&mut view, "10.244.0.22");
+    assert_eq!(reasons(&view), ["NoLeader"]);
+    assert!(findings(&view)[0].1.message.contains("10.244.0.22:8300"));
+    vote_fails(&mut view, "10.244.0.2");
+    assert_eq!(reasons(&view), ["ServerPortClosed", "NoLeader"]);
+    for (name, selector) in [
+        ("all", json!({})),
+        ("web", json!({"matchLabels": {"app": "web"}})),
+    ] {
+        let policy = json!({"metadata": {"name": name}, "spec": {"podSelector": selector, "ingress": [{"ports": [{"port": 80}]}]}});
+        known(&mut view.objects.policies).push(typed(policy));
+    }
+    let fix = findings(&view).remove(0).1.fix;
+    assert!(
+        fix.contains("patch networkpolicy/all ") && !fix.contains("web"),
+        "{fix}"
+    );
+    assert!(
+        fix.contains(r#""ingress":[{"ports":[{"port":80}]},{"from":"#),
+        "{fix}"
+    );
+    // That server had not started yet.
+    view.servers[2].started = JUST_NOW.parse().ok();
+    assert_eq!(reasons(&view), ["NoLeader"]);
+}
+
+#[test]
+fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
+    let mut view = deploy_server(3);
+    liveness(&mut view, &["consul", "operator", "raft", "list-peers"]);
+    probe_fails(&mut view, JUST_NOW);
+    assert_eq!(reasons(&view), ["LivenessProbe"]);
+    let said = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
+    known(&mut view.servers[1].events)[0].message = Some(said.to_owned());
+    assert_eq!(reasons(&view), ["ProbeKillsServers", "LivenessProbe"]);
+    assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
+}

@@ -1,0 +1,349 @@
+//! The healthy cluster of `deploy/server`, and the changes of it that several checks are tried on.
+
+use super::{Check, Severity};
+pub use super::{Finding, examine};
+use crate::agent::Tuning;
+pub use crate::cluster::*;
+pub use crate::collect::{self, view_of};
+pub use crate::fixtures::*;
+pub use crate::show;
+pub use convene_kubernetes::LogLine;
+pub use convene_report::Reason;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Event, Pod, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde::de::DeserializeOwned;
+pub use serde_json::{Value, json};
+use std::net::SocketAddr;
+
+pub type Change = fn(&mut ClusterView);
+/// The name of a check, a mistake that only this check reports, and a similar but harmless change
+/// that no check reports.
+pub type Case = (&'static str, Change, Change);
+/// A mistake, and a part of its fix.
+pub type Fix = (Change, &'static str);
+
+pub const NOW: &str = "2026-01-01T12:00:00Z";
+pub const LONG_AGO: &str = "2026-01-01T11:50:00Z";
+pub const JUST_NOW: &str = "2026-01-01T11:59:50Z";
+pub const TWO_MINUTES_AGO: &str = "2026-01-01T11:58:00Z";
+pub const RESCUE: &str = "convene rescue --namespace=default consul-server";
+pub const ATTACHES: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
+
+/// Returns the facts about a healthy StatefulSet: what the Kubernetes API and the agents answer.
+pub fn running(
+    stateful_set: Value,
+    services: Vec<Service>,
+    budgets: Vec<PodDisruptionBudget>,
+) -> ClusterView {
+    let object: StatefulSet = typed(stateful_set);
+    let mut view = view_of(object);
+    view.now = NOW.parse().unwrap();
+    (view.kubectl.namespace, view.has_marker) = ("default".to_owned(), Some(false));
+    let service = |name: &str| {
+        let mut all = services.iter();
+        Known::Is(
+            all.find(|one| one.metadata.name.as_deref() == Some(name))
+                .cloned(),
+        )
+    };
+    let names: Vec<_> = view
+        .servers
+        .iter()
+        .map(|server| server.name.clone())
+        .collect();
+    let raft = names.iter().enumerate().map(|(number, name)| {
+        typed::<RaftServer>(json!({
+            "ID": format!("id-{name}"), "Node": name, "Address": address(number), "Leader": number == 0, "Voter": true
+        }))
+    });
+    let members = names.iter().enumerate().map(|(number, name)| {
+        let tags = json!({"id": format!("id-{name}")});
+        typed::<Member>(
+            json!({"Name": name, "Addr": address(number).ip(), "Status": 1, "Tags": tags}),
+        )
+    });
+    let agent = Agent {
+        leader: Some(address(0)),
+        commits: Some(true),
+        peers: (0..names.len()).map(address).collect(),
+        log_end: Some((2, 100)),
+        cluster_id: Some("one".to_owned()),
+        raft: Some(raft.collect()),
+        members: Some(members.collect()),
+        tuning: Some(Tuning {
+            is_open: true,
+            ports_without_certificate: vec![8500],
+            alive: Some(names.len()),
+            ..Tuning::default()
+        }),
+        ..Agent::default()
+    };
+    let template = view.objects.stateful_set.template.clone();
+    for (number, name) in names.iter().enumerate() {
+        let server = &mut view.servers[number];
+        let mut spec = template.spec.clone().unwrap();
+        spec.containers[0].image = Some("hashicorp/consul:1.22.6".to_owned());
+        server.pod = Some(Pod {
+            metadata: template.metadata.clone().unwrap(),
+            spec: Some(spec),
+            status: None,
+        });
+        (server.service, server.agent) = (service(name), Known::Is(agent.clone()));
+        (server.log, server.events) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+        (server.node_id, server.disk) = (
+            Some(format!("id-{name}")),
+            Known::Is(Disk {
+                has_raft: true,
+                ..Disk::default()
+            }),
+        );
+        let change = json!({
+            "metadata": {"labels": {"statefulset.kubernetes.io/pod-name": name}},
+            "spec": {"nodeName": format!("node{number}")},
+            "status": {
+                "phase": "Running",
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "podIPs": [{"ip": address(number).ip()}],
+            },
+        });
+        pod(&mut view, number, change);
+    }
+    let objects = &mut view.objects;
+    objects.headless = service(objects.stateful_set.service_name.as_ref().unwrap());
+    (objects.services, objects.budgets) = (Known::Is(services), Known::Is(budgets));
+    objects.ingresses = Known::Is(Vec::new());
+    (objects.events, objects.claims) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+    (objects.nodes, objects.all_pods) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+    (objects.backups, objects.policies) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
+    view
+}
+
+pub fn address(number: usize) -> SocketAddr {
+    format!("10.244.0.{number}:8300").parse().unwrap()
+}
+
+pub fn findings(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
+    examine(view).findings
+}
+
+pub fn manifests<T: DeserializeOwned>(text: &str) -> Vec<T> {
+    serde_saphyr::from_multiple::<Value>(text)
+        .unwrap()
+        .into_iter()
+        .map(typed)
+        .collect()
+}
+
+pub fn deploy_server(replicas: u32) -> ClusterView {
+    let mut stateful_set: Value =
+        manifests(include_str!("../../../../deploy/server/statefulset.yaml")).remove(0);
+    stateful_set["spec"]["replicas"] = json!(replicas);
+    let services = manifests(include_str!("../../../../deploy/server/services.yaml"));
+    running(
+        stateful_set,
+        services,
+        manifests(include_str!(
+            "../../../../deploy/server/pod-disruption-budget.yaml"
+        )),
+    )
+}
+
+pub fn reasons(view: &ClusterView) -> Vec<&'static str> {
+    findings(view)
+        .into_iter()
+        .map(|(check, _)| check.reason)
+        .collect()
+}
+
+pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut Agent> {
+    let servers = view
+        .servers
+        .iter_mut()
+        .filter(|server| server.agent.get().is_some());
+    servers.map(|server| known(&mut server.agent))
+}
+
+pub fn tuning(view: &mut ClusterView, number: usize) -> &mut Tuning {
+    agent(view, number).tuning.as_mut().unwrap()
+}
+
+pub fn pod(view: &mut ClusterView, number: usize, change: Value) {
+    change_pod(&mut view.servers[number], &change);
+}
+
+pub fn change_pod(server: &mut Server, change: &Value) {
+    merge(server.pod.as_mut().unwrap(), change);
+    collect::pod::read(server, "consul", None, NOW.parse().unwrap());
+}
+
+pub fn service(found: &mut Known<Option<Service>>, change: Value) {
+    merge(known(found).as_mut().unwrap(), &change);
+}
+
+pub fn lose_leader(view: &mut ClusterView) {
+    agents(view).for_each(|agent| (agent.leader, agent.commits) = (None, Some(false)));
+}
+
+/// A Pod that is not ready, with the warning that convene writes while it waits.
+pub fn waiting(server: &mut Server, since: &str, reason: Reason) {
+    let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
+    change_pod(server, &json!({"status": {"conditions": [condition]}}));
+    server.events = Known::Is(vec![convene_warns(reason)]);
+    server.probe = Some(reason.to_string());
+    server.agent = Known::default();
+}
+
+pub fn convene_warns(reason: Reason) -> Event {
+    typed(json!({
+        "metadata": {}, "involvedObject": {}, "reason": reason.to_string(), "message": "m", "source": {"component": "convene"}
+    }))
+}
+
+/// ACLs deny requests without a token.
+pub fn acls(view: &mut ClusterView) {
+    agents(view).for_each(|agent| agent.tuning.as_mut().unwrap().is_open = false);
+}
+
+pub fn set_variable(view: &mut ClusterView, name: &str, value: &str) {
+    let variables = view.objects.container.env.get_or_insert_default();
+    variables.push(typed(json!({"name": name, "value": value})));
+}
+
+/// Adds the PersistentVolumeClaim of the first server, with more metadata.
+pub fn claim(view: &mut ClusterView, mut metadata: Value) {
+    let name = format!("data-{}", view.servers[0].name);
+    let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
+    pod(view, 0, json!({"spec": {"volumes": [volume]}}));
+    metadata["name"] = json!(name);
+    let claim = json!({"metadata": metadata, "spec": {"volumeName": "pv-0"}});
+    known(&mut view.objects.claims).push(typed(claim));
+}
+
+pub fn args(view: &mut ClusterView, args: &[&str]) {
+    (view.objects.container.command, view.objects.container.args) =
+        (None, Some(args.iter().map(ToString::to_string).collect()));
+}
+
+pub fn warning(said: &str) -> Event {
+    typed(json!({"metadata": {}, "involvedObject": {}, "message": said}))
+}
+
+/// A Pod whose container has crashed, with `said` as its log.
+pub fn crash(view: &mut ClusterView, said: &str) {
+    let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
+    container(view, state, json!({"terminated": {"exitCode": 1}}));
+    view.servers[1].agent = Known::default();
+    log(view, said);
+}
+
+/// A Pod that cannot be scheduled.
+pub fn unscheduled(view: &mut ClusterView, said: &str) {
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": said});
+    pod(view, 1, json!({"status": {"conditions": [condition]}}));
+}
+
+/// deploy/components/secure, which creates the secrets and tokens.
+pub fn secure(view: &mut ClusterView) {
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    view.objects.secure = Some(typed(ready));
+    let secret = json!({"secret": {"name": "consul-gossip"}});
+    let volume = json!({"name": "config", "projected": {"sources": [secret]}});
+    view.objects.pod_spec.volumes.as_mut().unwrap()[0] = typed(volume);
+}
+
+pub fn cpu(view: &mut ClusterView, limit: &str) {
+    let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
+    pod(view, 1, json!({"spec": {"containers": [container]}}));
+}
+
+/// A line that a server has repeated for a long time, and still does.
+pub fn log(view: &mut ClusterView, said: &str) {
+    log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], said);
+}
+
+pub fn log_at(view: &mut ClusterView, times: &[&str], said: &str) {
+    let at = |time: &&str| {
+        let time = time.parse().unwrap();
+        let lines = said.lines().map(str::to_owned);
+        lines.map(move |text| LogLine { time, text })
+    };
+    view.servers[1].log = Known::Is(times.iter().flat_map(at).collect());
+}
+
+pub fn cleanup(view: &mut ClusterView, lets_convene_remove: bool) {
+    agent(view, 0).cleans_up = Some(true);
+    tuning(view, 0).lets_convene_remove = lets_convene_remove;
+}
+
+/// Gives the container of the second server its state, and the state of its last run.
+pub fn container(view: &mut ClusterView, state: Value, last: Value) {
+    let status = json!({"name": "consul", "state": state, "lastState": last});
+    pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
+}
+
+pub fn liveness(view: &mut ClusterView, command: &[&str]) {
+    merge(
+        view.objects.container.liveness_probe.as_mut().unwrap(),
+        &json!({"exec": {"command": command}}),
+    );
+}
+
+pub fn retention(view: &mut ClusterView, policy: &str) {
+    view.objects
+        .stateful_set
+        .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
+}
+
+/// The second server finds no node. Its volume belongs to this node, and that of the first to
+/// node0.
+pub fn volume_on(view: &mut ClusterView, node: &str) {
+    for (server, node) in view.servers.iter_mut().zip(["node0", node]) {
+        let nodes = Known::Is(Some(format!("kubernetes.io/hostname in ({node})")));
+        server.storage = Storage::Claim(Claim {
+            nodes,
+            ..Claim::default()
+        });
+    }
+    unscheduled(view, "1 node(s) didn't match pod anti-affinity rules");
+    view.servers[1].node = None;
+}
+
+pub fn silence_all(view: &mut ClusterView) {
+    for server in &mut view.servers {
+        server.agent = Known::default();
+    }
+}
+
+pub fn all_waiting(view: &mut ClusterView, reason: Reason) {
+    for server in &mut view.servers {
+        waiting(server, JUST_NOW, reason);
+    }
+}
+
+pub fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
+    let found = findings(view).into_iter();
+    found
+        .inspect(|(check, _)| assert_eq!(check.reason, reason))
+        .map(|(check, _)| check.severity)
+        .collect()
+}
+
+/// Replaces a server's Pod by one that was created at this time, and whose container waits.
+pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &str, said: &str) {
+    let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
+    let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});
+    let change = json!({
+        "metadata": {"creationTimestamp": created},
+        "status": {"phase": "Pending", "conditions": [ready], "containerStatuses": [container]},
+    });
+    pod(view, number, change);
+    let mut event = warning(said);
+    event.reason = Some("Failed".to_owned());
+    let server = &mut view.servers[number];
+    (server.events, server.agent) = (Known::Is(vec![event]), Known::default());
+}
+
+pub fn advises(view: &ClusterView, words: &str) -> bool {
+    (findings(view).iter()).any(|(_, finding)| finding.fix.contains(words))
+}

@@ -1,0 +1,205 @@
+//! Tries the checks that read the servers' logs.
+
+use crate::problems::fixtures::*;
+
+const UNKNOWN_TOKEN: &str =
+    "agent.anti_entropy: failed to sync remote state: error=\"ACL not found\"";
+
+pub const CASES: &[Case] = &[
+    (
+        "WrongDatacenter",
+        |view| other_datacenter(view, "consul-server-2"),
+        |view| other_datacenter(view, "client"),
+    ),
+    (
+        "GossipKeyDiffers",
+        |view| log(view, &refused("10.244.0.2")),
+        // The server with the other key has got the right one.
+        |view| log_at(view, &[LONG_AGO, TWO_MINUTES_AGO], &refused("10.244.0.2")),
+    ),
+    (
+        "TokenUnknown",
+        |view| log(view, UNKNOWN_TOKEN),
+        // Consul has accepted the new token.
+        |view| {
+            log(view, UNKNOWN_TOKEN);
+            let (time, text) = (NOW.parse().unwrap(), "agent: Synced node info".to_owned());
+            known(&mut view.servers[1].log).push(LogLine { time, text });
+        },
+    ),
+    (
+        "GossipKeyDiffers",
+        // Consul 2 begins its messages in lower case.
+        |view| log(view, &refused("[fd00::9]").to_lowercase()),
+        |view| log_at(view, &[JUST_NOW], &refused("[fd00::9]")),
+    ),
+    (
+        "TokenUnknown",
+        |view| log(view, UNKNOWN_TOKEN),
+        // Each server of a new cluster with ACLs logs this once or twice, before its token exists.
+        |view| {
+            log_at(
+                view,
+                &["2026-01-01T11:58:59Z", "2026-01-01T11:59:01Z"],
+                UNKNOWN_TOKEN,
+            )
+        },
+    ),
+    (
+        "TokenUnknown",
+        |view| {
+            log(
+                view,
+                "agent.anti_entropy: failed to sync remote state: error=\"rpc error making call: ACL not found\"",
+            )
+        },
+        // This error is about the token of an application, not of a server.
+        |view| {
+            log(
+                view,
+                "agent.http: Request error: method=GET url=/v1/kv/a error=\"ACL not found\"",
+            )
+        },
+    ),
+    (
+        "SameNodeId",
+        |view| same_id(view, "consul-server-2"),
+        |view| same_id(view, "client"),
+    ),
+];
+
+pub const FIXES: &[Fix] = &[
+    (
+        client_with_other_key,
+        "kubectl -n clients delete pod consul-client-1",
+    ),
+    (
+        |view| {
+            secure(view);
+            client_with_other_key(view);
+        },
+        "| kubectl -n clients apply --server-side --force-conflicts -f -",
+    ),
+    (|view| log(view, &refused("10.244.0.2")), RESCUE),
+    (|view| log(view, UNKNOWN_TOKEN), "a token that Consul knows"),
+    (
+        |view| {
+            let variable =
+                json!({"name": "CONSUL_HTTP_TOKEN_FILE", "value": "/consul/config/token"});
+            view.objects.container.env = Some(vec![typed(variable)]);
+            log(view, UNKNOWN_TOKEN);
+        },
+        r#"-secret="$(cat /consul/config/token)""#,
+    ),
+    (
+        |view| {
+            secure(view);
+            log(view, UNKNOWN_TOKEN);
+        },
+        "rollout restart statefulset/consul-server",
+    ),
+    (
+        |view| {
+            args(view, &["agent", "-node-id=a"]);
+            same_id(view, "consul-server-2");
+            all_waiting(view, Reason::NoLeader);
+        },
+        "delete pod consul-server-0 consul-server-1 consul-server-2",
+    ),
+];
+
+/// A client in the namespace `clients` that has another gossip key.
+fn client_with_other_key(view: &mut ClusterView) {
+    let container = json!({"name": "consul", "args": ["consul", "agent"]});
+    let pod = json!({
+        "metadata": {"name": "consul-client-1", "namespace": "clients"},
+        "spec": {"containers": [container], "volumes": [{"name": "key", "secret": {}}]},
+        "status": {"podIPs": [{"ip": "10.244.9.9"}]},
+    });
+    known(&mut view.objects.all_pods).push(typed(pod));
+    log(view, &refused("10.244.9.9"));
+}
+
+/// What a server logs if it cannot read the message of an agent.
+fn refused(address: &str) -> String {
+    format!(
+        "memberlist: failed to receive: No installed keys could decrypt the message from={address}:35278"
+    )
+}
+
+/// The second server refuses a member of another datacenter.
+fn other_datacenter(view: &mut ClusterView, member: &str) {
+    let error = format!("Member '{member}' part of wrong datacenter 'dc1'");
+    log(view, &format!("couldn't join: error={error:?}"));
+}
+
+/// The second server refuses a member that has its node ID.
+fn same_id(view: &mut ClusterView, member: &str) {
+    let error = format!("Member '{member}' has conflicting node ID 'a' with this agent's ID");
+    log(view, &format!("Failed push/pull merge: {error}"));
+}
+
+#[test]
+fn a_refused_server_explains_why_it_is_not_ready() {
+    let found = |not_ready_since: &str| {
+        let mut view = deploy_server(3);
+        log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.0.2"));
+        waiting(&mut view.servers[2], not_ready_since, Reason::NoLeader);
+        reasons(&view)
+    };
+    assert_eq!(found(LONG_AGO), ["GossipKeyDiffers", "PodNotReady"]);
+    assert_eq!(found(JUST_NOW), [""; 0], "another problem began later");
+}
+
+#[test]
+fn a_server_without_a_leader_knows_no_tokens() {
+    let mut view = deploy_server(3);
+    log(&mut view, UNKNOWN_TOKEN);
+    assert_eq!(reasons(&view), ["TokenUnknown"]);
+    agent(&mut view, 1).leader = None;
+    assert_eq!(reasons(&view), [""; 0]);
+}
+
+#[test]
+fn what_was_solved_before_the_leader_was_lost_is_not_reported() {
+    let found = |last: &str| {
+        let mut view = deploy_server(3);
+        let lines = format!("{}\n{last}", refused("10.244.0.2"));
+        log_at(&mut view, &[LONG_AGO], &lines);
+        agent(&mut view, 1).leader = None;
+        reasons(&view)
+    };
+    assert_eq!(found("agent: something else"), ["GossipKeyDiffers"]);
+    assert_eq!(found("agent: Synced node info"), [""; 0]);
+}
+
+#[test]
+fn a_client_that_restarts_again_and_again_is_found() {
+    let mut view = deploy_server(3);
+    client_with_other_key(&mut view);
+    log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.9.9"));
+    assert_eq!(reasons(&view), [""; 0]);
+    let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO});
+    merge(
+        &mut known(&mut view.objects.all_pods)[0],
+        &json!({"status": {"conditions": [ready]}}),
+    );
+    assert_eq!(reasons(&view), ["GossipKeyDiffers"]);
+}
+
+#[test]
+fn a_sidecar_without_any_secret_is_found_at_once_and_not_restarted() {
+    let mut view = deploy_server(3);
+    secure(&mut view);
+    let sidecar = json!({"name": "consul", "args": ["consul", "agent"]});
+    known(&mut view.objects.all_pods).push(typed(json!({
+        "metadata": {"name": "app", "namespace": "default"},
+        "spec": {"initContainers": [sidecar], "containers": []},
+        "status": {"podIPs": [{"ip": "10.244.9.9"}]},
+    })));
+    log_at(&mut view, &[JUST_NOW], &refused("10.244.9.9"));
+    assert_eq!(reasons(&view), ["GossipKeyDiffers"]);
+    let (_, finding) = &findings(&view)[0];
+    assert_eq!(finding.object, "pod/app");
+    assert!(!finding.fix.contains("delete pod"));
+}

@@ -1,0 +1,285 @@
+//! Tries the checks of the StatefulSet and its PodDisruptionBudget.
+
+use crate::problems::Severity::{self, Error, Warning};
+use crate::problems::fixtures::*;
+
+pub const CASES: &[Case] = &[
+    (
+        "HostNetworkDns",
+        |view| view.objects.pod_spec.host_network = Some(true),
+        |view| {
+            merge(
+                &mut view.objects.pod_spec,
+                &json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}),
+            )
+        },
+    ),
+    (
+        "OrderedStart",
+        |view| view.objects.stateful_set.pod_management_policy = None,
+        |view| {
+            view.objects.stateful_set.pod_management_policy = None;
+            // This path returns 200 even without a leader, so the probe does not need one.
+            let probe =
+                json!({"exec": null, "httpGet": {"path": "/v1/status/leader", "port": 8500}});
+            merge(
+                view.objects.container.readiness_probe.as_mut().unwrap(),
+                &probe,
+            );
+            view.objects.stateful_set.min_ready_seconds = Some(30);
+        },
+    ),
+    (
+        "ProbePort",
+        |view| probes_by_http(view, &json!([])),
+        |view| {
+            probes_by_http(
+                view,
+                &json!([{"name": "CONVENE_PROBE_PORT", "value": "8510"}]),
+            )
+        },
+    ),
+    (
+        "LivenessProbe",
+        |view| liveness(view, &["consul", "operator", "raft", "list-peers"]),
+        |view| liveness(view, &["consul", "version"]),
+    ),
+    (
+        "EvenServers",
+        |view| *view = deploy_server(4),
+        |view| *view = deploy_server(5),
+    ),
+    (
+        "DataNotPersistent",
+        |view| volume(view, json!({"name": "data", "ephemeral": {}})),
+        |view| volume(view, json!({"name": "data", "hostPath": {"path": "/data"}})),
+    ),
+    (
+        "DataNotPersistent",
+        |view| script(view, "-data-dir=/var/consul"),
+        |view| script(view, "-data-dir /consul/data/deeper"),
+    ),
+    (
+        "DataNotPersistent",
+        |view| script(view, "-data-dir=\"/var/consul\""),
+        |view| script(view, "-data-dir=\"$DIRECTORY\""),
+    ),
+    (
+        "DataNotPersistent",
+        |view| image(view, "consul:1.15.4", "/data"),
+        |view| image(view, "consul:1.15.4", "/consul"),
+    ),
+    (
+        "DataNotPersistent",
+        |view| image(view, "example.org/mirror/consul@sha256:0123", "/data"),
+        // This image has another directory.
+        |view| image(view, "example.org/mirror/consul:1.21.4", "/bitnami/consul"),
+    ),
+    (
+        "DataNotPersistent",
+        |view| args(view, &["agent", "-dev"]),
+        |view| args(view, &["agent", "-node=a-dev"]),
+    ),
+    (
+        "ClaimsDeleted",
+        |view| retention(view, "Delete"),
+        |view| retention(view, "Retain"),
+    ),
+    (
+        "ReadinessProbe",
+        |view| view.objects.container.readiness_probe = None,
+        |view| {
+            view.objects.container.readiness_probe = None;
+            view.has_marker = Some(true);
+        },
+    ),
+    (
+        "DisruptionBudget",
+        |view| view.objects.budgets = Known::Is(Vec::new()),
+        |view| view.objects.budgets = Known::default(),
+    ),
+    (
+        "DisruptionBudget",
+        |view| {
+            let budgets = known(&mut view.objects.budgets);
+            budgets.push(budgets[0].clone());
+        },
+        |view| {
+            let budgets = known(&mut view.objects.budgets);
+            let mut others = budgets[0].clone();
+            let selector = json!({"matchLabels": {"app.kubernetes.io/name": "other"}});
+            merge(&mut others, &json!({"spec": {"selector": selector}}));
+            budgets.push(others);
+        },
+    ),
+    (
+        "DisruptionBudget",
+        |view| budget(view, 3),
+        |view| budget(view, 2),
+    ),
+    (
+        "DisruptionBudget",
+        |view| budget(view, 1),
+        |view| budget(view, 2),
+    ),
+    (
+        "UpdatesPaused",
+        |view| paused(view, "RollingUpdate"),
+        |view| paused(view, "OnDelete"),
+    ),
+    ("CpuLimit", |view| cpu(view, "500m"), |view| cpu(view, "2")),
+];
+
+pub const FIXES: &[Fix] = &[
+    (
+        |view| {
+            let limit = json!({"maxUnavailable": null, "minAvailable": 1});
+            merge(
+                &mut known(&mut view.objects.budgets)[0],
+                &json!({"spec": limit}),
+            );
+            budget(view, 1);
+        },
+        r#"'{"spec":{"minAvailable":2}}'"#,
+    ),
+    (
+        |view| args(view, &["sh", "-c", "consul agent -dev -node='a'"]),
+        "-node=\\u0027a\\u0027",
+    ),
+    (
+        |view| args(view, &["agent", "-dev"]),
+        r#"["agent","-server","-bootstrap-expect=3","-retry-join=consul-server"]"#,
+    ),
+    (
+        |view| args(view, &["sh", "-c", "consul agent -dev -ui"]),
+        "consul agent -server -bootstrap-expect=3",
+    ),
+];
+
+/// A PodDisruptionBudget by which `stay` of three servers must keep running.
+fn budget(view: &mut ClusterView, stay: u32) {
+    let status = json!({"expectedPods": 3, "desiredHealthy": stay, "currentHealthy": 3, "disruptionsAllowed": 3 - stay});
+    merge(
+        &mut known(&mut view.objects.budgets)[0],
+        &json!({ "status": status }),
+    );
+}
+
+/// Replaces the servers' PersistentVolumeClaims by another volume.
+fn volume(view: &mut ClusterView, volume: Value) {
+    view.objects.stateful_set.volume_claim_templates = None;
+    view.objects
+        .pod_spec
+        .volumes
+        .as_mut()
+        .unwrap()
+        .push(typed(volume));
+}
+
+/// Another image of Consul, with the volume for its data at `path`.
+fn image(view: &mut ClusterView, image: &str, path: &str) {
+    args(view, &["agent", "-server"]);
+    view.objects.container.image = Some(image.to_owned());
+    let mount = json!({"name": "data", "mountPath": path});
+    view.objects.container.volume_mounts = Some(vec![typed(mount)]);
+}
+
+/// Puts convene in front of the agent, with an HTTP probe and these variables.
+fn probes_by_http(view: &mut ClusterView, variables: &Value) {
+    let command = ["convene", "run", "--", "consul", "agent", "-server"];
+    merge(
+        &mut view.objects.container,
+        &json!({"command": command, "args": null, "env": variables}),
+    );
+    let probe = json!({"exec": null, "httpGet": {"path": "/ready", "port": 8510}});
+    merge(
+        view.objects.container.readiness_probe.as_mut().unwrap(),
+        &probe,
+    );
+}
+
+fn paused(view: &mut ClusterView, before: &str) {
+    view.rollout.is_manual = true;
+    view.rescue = Some(RescueNote {
+        strategy: json!({"type": before}),
+        ..RescueNote::default()
+    });
+}
+
+/// A script starts the agent with these flags.
+fn script(view: &mut ClusterView, flags: &str) {
+    view.objects.container.args = Some(vec![format!("consul agent -server {flags}")]);
+}
+
+#[test]
+fn serving_is_judged_like_ready() {
+    for path in ["/ready", "/serving"] {
+        let mut view = deploy_server(3);
+        probes_by_http(&mut view, &json!([]));
+        let probe = json!({"httpGet": {"path": path, "port": 8510}});
+        view.objects.container.readiness_probe = Some(typed(probe.clone()));
+        view.objects.container.liveness_probe = Some(typed(probe));
+        view.objects.stateful_set.pod_management_policy = None;
+        view.has_marker = Some(false);
+        let found = reasons(&view);
+        for expected in ["OrderedStart", "ProbePort", "LivenessProbe"] {
+            assert!(found.contains(&expected), "{path}: {found:?}");
+        }
+        assert!(!found.contains(&"ReadinessProbe"), "{path}: {found:?}");
+    }
+}
+
+#[test]
+fn consuls_image_keeps_no_data_without_arguments() {
+    let keeps_data = |image: &str, path: &str| {
+        let mount = json!({"name": "data", "mountPath": path});
+        let container = json!({"name": "consul", "image": image, "volumeMounts": [mount]});
+        let template = json!({"spec": {"containers": [container]}});
+        let spec = json!({"selector": {}, "template": template, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+        view_of(typed(json!({ "spec": spec }))).objects.keeps_data()
+    };
+    assert!(!keeps_data("hashicorp/consul", "/consul/data"));
+    assert!(!keeps_data("example.org/consul:1.15.4", "/consul/data"));
+    assert!(keeps_data("bitnami/consul:1.21.4", "/bitnami/consul"));
+}
+
+#[test]
+fn data_beside_a_persistent_volume_is_an_error() {
+    let cases: [(&[&str], &[Severity]); 5] = [
+        (&[r#"-hcl={"data_dir":"/tmp/consul"}"#], &[Error]),
+        (&["-hcl", r#"data_dir = "/var/consul""#], &[Error]),
+        (
+            &[r#"-hcl=data_dir="/tmp""#, "-data-dir=/consul/data"],
+            &[Error],
+        ),
+        (&[r#"-hcl={"data_dir":"/consul/data/deeper"}"#], &[]),
+        (&[r#"-hcl={"log_level":"debug"}"#], &[]),
+    ];
+    for (flags, expected) in cases {
+        let mut view = deploy_server(3);
+        let args = view.objects.container.args.as_mut().unwrap();
+        args.extend(flags.iter().map(ToString::to_string));
+        assert_eq!(
+            severities(&view, "DataNotPersistent"),
+            expected,
+            "{flags:?}"
+        );
+    }
+
+    // A file sets the directory, so only the agent shows it.
+    let mut view = deploy_server(3);
+    view.objects.data_dir = Some("/tmp/consul".to_owned());
+    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
+
+    let mut view = deploy_server(3);
+    let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
+    mounts.push(typed(
+        json!({"name": "tmp", "mountPath": "/consul/data/raft"}),
+    ));
+    assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
+
+    // Without a claim, the data may be meant to go.
+    let mut view = deploy_server(3);
+    volume(&mut view, json!({"name": "data", "emptyDir": {}}));
+    assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);
+}

@@ -1,0 +1,420 @@
+//! Tries the checks of the servers' Pods.
+
+use crate::problems::fixtures::*;
+
+pub const CASES: &[Case] = &[
+    (
+        "Unprotected",
+        |view| view.servers[1].is_unprotected = Some(true),
+        |view| view.servers[1].is_unprotected = Some(false),
+    ),
+    (
+        "Unprotected",
+        unclear,
+        // The configuration was repaired since.
+        |view| {
+            unclear(view);
+            view.servers[1].is_unprotected = Some(false);
+        },
+    ),
+    (
+        "PodNotRunning",
+        |view| container_waits(view, "ImagePullBackOff"),
+        |view| container_waits(view, "ContainerCreating"),
+    ),
+    (
+        "PodNotRunning",
+        |view| mounts(view, "secret \"consul-tls\" not found"),
+        |view| mounts(view, "failed to sync secret cache"),
+    ),
+    (
+        "PodNotRunning",
+        |view| view.servers[1].pod = None,
+        // A new cluster, whose third Pod does not exist yet.
+        |view| {
+            waiting(&mut view.servers[1], JUST_NOW, Reason::PeerUnknown);
+            view.servers[2] = Server {
+                name: "consul-server-2".to_owned(),
+                service: view.servers[2].service.clone(),
+                ..Server::default()
+            };
+        },
+    ),
+    (
+        "PodNotRunning",
+        |view| unscheduled(view, "pod has unbound immediate PersistentVolumeClaims"),
+        |view| {
+            unscheduled(view, "pod has unbound immediate PersistentVolumeClaims");
+            let created = json!({"creationTimestamp": JUST_NOW});
+            pod(view, 1, json!({ "metadata": created }));
+        },
+    ),
+    (
+        "PodNotDeleted",
+        |view| terminate(view, LONG_AGO),
+        |view| terminate(view, JUST_NOW),
+    ),
+    (
+        "PodNotReady",
+        |view| waiting(&mut view.servers[1], LONG_AGO, Reason::ClusterMarkerExists),
+        |view| waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
+    ),
+    (
+        "VolumesEmpty",
+        |view| {
+            view.has_marker = Some(true);
+            all_waiting(view, Reason::ClusterMarkerExists)
+        },
+        |view| waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
+    ),
+    (
+        "Sidecar",
+        |view| sidecar(view, "istio-proxy"),
+        |view| sidecar(view, "exporter"),
+    ),
+    (
+        "ClaimTerminating",
+        |view| claim(view, json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})),
+        |view| claim(view, json!({})),
+    ),
+    (
+        "SameNode",
+        |view| pod(view, 1, json!({"spec": {"nodeName": "node0"}})),
+        |view| {
+            *view = deploy_server(5);
+            pod(view, 3, json!({"spec": {"nodeName": "node3"}}));
+            pod(view, 4, json!({"spec": {"nodeName": "node3"}}));
+        },
+    ),
+    ("PodNotRunning", |view| volume_on(view, "node1"), |_| ()),
+];
+
+pub const FIXES: &[Fix] = &[
+    (
+        |view| {
+            one_node(view);
+            // The leader is consul-server-0.
+            pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
+        },
+        "delete pod consul-server-1",
+    ),
+    (
+        |view| {
+            view.objects.pod_spec.affinity = None;
+            pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
+        },
+        // The manifest has a rule for zones, but none for nodes.
+        "preferredDuringSchedulingIgnoredDuringExecution",
+    ),
+    (
+        |view| {
+            unscheduled(view, "3 node(s) didn't match pod anti-affinity rules");
+        },
+        "apply deploy/components/one-node",
+    ),
+    (
+        |view| {
+            earlier_one_node(view);
+            unscheduled(view, "3 node(s) didn't match pod anti-affinity rules");
+        },
+        r#"{"requiredDuringSchedulingIgnoredDuringExecution":null}"#,
+    ),
+    (
+        |view| {
+            forbidden(
+                view,
+                "unable to validate against any security context constraint",
+            )
+        },
+        "openshift",
+    ),
+    (
+        |view| forbidden(view, "serviceaccount \"consul\" not found"),
+        "create the missing object",
+    ),
+    (
+        |view| mounts(view, "secret \"consul-tls\" not found"),
+        "create the missing object",
+    ),
+    (
+        |view| unscheduled(view, "3 node(s) had volume node affinity conflict"),
+        "# only if the node",
+    ),
+    (
+        |view| unscheduled(view, "Insufficient cpu"),
+        "describe statefulset/consul-server pod/consul-server-1",
+    ),
+    (
+        |view| {
+            forbidden(
+                view,
+                "violates PodSecurity \"restricted:latest\": runAsNonRoot != true",
+            )
+        },
+        "securityContext",
+    ),
+];
+
+/// A Pod whose container waits for its volumes, with an Event of kubelet.
+fn mounts(view: &mut ClusterView, said: &str) {
+    container_waits(view, "ContainerCreating");
+    let message = format!("MountVolume.SetUp failed for volume \"tls\" : {said}");
+    view.servers[1].events = Known::Is(vec![warning(&message)]);
+}
+
+/// A Pod that Kubernetes refuses to create.
+fn forbidden(view: &mut ClusterView, why: &str) {
+    view.servers[1].pod = None;
+    view.objects.events = Known::Is(vec![warning(&format!(
+        "create Pod a in StatefulSet b failed error: pods \"a\" is forbidden: {why}"
+    ))]);
+}
+
+/// deploy/components/one-node, which lets servers share a node.
+fn one_node(view: &mut ClusterView) {
+    view.objects.pod_spec.affinity = None;
+    let rule = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}});
+    let rules = json!({"preferredDuringSchedulingIgnoredDuringExecution": [rule]});
+    view.objects.pod_spec.affinity = Some(typed(json!({"podAntiAffinity": rules})));
+}
+
+/// An earlier version of deploy/components/one-node. The rule of deploy/server stays if an earlier
+/// patch has added it, since `kubectl apply` does not remove it.
+fn earlier_one_node(view: &mut ClusterView) {
+    let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
+    view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
+}
+
+fn container_waits(view: &mut ClusterView, reason: &str) {
+    container(view, json!({"waiting": {"reason": reason}}), Value::Null);
+}
+
+fn terminate(view: &mut ClusterView, time: &str) {
+    pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
+}
+
+fn sidecar(view: &mut ClusterView, name: &str) {
+    pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
+}
+
+/// convene has warned that it cannot read the settings of the second server.
+fn unclear(view: &mut ClusterView) {
+    view.servers[1].events = Known::Is(vec![convene_warns(Reason::ConfigurationUnclear)]);
+}
+
+#[test]
+fn a_claim_without_a_volume_is_told_by_its_storage_class() {
+    let finding = |classes: Value, wanted: Value| {
+        let mut view = deploy_server(3);
+        unscheduled(
+            &mut view,
+            "pod has unbound immediate PersistentVolumeClaims",
+        );
+        view.objects.storage_classes = typed::<Option<_>>(classes).ok_or("forbidden").into();
+        let claim = &mut view
+            .objects
+            .stateful_set
+            .volume_claim_templates
+            .as_mut()
+            .unwrap()[0];
+        merge(claim, &json!({"spec": {"storageClassName": wanted}}));
+        findings(&view).remove(0).1
+    };
+    let class = |is_default: &str| {
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
+        json!([{"metadata": {"name": "local-path", "annotations": annotations}, "provisioner": "any"}])
+    };
+    let is_annotated = |classes: Value, wanted: Value| {
+        let fix = finding(classes, wanted).fix;
+        fix.contains("annotate storageclass local-path")
+    };
+    assert!(is_annotated(class("false"), json!(null)));
+    assert!(!is_annotated(class("false"), json!("fast")));
+    let missing = finding(class("true"), json!("fast")).message;
+    assert!(
+        missing.contains("fast") && missing.contains("local-path"),
+        "{missing}"
+    );
+    for (classes, wanted) in [
+        (class("true"), json!(null)),
+        (class("false"), json!("local-path")),
+        (class("false"), json!("")),
+        // The user may not read them.
+        (json!(null), json!(null)),
+        (json!(null), json!("fast")),
+    ] {
+        let found = finding(classes, wanted);
+        assert!(found.fix.contains("describe pvc"), "{found:?}");
+    }
+}
+
+#[test]
+fn a_crash_is_told_by_the_last_lines_of_the_agent() {
+    let mut view = deploy_server(3);
+    crash(
+        &mut view,
+        "==> failed to parse /consul/config/a.json: 1 error occurred:\n\t* invalid config key dataDir\n\n",
+    );
+    let finding = findings(&view).remove(0).1;
+    assert!(
+        finding.message.contains("invalid config key dataDir"),
+        "{finding:?}"
+    );
+}
+
+#[test]
+fn the_line_that_names_the_cause_is_quoted() {
+    let trace = "goroutine 1 [running]:\nmain.main()\n\t/consul/main.go:53 +0x1\nexit";
+    for said in [
+        format!("[ERROR] agent: earlier\npanic: CAUSE\n\n{trace}"),
+        "[ERROR] agent: Error starting agent:\n  error=\n  | 1 error:\n  | CAUSE\n[INFO] a\nb\nc"
+            .into(),
+        format!("flag provided but not defined: -CAUSE\nUsage:\n{trace}"),
+    ] {
+        let mut view = deploy_server(3);
+        crash(&mut view, &said);
+        let finding = findings(&view).remove(0).1;
+        assert!(finding.message.ends_with("CAUSE"), "{finding:?}");
+    }
+    let mut view = deploy_server(3);
+    crash(&mut view, "[ERROR] agent: earlier");
+    let state = json!({"waiting": {"reason": "ErrImagePull", "message": "CAUSE"}});
+    container(&mut view, state, json!({"terminated": {"exitCode": 1}}));
+    assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
+}
+
+#[test]
+fn a_pod_that_the_leader_has_marked_is_within_reach() {
+    for (reason, is_within_reach) in [("ServerSilent", true), ("", false)] {
+        let mut view = deploy_server(3);
+        let conditions = json!([
+            {"type": "Ready", "status": "False", "reason": reason},
+            {"type": "ContainersReady", "status": "True"},
+        ]);
+        pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
+        let runs = view.servers[1].state == PodState::Running;
+        assert_eq!(runs, is_within_reach);
+    }
+}
+
+#[test]
+fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
+    for (number, reduces) in [(2, true), (1, false)] {
+        let mut view = deploy_server(3);
+        earlier_one_node(&mut view);
+        let said = "3 node(s) didn't match pod anti-affinity rules";
+        let condition = json!({"type": "PodScheduled", "status": "False", "message": said});
+        pod(
+            &mut view,
+            number,
+            json!({"spec": {"nodeName": null}, "status": {"conditions": [condition]}}),
+        );
+        let fix = findings(&view).remove(0).1.fix;
+        assert_eq!(fix.contains("--replicas=2"), reduces, "{fix}");
+    }
+}
+
+#[test]
+fn an_init_container_that_waits_is_told_by_its_last_line() {
+    let mut view = deploy_server(3);
+    waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
+    let init = |name, id| json!({"name": name, "containerID": id, "state": {"running": {}}});
+    let conditions = json!([
+        {"type": "Initialized", "status": "False"},
+        {"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO},
+    ]);
+    let inits = [
+        init("proxy", json!("a")),
+        init("convene", json!("b")),
+        init("later", Value::Null),
+    ];
+    pod(
+        &mut view,
+        1,
+        json!({"status": {"conditions": conditions, "initContainerStatuses": inits}}),
+    );
+    log(&mut view, "earlier\nCAUSE");
+    let server = &mut view.servers[1];
+    let (name, log) = (
+        collect::pod::unfinished_init(server).unwrap(),
+        server.log.seen().to_vec(),
+    );
+    assert_eq!(name, "convene");
+    (server.init, server.probe) = (
+        Some(InitContainer {
+            name,
+            log,
+            runs_convene: true,
+        }),
+        None,
+    );
+    assert_eq!(reasons(&view), ["PodNotReady"]);
+    assert!(findings(&view)[0].1.message.ends_with("CAUSE"));
+}
+
+#[test]
+fn a_low_port_is_not_taken_for_a_file() {
+    let mut view = deploy_server(3);
+    crash(&mut view, "listen udp 0.0.0.0:53: bind: permission denied");
+    assert_eq!(reasons(&view), ["PodNotRunning"]);
+    assert!(findings(&view)[0].1.fix.contains("ip_unprivileged_port"));
+}
+
+#[test]
+fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
+    let own = "failed for volume \"a\" : secret \"own\" not found";
+    let of_secure = "failed for volume \"a\" : secret \"consul-gossip\" not found";
+    for (created, reason, said, is_slow) in [
+        (JUST_NOW, "ContainerCreating", ATTACHES, true),
+        (TWO_MINUTES_AGO, "ContainerCreating", ATTACHES, true),
+        (TWO_MINUTES_AGO, "PodInitializing", of_secure, true),
+        (LONG_AGO, "ContainerCreating", ATTACHES, false),
+        (TWO_MINUTES_AGO, "ContainerCreating", own, false),
+        (JUST_NOW, "ImagePullBackOff", "", false),
+        (JUST_NOW, "CreateContainerConfigError", "", false),
+    ] {
+        let mut view = deploy_server(3);
+        secure(&mut view);
+        replace(&mut view, 1, created, reason, said);
+        let found = view.is_slow(&view.servers[1]);
+        assert_eq!(found, is_slow, "{created} {reason} {said}");
+    }
+}
+
+#[test]
+fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
+    for (restarts, runs_convene, is_slow) in [(0, false, true), (1, false, false), (0, true, false)]
+    {
+        let mut view = deploy_server(3);
+        replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", "");
+        let init = json!({"name": "a", "restartCount": restarts, "state": {"running": {}}});
+        let change = json!({"status": {"initContainerStatuses": [init]}});
+        pod(&mut view, 1, change);
+        view.servers[1].init = Some(InitContainer {
+            runs_convene,
+            ..Default::default()
+        });
+        assert_eq!(view.is_slow(&view.servers[1]), is_slow);
+    }
+}
+
+#[test]
+fn a_volume_is_given_up_only_after_ten_minutes_without_a_node() {
+    for (created, is_advised) in [(TWO_MINUTES_AGO, false), (LONG_AGO, true)] {
+        let mut view = deploy_server(3);
+        replace(&mut view, 1, created, "ContainerCreating", "");
+        unscheduled(&mut view, "1 node(s) had volume node affinity conflict");
+        assert_eq!(reasons(&view), ["PodNotRunning"]);
+        assert_eq!(advises(&view, "pvc/"), is_advised);
+    }
+}
+
+#[test]
+fn nobody_is_told_to_create_what_consul_secure_creates() {
+    let mut view = deploy_server(3);
+    let said = "failed for volume \"config\" : configmap \"consul-ca\" not found";
+    replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", said);
+    assert!(!advises(&view, "component=secure"));
+    secure(&mut view);
+    assert!(advises(&view, "component=secure"));
+}

@@ -1,0 +1,461 @@
+//! Clusters and mishaps for the tests beside each rule. A rule is tried on a cluster that needs it,
+//! and often on a similar one that forbids it. `tests/votes` searches for what these cases miss.
+
+pub use super::commands::{Command, Commands};
+pub use super::*;
+pub use crate::cluster::{
+    Agent, Claim, ClusterView, Disk, Known, PodState, RaftServer, Server, Storage, Stored,
+};
+use crate::collect::view_of;
+pub use crate::fixtures::*;
+use convene_kubernetes::LogLine;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+pub use serde_json::{Value, json};
+use std::net::{IpAddr, SocketAddr};
+
+pub const DAY: i64 = 86_400;
+pub const MB: u64 = 1_000_000;
+
+/// Returns the time so many seconds before the view.
+pub fn ago(seconds: i64) -> Timestamp {
+    "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap() - SignedDuration::from_secs(seconds)
+}
+
+pub fn ip(number: usize) -> IpAddr {
+    format!("10.0.0.{number}").parse().unwrap()
+}
+
+pub fn socket(number: usize) -> SocketAddr {
+    SocketAddr::new(ip(number), 8300)
+}
+
+pub fn id(number: usize) -> String {
+    format!("00000000-0000-0000-0000-{number:012}")
+}
+
+pub fn name(number: usize) -> String {
+    format!("consul-{number}")
+}
+
+pub fn names(numbers: &[usize]) -> Vec<String> {
+    numbers.iter().map(|number| name(*number)).collect()
+}
+
+/// Healthy servers with claims. The first one leads.
+pub fn healthy(size: usize) -> ClusterView {
+    let container = json!({
+        "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
+        "readinessProbe": {}, "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}],
+    });
+    let stateful_set = json!({
+        "metadata": {"name": "consul", "uid": "u"},
+        "spec": {
+            "replicas": size, "serviceName": "consul", "selector": {},
+            "template": {"metadata": {"labels": {"app": "consul"}}, "spec": {"containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        },
+        "status": {"replicas": size, "currentRevision": "new", "updateRevision": "new"},
+    });
+    let mut view = view_of(typed(stateful_set));
+    (view.kubectl.context, view.kubectl.namespace) = (Some("prod".into()), "consul".into());
+    view.now = ago(0);
+    view.rollout.numbers = [("old".into(), 1), ("new".into(), 2)].into();
+    view.servers = (0..size).map(|number| server(&view, number)).collect();
+    view
+}
+
+pub fn server(view: &ClusterView, number: usize) -> Server {
+    let all = 0..view.servers.len();
+    let members: Vec<Value> = all.clone()
+        .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
+        .collect();
+    let mut agent = Agent {
+        leader: Some(socket(0)),
+        commits: Some(true),
+        keys: Some(50),
+        members: typed(json!(members)),
+        log_end: Some((2, 100)),
+        cluster_id: Some("c1".into()),
+        ..Agent::default()
+    };
+    lists(&mut agent, &all.clone().collect::<Vec<_>>());
+    let pod = json!({"metadata": {"uid": "p"}, "spec": view.objects.pod_spec_of(&name(number))});
+    Server {
+        name: name(number),
+        ordinal: number as u32,
+        node_name: name(number),
+        node_id: Some(id(number)),
+        addresses: vec![ip(number)],
+        state: PodState::Running,
+        is_ready: true,
+        node: Some(format!("node-{number}")),
+        revision: Some("new".into()),
+        created: Some(ago(DAY)),
+        started: Some(ago(DAY)),
+        starts: 1,
+        storage: Storage::Claim(Claim {
+            name: format!("data-{}", name(number)),
+            created: ago(100 * DAY + 5),
+            has_source: false,
+            volume: Some(format!("pv-{number}")),
+            nodes: Known::Is(None),
+            is_replaceable: false,
+        }),
+        disk: Known::Is(Disk {
+            has_raft: true,
+            first_start: Some(ago(100 * DAY)),
+            members: all.map(|number| (name(number), vec![ip(number)])).collect(),
+            ..Disk::default()
+        }),
+        agent: Known::Is(agent),
+        pod: typed(pod),
+        ..Server::default()
+    }
+}
+
+pub fn lists(agent: &mut Agent, voters: &[usize]) {
+    agent.peers = voters.iter().map(|voter| socket(*voter)).collect();
+    agent.raft = Some(
+        voters
+            .iter()
+            .map(|&voter| RaftServer {
+                id: id(voter),
+                node: name(voter),
+                address: socket(voter).to_string(),
+                leader: false,
+                voter: true,
+            })
+            .collect::<Vec<_>>(),
+    );
+}
+
+pub fn claim(server: &mut Server) -> &mut Claim {
+    let Storage::Claim(claim) = &mut server.storage else {
+        panic!("no claim")
+    };
+    claim
+}
+
+pub fn leaderless(size: usize) -> ClusterView {
+    let mut view = healthy(size);
+    for number in 0..size {
+        let agent = agent(&mut view, number);
+        (agent.leader, agent.commits) = (None, Some(false));
+    }
+    view
+}
+
+/// A server starts in a new Pod, and finds an empty directory on its old claim.
+pub fn empty(view: &mut ClusterView, number: usize) {
+    let server = &mut view.servers[number];
+    server.agent = Known::Is(Agent {
+        commits: Some(false),
+        ..Agent::default()
+    });
+    server.disk = Known::Is(Disk {
+        has_raft: true,
+        first_start: Some(ago(90)),
+        ..Disk::default()
+    });
+    (server.node_id, server.addresses) = (Some(id(number + 10)), vec![ip(number + 10)]);
+    (server.created, server.started) = (Some(ago(100)), Some(ago(90)));
+}
+
+/// A server's claim was deleted with its Pod.
+pub fn lose(view: &mut ClusterView, number: usize) {
+    empty(view, number);
+    claim(&mut view.servers[number]).created = ago(100);
+}
+
+pub fn stop(view: &mut ClusterView, number: usize, state: PodState) {
+    let server = &mut view.servers[number];
+    (server.agent, server.disk, server.node_id) = (Known::default(), Known::default(), None);
+    (server.started, server.is_ready) = (None, false);
+    server.starts = match state {
+        PodState::Down(_) => 5,
+        PodState::OutOfReach => 1,
+        _ => 0,
+    };
+    server.state = state;
+}
+
+pub fn crash(view: &mut ClusterView, number: usize, said: &str) {
+    let state = PodState::Down("is in CrashLoopBackOff".into());
+    stop(view, number, state);
+    logs(view, number, &[(5, said)]);
+}
+
+pub fn silence(view: &mut ClusterView, number: usize) {
+    view.servers[number].agent = Known::Unknown("no answer".into());
+}
+
+/// The StatefulSet asks only for so many servers. The claims of the others stay.
+pub fn scale(view: &mut ClusterView, replicas: usize) {
+    (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
+    view.extra = view.servers.split_off(replicas);
+    view.extra
+        .iter_mut()
+        .for_each(|number| number.created = None);
+}
+
+/// These servers see only themselves in gossip.
+pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
+    for &number in numbers {
+        let own =
+            json!([{"Name": name(number), "Addr": view.servers[number].addresses[0], "Status": 1}]);
+        agent(view, number).members = typed(own);
+    }
+}
+
+pub fn two_disks() -> ClusterView {
+    let mut view = leaderless(3);
+    lose(&mut view, 1);
+    lose(&mut view, 2);
+    view
+}
+
+/// The first server leads an empty cluster of its own.
+pub fn two_clusters() -> ClusterView {
+    let mut view = healthy(3);
+    (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
+    let first = agent(&mut view, 0);
+    (first.keys, first.cluster_id) = (Some(0), Some("c2".into()));
+    lists(first, &[0]);
+    view.servers[0].stored = Some(Stored::default());
+    view.servers[1].stored = stored(50, 0);
+    view
+}
+
+pub fn stored(keys: usize, services: usize) -> Option<Stored> {
+    Some(Stored {
+        keys,
+        services,
+        ..Stored::default()
+    })
+}
+
+pub fn lost(numbers: &[usize]) -> Request {
+    Request {
+        lost: names(numbers).into_iter().collect(),
+        ..Request::default()
+    }
+}
+
+pub type Outcome = Result<Vec<Action>, Needs>;
+
+pub fn save(numbers: &[usize]) -> Action {
+    Action::Save(names(numbers))
+}
+
+pub fn stopped(number: usize) -> Action {
+    Action::SaveStopped(name(number))
+}
+
+pub fn join(servers: &[usize], to: usize) -> Action {
+    Action::Join {
+        servers: names(servers),
+        to: ip(to),
+    }
+}
+
+pub fn lead(server: usize, lost: &[usize]) -> Action {
+    Action::Lead {
+        server: name(server),
+        lost: names(lost),
+        uses_snapshot: false,
+    }
+}
+
+pub fn commands(view: &ClusterView, action: &Action) -> Vec<Command> {
+    let (request, history) = (&Request::default(), &History::default());
+    let directory = "saved".as_ref();
+    Commands {
+        view,
+        request,
+        history,
+        directory,
+    }
+    .of(action)
+    .unwrap()
+}
+
+/// The words of each `kubectl` of an action, after the flags for the cluster.
+pub fn kubectls(view: &ClusterView, action: &Action) -> Vec<String> {
+    (commands(view, action).into_iter())
+        .filter_map(|command| match command {
+            Command::Kubectl { arguments, .. } | Command::Pause(arguments) => {
+                Some(arguments[2..].join(" "))
+            }
+            _ => None,
+        })
+        .collect()
+}
+
+/// Lets all agents that answer tell gossip that they are Consul 1.22.6.
+pub fn with_1_22(mut view: ClusterView) -> ClusterView {
+    for server in &mut view.servers {
+        if let Known::Is(agent) = &mut server.agent {
+            for member in agent.members.iter_mut().flatten() {
+                member.tags.insert("build".into(), "1.22.6:a".into());
+            }
+        }
+    }
+    view
+}
+
+pub fn snapshot() -> Action {
+    Action::SnapshotLog(name(0))
+}
+
+pub fn lead_with_snapshot() -> Action {
+    Action::Lead {
+        server: name(0),
+        lost: names(&[1, 2]),
+        uses_snapshot: true,
+    }
+}
+
+/// Each way in which a Pod can be slow.
+pub fn waits() -> [PodState; 3] {
+    [
+        PodState::Unscheduled("Insufficient cpu".into()),
+        PodState::Changing("starts".into()),
+        PodState::Down("is in ContainerCreating".into()),
+    ]
+}
+
+/// Replaces a server's Pod by one that has been in this state for so many seconds.
+pub fn replace(view: &mut ClusterView, number: usize, state: &PodState, seconds: i64) {
+    stop(view, number, state.clone());
+    let server = &mut view.servers[number];
+    (server.starts, server.created) = (0, Some(ago(seconds)));
+}
+
+pub fn without_two(state: &PodState, seconds: i64) -> ClusterView {
+    changed(leaderless(3), |view| {
+        (1..3).for_each(|number| replace(view, number, state, seconds));
+    })
+}
+
+/// A rescue that has begun. Its cluster changes only if a test changes the view.
+pub struct Rescue {
+    pub view: ClusterView,
+    pub request: Request,
+    pub history: History,
+}
+
+impl Rescue {
+    pub fn of(view: &ClusterView) -> Self {
+        Self::with(view, &Request::default())
+    }
+
+    pub fn with(view: &ClusterView, request: &Request) -> Self {
+        Self {
+            view: view.clone(),
+            request: request.clone(),
+            history: begin(view, request),
+        }
+    }
+
+    pub fn did(&mut self, action: Action) -> &mut Self {
+        self.history.note_action(action, None, ago(0));
+        self
+    }
+
+    pub fn failed(&mut self, action: Action, kind: FailureKind) -> &mut Self {
+        let message = String::new();
+        self.history
+            .note_action(action, Some(Failed { message, kind }), ago(0));
+        self
+    }
+
+    pub fn plan(&self) -> Result<Vec<Step>, Obstacle> {
+        plan(&self.view, &self.request, &self.history)
+    }
+
+    pub fn outcome(&self) -> Outcome {
+        self.plan().map(actions).map_err(|obstacle| obstacle.needs)
+    }
+
+    /// Lets time pass until the rescue does not wait any more. Returns how long that took, and the
+    /// step or the obstacle that follows.
+    pub fn wait(&mut self) -> (i64, Result<Step, Obstacle>) {
+        let end = loop {
+            match next(&self.view, &self.request, &self.history) {
+                Next::Do(step) => break Ok(step),
+                Next::Stop(obstacle) => break Err(obstacle),
+                Next::Wait(obstacle) => self.history.note_wait(&obstacle, self.view.now),
+                Next::Healthy => panic!("the cluster is healthy"),
+            }
+            self.view.now += SignedDuration::from_secs(1);
+        };
+        (self.view.now.duration_since(ago(0)).as_secs(), end)
+    }
+
+    /// Returns the action that follows without a wait, and what it can lose.
+    pub fn next_step(&mut self) -> Result<(Action, Loss), Needs> {
+        let (seconds, end) = self.wait();
+        let step = end.map_err(|obstacle| obstacle.needs)?;
+        assert_eq!(seconds, 0, "{step:?}");
+        Ok((step.action, step.loss))
+    }
+}
+
+pub fn actions(steps: Vec<Step>) -> Vec<Action> {
+    steps.into_iter().map(|step| step.action).collect()
+}
+
+/// The actions of the plan, after a minute in which nothing has changed.
+pub fn outcome_of(view: &ClusterView, request: &Request) -> Outcome {
+    let mut rescue = Rescue::with(view, request);
+    (rescue.history.led_at, rescue.history.acted_at) = (ago(60), ago(60));
+    rescue.outcome()
+}
+
+pub fn outcome(view: &ClusterView) -> Outcome {
+    outcome_of(view, &Request::default())
+}
+
+/// Returns after how many seconds a rescue stops without a step, and what it needs.
+pub fn stops(view: ClusterView) -> (i64, Needs) {
+    let (seconds, end) = Rescue::of(&view).wait();
+    (seconds, end.unwrap_err().needs)
+}
+
+/// What the person reads if there is no step.
+pub fn advice(view: &ClusterView) -> String {
+    Rescue::of(view).wait().1.unwrap_err().advice
+}
+
+pub fn allowing(consent: Option<Consent>) -> Request {
+    Request {
+        allowed: consent.into_iter().collect(),
+        ..Request::default()
+    }
+}
+
+/// Takes the last change of the StatefulSet back.
+pub fn undo(servers: &[usize]) -> Action {
+    Action::Undo {
+        from: 2,
+        revision: 1,
+        servers: names(servers),
+    }
+}
+
+/// Returns the Pod that an action creates.
+pub fn created_pod(view: &ClusterView, action: &Action) -> Value {
+    match commands(view, action).remove(0) {
+        Command::Write { content, .. } => content,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Gives a server these lines of its log, each with its age in seconds.
+pub fn logs(view: &mut ClusterView, number: usize, lines: &[(i64, &str)]) {
+    let lines = lines.iter().map(|(age, text)| LogLine {
+        time: ago(*age),
+        text: (*text).to_owned(),
+    });
+    view.servers[number].log = Known::Is(lines.collect());
+}

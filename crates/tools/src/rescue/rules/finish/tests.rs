@@ -1,0 +1,138 @@
+//! Tests the rules for a cluster that accepts writes again.
+
+use crate::cluster::CatalogNode;
+use crate::rescue::fixtures::*;
+
+#[test]
+fn a_cluster_is_not_healthy_while_most_disks_are_without_a_node() {
+    let mut view = two_clusters();
+    (1..3).for_each(|number| stop(&mut view, number, PodState::Unscheduled(String::new())));
+    assert_eq!(missing(&view, &History::default()).len(), 2);
+    // New claims have no data.
+    for server in &mut view.servers[1..] {
+        claim(server).created = ago(DAY);
+    }
+    assert_eq!(missing(&view, &History::default()).len(), 0);
+}
+
+#[test]
+fn a_lost_voter_stays_while_the_leader_needs_the_answers_of_its_successor() {
+    let mut view = changed(healthy(3), |view| empty(view, 1));
+    view.servers[2].node_id = Some(id(7));
+    agent(&mut view, 0).members = None;
+    assert_eq!(outcome(&view), Ok(vec![]));
+}
+
+#[test]
+fn nothing_is_written_onto_a_full_disk() {
+    let view = changed(two_disks(), |view| disk(view, 0).used = Some(100));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0])]));
+    let after_save = Rescue::of(&view).did(save(&[0])).outcome();
+    assert_eq!(after_save, Err(Needs::Person));
+}
+
+#[test]
+fn what_lost_servers_left_behind_is_removed() {
+    let view = changed(healthy(3), |view| disk(view, 1).has_peers_json = true);
+    assert_eq!(outcome(&view), Ok(vec![Action::RemovePeersJson(name(1))]));
+    let node = CatalogNode {
+        id: id(7),
+        node: name(2),
+        address: "10.0.0.7".into(),
+    };
+    let view = changed(healthy(3), |view| agent(view, 0).catalog = Some(vec![node]));
+    assert_eq!(outcome(&view), Ok(vec![Action::Register(name(2))]));
+    let view = changed(healthy(3), |view| view.servers[2].node_id = Some(id(7)));
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0, 1, 2]), Action::RemovePeer(id(2))])
+    );
+}
+
+#[test]
+fn a_snapshot_is_restored_last_and_only_once() {
+    let request = Request {
+        restore: Some("backup.snap".into()),
+        ..Request::default()
+    };
+    assert_eq!(outcome_of(&two_disks(), &request), outcome(&two_disks()));
+    let (view, mut history) = (healthy(3), History::default());
+    assert_eq!(
+        outcome_of(&view, &request),
+        Ok(vec![save(&[0, 1, 2]), Action::Restore])
+    );
+    history.note_action(save(&[0, 1, 2]), None, ago(90));
+    history.note_action(lead(0, &[1, 2]), None, ago(80));
+    // Applications have written since.
+    let steps = plan(&view, &request, &history);
+    assert_eq!(steps.map(actions), Ok(vec![Action::Restore]));
+    let snapshot = |history: &History| {
+        let (view, request, directory) = (&view, &request, "saved".as_ref());
+        let commands = Commands {
+            view,
+            request,
+            history,
+            directory,
+        };
+        match commands.of(&Action::Restore).unwrap().as_slice() {
+            [Command::Snapshot { server, file }, Command::Restore { .. }] if *server == name(0) => {
+                file.clone()
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    let first = snapshot(&history);
+    let timeout = std::io::Error::other("no answer").into();
+    history.note_action(Action::Restore, Some(timeout), ago(9));
+    assert_ne!(snapshot(&history), first);
+    history.note_action(Action::Restore, None, ago(0));
+    assert_eq!(next(&view, &request, &history), Next::Healthy);
+}
+
+#[test]
+fn a_cluster_works_only_if_applications_see_that() {
+    let count = |change: fn(&mut ClusterView)| {
+        missing(&changed(healthy(3), change), &History::default()).len()
+    };
+    assert_eq!(count(|view| view.servers[1].is_ready = false), 1);
+    assert_eq!(count(|view| agent(view, 1).log_end = Some((2, 145))), 1);
+    assert_eq!(count(|view| agent(view, 1).log_end = Some((2, 55))), 0);
+    assert_eq!(count(|view| disk(view, 1).used = Some(100)), 1);
+    assert_eq!(
+        count(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
+        0
+    );
+}
+
+/// The annotation as the first release wrote it. That release must also read what this one writes.
+#[test]
+fn a_rescue_that_an_earlier_version_began_is_finished() {
+    let note = include_str!("../../../../../../tests/it/rescue/annotation.json");
+    let mut view = healthy(3);
+    (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(note).unwrap()), true);
+    assert_eq!(
+        json!(view.rescue),
+        serde_json::from_str::<Value>(note).unwrap()
+    );
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), Action::Resume]));
+    let resume = kubectls(&view, &Action::Resume).remove(0);
+    assert!(resume.contains(r#""type":"RollingUpdate""#) && resume.contains(r#""partition":0"#));
+    // It had forced a leader, and stopped at the ACLs.
+    agent(&mut view, 0).is_denied = true;
+    assert_eq!(outcome(&view), Ok(vec![Action::NewToken]));
+    assert_eq!(stops(view), (2, Needs::Person));
+}
+
+#[test]
+fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
+    let mut view = healthy(3);
+    for number in [1, 2] {
+        let agent = agent(&mut view, number);
+        (agent.is_leader_untracked, agent.commits) = (true, None);
+    }
+    let restarted = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
+    assert_eq!(outcome(&view), Ok(restarted));
+    // The quorum needs the second one until the first one is back.
+    silence(&mut view, 1);
+    assert_eq!(outcome(&view), Ok(vec![]));
+}

@@ -1,0 +1,289 @@
+//! Tests when a leader is forced, and which data is fenced first.
+
+use crate::rescue::fixtures::*;
+
+#[test]
+fn a_certain_loss_of_the_majority_waits_for_nothing() {
+    let view = two_disks();
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
+    let forced = (lead(0, &[1, 2]), Loss::Writes(names(&[1, 2])));
+    assert_eq!(Rescue::of(&view).did(save(&[0])).next_step(), Ok(forced));
+}
+
+#[test]
+fn no_leader_is_forced_beside_a_majority() {
+    assert_eq!(stops(leaderless(3)), (60, Needs::Person));
+    assert_eq!(
+        outcome(&changed(leaderless(3), |view| lose(view, 2))),
+        Ok(vec![save(&[0, 1]), join(&[2], 1)])
+    );
+    let may_have_one = changed(leaderless(3), |view| {
+        crash(view, 1, "");
+        lose(view, 2);
+    });
+    assert_eq!(stops(may_have_one), (2, Needs::Person));
+}
+
+#[test]
+fn the_newest_log_leads_after_the_older_ones_are_fenced() {
+    let mut view = leaderless(5);
+    (2..5).for_each(|number| lose(&mut view, number));
+    agent(&mut view, 1).log_end = Some((2, 101));
+    let expected = vec![
+        save(&[0, 1]),
+        Action::SetAside(name(0)),
+        lead(1, &[2, 3, 4]),
+    ];
+    assert_eq!(outcome(&view), Ok(expected));
+    let peers = kubectls(&view, &lead(1, &[])).remove(0);
+    assert!(
+        peers.starts_with("exec consul-1 ") && peers.contains(&id(1)) && !peers.contains(&id(0))
+    );
+    // An unknown log is not an old one.
+    agent(&mut view, 1).log_end = None;
+    assert_eq!(outcome(&view), Err(Needs::Person));
+    // With convene, the marker is the fence.
+    agent(&mut view, 1).log_end = Some((2, 100));
+    (disk(&mut view, 0).has_convene, view.has_marker) = (true, Some(true));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), lead(0, &[2, 3, 4])]));
+    let recover = kubectls(&view, &lead(0, &[2, 3, 4])).remove(0);
+    assert!(recover.ends_with(
+        "convene recover --yes --stopped=consul-2,consul-3,consul-4,10.0.0.2,10.0.0.3,10.0.0.4"
+    ));
+}
+
+#[test]
+fn data_that_the_person_gives_up_is_fenced_first() {
+    let fenced = |state: PodState| {
+        let mut view = changed(leaderless(3), |view| lose(view, 2));
+        stop(&mut view, 1, state);
+        assert_eq!(outcome(&view), Err(Needs::Person));
+        let actions = outcome_of(&view, &lost(&[1])).unwrap();
+        assert_eq!((&actions[0], &actions[2]), (&save(&[0]), &lead(0, &[1, 2])));
+        kubectls(&view, &actions[1])
+    };
+    let beside = fenced(PodState::Down("crashes".into()));
+    assert!(beside[0].starts_with("create ") && beside[2].starts_with("delete pod consul-1 "));
+    let replaced = fenced(PodState::OutOfReach);
+    assert!(replaced[0].starts_with("patch pv pv-1 ") && replaced[0].contains("Retain"));
+    assert!(replaced[1].starts_with("delete pvc data-consul-1 "));
+}
+
+#[test]
+fn no_leader_is_forced_beside_data_that_cannot_be_fenced() {
+    let mut view = changed(leaderless(3), |view| lose(view, 2));
+    stop(&mut view, 1, PodState::OutOfReach);
+    view.servers[1].storage = Storage::Volume;
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+    // Its Pod has started on another node.
+    empty(&mut view, 1);
+    view.servers[1].state = PodState::Running;
+    let forced = vec![save(&[0]), lead(0, &[1, 2])];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(forced));
+}
+
+#[test]
+fn beside_a_leader_no_server_is_emptied_while_other_data_is_unknown() {
+    let mut view = changed(healthy(5), |view| crash(view, 1, ""));
+    let emptied = vec![save(&[0, 2, 3, 4]), Action::SetAside(name(1))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
+    crash(&mut view, 2, "");
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+    // With OrderedReady, Kubernetes would wait for the damaged server.
+    stop(&mut view, 2, PodState::Missing);
+    let created = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(created));
+}
+
+#[test]
+fn servers_that_answer_get_time_to_elect_before_they_are_given_up() {
+    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
+    agent(&mut view, 2).log_end = Some((2, 99));
+    assert_eq!(Rescue::with(&view, &request).wait().0, 30);
+    let oldest_first = [2, 1].map(|number| Action::SetAside(name(number)));
+    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], oldest_first);
+}
+
+#[test]
+fn a_voter_outside_of_the_stateful_set_is_alive_until_the_person_names_it() {
+    let view = changed(two_disks(), |view| lists(agent(view, 0), &[0, 1, 2, 9]));
+    assert_eq!(outcome(&view), Err(Needs::Person));
+    let request = Request {
+        lost: ["10.0.0.9".to_owned()].into(),
+        ..Request::default()
+    };
+    assert_eq!(
+        outcome_of(&view, &request),
+        Ok(vec![save(&[0]), lead(0, &[1, 2, 9])])
+    );
+}
+
+#[test]
+fn no_server_is_emptied_that_would_form_a_cluster_of_its_own() {
+    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
+    let emptied = vec![save(&[0, 2]), Action::SetAside(name(1))];
+    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
+    view.servers[0].settings.bootstraps_alone = true;
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+}
+
+#[test]
+fn a_disk_that_may_only_not_be_mounted_cannot_return() {
+    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
+    (1..3).for_each(|number| empty(&mut view, number));
+    let reason = |view: &ClusterView| {
+        let steps = plan(view, &request, &History::default());
+        steps.unwrap().pop().unwrap().reason
+    };
+    let (unfenced, warned) = (vec![save(&[0]), lead(0, &[1, 2])], reason(&view));
+    assert_eq!(outcome_of(&view, &request), Ok(unfenced));
+    for server in &mut view.servers[1..] {
+        claim(server).is_replaceable = true;
+    }
+    let replaced = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
+    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replaced);
+    assert!(warned.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
+    // So do claims beyond the replicas.
+    let scaled = changed(leaderless(3), |view| scale(view, 1));
+    assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replaced);
+}
+
+#[test]
+fn the_marker_goes_only_if_the_person_gives_up_all_volumes() {
+    let mut view = leaderless(3);
+    view.has_marker = Some(true);
+    for number in 0..3 {
+        empty(&mut view, number);
+        silence(&mut view, number);
+        view.servers[number].lacks_agent = true;
+        (
+            disk(&mut view, number).has_raft,
+            disk(&mut view, number).has_convene,
+        ) = (false, true);
+    }
+    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome_of(&view, &lost(&[0, 1])), Err(Needs::Person));
+    assert_eq!(
+        outcome_of(&view, &lost(&[0, 1, 2])),
+        Ok(vec![Action::RemoveMarker])
+    );
+}
+
+#[test]
+fn claims_of_an_earlier_cluster_stay_off() {
+    let mut view = leaderless(5);
+    scale(&mut view, 3);
+    (1..3).for_each(|number| lose(&mut view, number));
+    lists(agent(&mut view, 0), &[0, 1, 2]);
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2, 3, 4])]));
+    // This one may have joined while the first server had only gossip, and got no entries.
+    claim(&mut view.extra[0]).created = ago(DAY);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn data_in_the_container_itself_is_not_restarted() {
+    let view = changed(two_disks(), |view| {
+        view.servers[0].storage = Storage::Container
+    });
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn no_step_begins_whose_data_may_not_fit() {
+    let mut view = two_disks();
+    let first = disk(&mut view, 0);
+    (first.raft_size, first.snapshot_sizes) = (Some(300 * MB), vec![90 * MB, 100 * MB]);
+    first.free = Some(270 * MB);
+    let forced = vec![save(&[0]), lead(0, &[1, 2])];
+    let obstacle = plan(&view, &Request::default(), &History::default()).unwrap_err();
+    let by_hand = actions(obstacle.by_hand);
+    assert_eq!((obstacle.needs, &by_hand), (Needs::Person, &forced));
+    disk(&mut view, 0).free = Some(280 * MB);
+    assert_eq!(outcome(&view), Ok(forced));
+
+    let mut view = two_clusters();
+    disk(&mut view, 1).raft_size = Some(100 * MB);
+    disk(&mut view, 0).free = Some(99 * MB);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn convene_agrees_to_a_recovery_before_good_data_moves_aside() {
+    // Two servers have left, and the disk of the only voter is lost.
+    let mut view = changed(leaderless(3), |view| lose(view, 0));
+    for number in 1..3 {
+        lists(agent(&mut view, number), &[0]);
+        disk(&mut view, number).has_convene = true;
+    }
+    agent(&mut view, 1).log_end = Some((2, 101));
+    let check = Action::CheckLead {
+        server: name(1),
+        lost: names(&[0]),
+    };
+    let aside = Action::SetAside(name(2));
+    let expected = vec![save(&[1, 2]), check.clone(), aside.clone(), lead(1, &[0])];
+    assert_eq!(outcome(&view), Ok(expected));
+    assert!(kubectls(&view, &check)[0].ends_with("recover --stopped=consul-0,10.0.0.0"));
+    let mut rescue = Rescue::of(&view);
+    rescue.did(save(&[1, 2]));
+    for _ in 0..2 {
+        rescue.failed(check.clone(), FailureKind::Other);
+    }
+    assert_eq!(rescue.outcome(), Err(Needs::Person));
+    assert_eq!(rescue.did(check).outcome(), Ok(vec![aside, lead(1, &[0])]));
+}
+
+#[test]
+fn a_server_without_convene_gets_a_snapshot_unless_its_version_is_known_to_need_none() {
+    let with_snapshot = Ok(vec![save(&[0]), snapshot(), lead_with_snapshot()]);
+    let without = Ok(vec![save(&[0]), lead(0, &[1, 2])]);
+    assert_eq!(outcome(&with_1_22(two_disks())), with_snapshot);
+    assert_eq!(outcome(&two_disks()), without);
+    let unknown = changed(two_disks(), |view| agent(view, 0).members = None);
+    assert_eq!(outcome(&unknown), with_snapshot);
+    let with_convene = changed(with_1_22(two_disks()), |view| {
+        disk(view, 0).has_convene = true;
+    });
+    assert_eq!(outcome(&with_convene), without);
+}
+
+#[test]
+fn a_snapshot_from_before_the_last_leader_is_made_again() {
+    let mut rescue = Rescue::of(&with_1_22(two_disks()));
+    rescue.did(save(&[0])).did(snapshot());
+    let forced = (lead_with_snapshot(), Loss::Writes(names(&[1, 2])));
+    assert_eq!(rescue.next_step(), Ok(forced));
+    let led = changed(healthy(3), |view| view.now = ago(-1));
+    rescue.history.see(&led);
+    assert_eq!(rescue.next_step(), Ok((snapshot(), Loss::Nothing)));
+}
+
+#[test]
+fn after_a_snapshot_has_failed_twice_the_loss_of_entries_needs_consent() {
+    let view = with_1_22(two_disks());
+    let forced = (lead(0, &[1, 2]), Loss::WritesAndIntentions(names(&[1, 2])));
+    for (allowed, expected) in [
+        (None, Err(Needs::Person)),
+        (Some(Consent::LoseWrites), Ok(forced)),
+    ] {
+        let mut rescue = Rescue::with(&view, &allowing(allowed));
+        rescue.did(save(&[0]));
+        for _ in 0..2 {
+            rescue.failed(snapshot(), FailureKind::Other);
+        }
+        assert_eq!(rescue.next_step(), expected);
+    }
+}
+
+#[test]
+fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
+    let mut view = with_1_22(two_disks());
+    disk(&mut view, 0).raft_size = Some(100 << 20);
+    disk(&mut view, 0).free = Some((264 << 20) - 1);
+    let forced = (lead(0, &[1, 2]), Loss::WritesAndIntentions(names(&[1, 2])));
+    let mut rescue = Rescue::of(&view);
+    assert_eq!(rescue.did(save(&[0])).next_step(), Ok(forced));
+    disk(&mut rescue.view, 0).free = Some(264 << 20);
+    assert_eq!(rescue.next_step(), Ok((snapshot(), Loss::Nothing)));
+}

@@ -1,0 +1,129 @@
+//! Tests the rules that join servers.
+
+use crate::cluster::KeyId;
+use crate::rescue::fixtures::*;
+use crate::show;
+
+/// What the last step of the plan can lose.
+fn loss(view: &ClusterView) -> Loss {
+    let steps = plan(view, &Request::default(), &History::default());
+    steps.unwrap().pop().unwrap().loss
+}
+
+#[test]
+fn the_newest_log_joins_just_enough_others_for_a_majority() {
+    for (ends, joined) in [
+        (vec![73, 73, 105], vec![0]),
+        (vec![73, 104, 105], vec![1]),
+        (vec![73, 105, 105], vec![0, 1]),
+        (vec![73, 73, 73, 73, 105], vec![0, 1]),
+    ] {
+        let all = Vec::from_iter(0..ends.len());
+        let mut view = changed(leaderless(ends.len()), |view| isolate(view, &all));
+        for (number, end) in ends.iter().enumerate() {
+            agent(&mut view, number).log_end = Some((2, *end));
+        }
+        let expected = vec![save(&all), join(&joined, ends.len() - 1)];
+        assert_eq!((outcome(&view), loss(&view)), (Ok(expected), Loss::Nothing));
+        assert!(show::picture(&view).contains("105"));
+    }
+}
+
+#[test]
+fn older_logs_join_an_election_only_after_the_plan_has_named_the_loss() {
+    let mut view = changed(leaderless(3), |view| isolate(view, &[1]));
+    for number in [0, 2] {
+        agent(&mut view, number).members.as_mut().unwrap().remove(1);
+    }
+    agent(&mut view, 2).log_end = Some((2, 105));
+    assert_eq!(stops(view.clone()), (32, Needs::Person));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
+    assert!(matches!(loss(&view), Loss::Entries(_)));
+}
+
+#[test]
+fn only_a_log_that_is_part_of_the_leaders_loses_nothing() {
+    let loss_of = |end| {
+        let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+        let last = agent(&mut view, 2);
+        (last.leader, last.commits, last.log_end) = (None, Some(false), end);
+        loss(&view)
+    };
+    assert_eq!(loss_of(Some((2, 90))), Loss::Nothing);
+    assert!(matches!(loss_of(Some((1, 101))), Loss::Entries(_)));
+    assert!(matches!(loss_of(Some((1, 90))), Loss::Unknown(_)));
+    assert!(matches!(loss_of(None), Loss::Unknown(_)));
+    for replicas in 0..2 {
+        let scaled = changed(leaderless(3), |view| scale(view, replicas));
+        assert!(matches!(loss(&scaled), Loss::Unknown(_)));
+    }
+}
+
+#[test]
+fn servers_with_data_of_one_cluster_are_joined() {
+    let mut view = changed(leaderless(3), |view| isolate(view, &[0, 1, 2]));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[0, 1], 2)]));
+    lose(&mut view, 0);
+    isolate(&mut view, &[0]);
+    assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[0, 1], 2)]));
+    // With its old node ID, the empty server would vote for anybody.
+    view.servers[0].node_id = Some(id(0));
+    assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[1], 2)]));
+    let second = agent(&mut view, 1);
+    (second.cluster_id, second.raft) = (None, None);
+    second.peers.pop();
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn empty_servers_form_a_new_cluster_only_if_all_data_is_lost() {
+    let mut view = leaderless(3);
+    (0..3).for_each(|number| lose(&mut view, number));
+    isolate(&mut view, &[0, 1, 2]);
+    assert_eq!(outcome(&view), Ok(vec![join(&[1, 2], 10)]));
+    claim(&mut view.servers[2]).created = ago(DAY);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn gossip_keys_are_shared_only_after_a_refusal() {
+    let view = changed(healthy(3), |view| isolate(view, &[2]));
+    let share = Action::ShareKeys {
+        servers: names(&[2]),
+        with: name(0),
+    };
+    for (kind, expected) in [
+        (FailureKind::GossipKey, share),
+        (FailureKind::Other, join(&[2], 0)),
+    ] {
+        let outcome = Rescue::of(&view).failed(join(&[2], 0), kind).outcome();
+        assert_eq!(outcome, Ok(vec![save(&[0, 1, 2]), expected]));
+    }
+}
+
+#[test]
+fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
+    let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+    disk(&mut view, 2).keyring = vec![KeyId::of("a")];
+    (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
+    let refusal = "Encryption is configured but remote state is not encrypted";
+    logs(&mut view, 2, &[(5, refusal)]);
+    let aside = Action::SetKeyAside(name(2));
+    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
+    for change in [
+        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut ClusterView),
+        |view| {
+            (0..3).for_each(|number| {
+                disk(view, number).keyring = Vec::from_iter((number < 2).then(|| KeyId::of("a")))
+            })
+        },
+    ] {
+        let mut rescue = Rescue::of(&changed(view.clone(), change));
+        rescue.did(save(&[0, 1, 2]));
+        for _ in 0..2 {
+            assert_eq!(rescue.outcome(), Ok(vec![join(&[2], 0)]));
+            rescue.failed(join(&[2], 0), FailureKind::GossipKey);
+        }
+        assert_eq!(rescue.outcome(), Err(Needs::Person));
+    }
+}

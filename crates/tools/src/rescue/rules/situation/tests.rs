@@ -1,0 +1,225 @@
+//! Tests when data counts as present, lost or unknown.
+
+use crate::cluster::{InitContainer, RaftRole};
+use crate::collect::pod::note_restart;
+use crate::rescue::fixtures::*;
+
+/// The last run of a server's container has ended so many seconds ago, after so many seconds.
+fn ended(view: &mut ClusterView, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
+    crash(view, number, "");
+    let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
+    let status = json!({
+        "name": "consul", "image": "", "imageID": "", "ready": false, "restartCount": 4,
+        "lastState": {"terminated": ended},
+    });
+    let pod = view.servers[number].pod.as_mut().unwrap();
+    pod.status = typed(json!({"containerStatuses": [status]}));
+}
+
+#[test]
+fn a_server_that_does_not_answer_is_neither_present_nor_lost() {
+    let slow = changed(leaderless(3), |view| {
+        silence(view, 1);
+        lose(view, 2);
+    });
+    assert_eq!(stops(slow.clone()), (60, Needs::Person));
+    let forbidden = changed(slow, |view| {
+        view.servers[1].disk = Known::Unknown("forbidden".into())
+    });
+    assert_eq!(stops(forbidden), (60, Needs::Access));
+    assert_eq!(
+        outcome(&changed(two_clusters(), |view| silence(view, 2))),
+        Err(Needs::Person)
+    );
+}
+
+#[test]
+fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
+    // Seconds since the claim and the Pod were created, since the node ID was written, and the
+    // Pod's starts.
+    for (claim_age, pod_age, id_age, starts, is_lost) in [
+        (100, 100, 90, 1, true),
+        // The Pod has been replaced since.
+        (1000, 100, 990, 1, true),
+        (100 * DAY + 5, 100, 90, 1, false),
+        // The disk was replaced a day ago, and is not mounted today.
+        (DAY, 100, 90, 1, false),
+        (DAY, DAY, 90, 2, false),
+        // With OrderedReady, a claim is younger than the first server.
+        (100 * DAY - 5, 100, 100 * DAY - 30, 1, false),
+    ] {
+        let mut view = two_disks();
+        claim(&mut view.servers[1]).created = ago(claim_age);
+        (view.servers[1].created, view.servers[1].starts) = (Some(ago(pod_age)), starts);
+        disk(&mut view, 1).first_start = Some(ago(id_age));
+        let forced = Ok(vec![save(&[0]), lead(0, &[1, 2])]);
+        let expected = if is_lost {
+            forced.clone()
+        } else {
+            Err(Needs::Person)
+        };
+        assert_eq!(
+            outcome(&view),
+            expected,
+            "{claim_age} {pod_age} {id_age} {starts}"
+        );
+        assert_eq!(outcome_of(&view, &lost(&[1])), forced);
+        disk(&mut view, 1).has_set_aside = true;
+        assert_eq!(outcome(&view), forced);
+    }
+}
+
+#[test]
+fn a_new_claim_that_no_pod_has_used_is_lost_unless_it_was_restored() {
+    let mut view = two_disks();
+    stop(
+        &mut view,
+        2,
+        PodState::Unscheduled("Insufficient cpu".into()),
+    );
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
+    claim(&mut view.servers[2]).has_source = true;
+    assert_eq!(outcome(&view), Err(Needs::Time));
+    view.now = ago(-600);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn a_name_does_not_give_up_what_a_server_has_got_since() {
+    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
+    (1..3).for_each(|number| empty(&mut view, number));
+    let mut rescue = Rescue::with(&view, &request);
+    (rescue.view, rescue.history.led_at) = (leaderless(3), ago(60));
+    assert_eq!(rescue.outcome(), Ok(vec![]));
+    // Nor does it touch a server that works.
+    assert_eq!(outcome_of(&healthy(3), &request), Ok(vec![]));
+}
+
+#[test]
+fn no_disk_is_offered_as_lost_whose_server_has_another_trouble() {
+    let offers = |mut view: ClusterView, change: fn(&mut ClusterView, usize)| {
+        let down = if view.accepts_writes() { 2..3 } else { 1..3 };
+        down.for_each(|number| change(&mut view, number));
+        advice(&view).contains("--lost=")
+    };
+    let fails: fn(&mut ClusterView, usize) = |view, at| ended(view, at, 1, "Error", 9, 1);
+    assert!(offers(leaderless(3), fails));
+    let others: [fn(&mut ClusterView, usize); 2] = [
+        |view, at| ended(view, at, 137, "OOMKilled", 9, 9),
+        |view, at| crash(view, at, "flag provided but not defined: -x"),
+    ];
+    for change in others {
+        assert!(!offers(healthy(3), change) && !offers(leaderless(3), change));
+    }
+}
+
+#[test]
+fn an_agent_that_an_earlier_run_has_ended_gets_time_to_start() {
+    for (code, reason, age, ran, expected) in [
+        (2, "Error", 20, DAY, Needs::Time),
+        (2, "Error", 20, 1, Needs::Person),
+        (2, "Error", 900, DAY, Needs::Person),
+        (137, "OOMKilled", 20, DAY, Needs::Person),
+    ] {
+        let mut view = changed(two_disks(), |view| ended(view, 0, code, reason, age, ran));
+        note_restart(&mut view.servers[0], "consul", ago(21));
+        assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");
+    }
+}
+
+/// Without a token, a person sees neither the members nor who votes.
+#[test]
+fn behind_acls_the_disks_say_which_server_a_voter_was() {
+    let hidden = |mut view: ClusterView| {
+        for number in 0..3 {
+            let agent = agent(&mut view, number);
+            (agent.raft, agent.members, agent.keys) = (None, None, None);
+        }
+        view
+    };
+    let view = hidden(healthy(3));
+    let roles: Vec<_> = view
+        .servers
+        .iter()
+        .map(|server| view.role(server))
+        .collect();
+    assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
+    let mut view = hidden(two_disks());
+    // Without a token, the version of Consul is unknown.
+    let (snapshot, lead) = (snapshot(), lead_with_snapshot());
+    assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, lead]));
+    // An address that two servers had names neither.
+    disk(&mut view, 0)
+        .members
+        .insert("other".into(), vec![ip(1)]);
+    assert_eq!(outcome(&view), Err(Needs::Person));
+}
+
+#[test]
+fn no_disk_is_offered_as_lost_whose_pod_waits_for_something_else() {
+    let offers = |change: &dyn Fn(&mut Server)| {
+        let mut view = leaderless(3);
+        for number in 1..3 {
+            stop(
+                &mut view,
+                number,
+                PodState::Down("is in ContainerCreating".into()),
+            );
+            view.servers[number].starts = 0;
+            change(&mut view.servers[number]);
+        }
+        advice(&view).contains("--lost=")
+    };
+    for (reason, message, is_offered) in [
+        (
+            "FailedMount",
+            r#"failed for volume "certs" : secret "certs" not found"#,
+            false,
+        ),
+        (
+            "FailedMount",
+            r#"failed for volume "a" : configmap "a" not found"#,
+            false,
+        ),
+        ("FailedCreatePodSandBox", "no IP addresses available", false),
+        (
+            "FailedAttachVolume",
+            r#"failed for volume "pv-1" : disk "d" not found"#,
+            true,
+        ),
+    ] {
+        let event =
+            json!([{"metadata": {}, "involvedObject": {}, "reason": reason, "message": message}]);
+        let events = Known::Is(serde_json::from_value::<Vec<_>>(event).unwrap());
+        assert_eq!(
+            offers(&|server| server.events = events.clone()),
+            is_offered,
+            "{message}"
+        );
+    }
+    assert!(!offers(
+        &|server| server.init = Some(InitContainer::default())
+    ));
+    assert!(!offers(
+        &|server| server.state = PodState::Unscheduled("Insufficient cpu".into())
+    ));
+}
+
+#[test]
+fn a_slow_disk_is_offered_as_lost_only_after_ten_minutes() {
+    for state in waits() {
+        let view = without_two(&state, 200);
+        assert!(!advice(&view).contains("--lost"));
+        assert_eq!(stops(view).1, Needs::Time, "{state:?}");
+    }
+    let [.., creating] = waits();
+    assert!(advice(&without_two(&creating, 600)).contains("--lost="));
+}
+
+#[test]
+fn a_person_can_give_up_a_slow_disk() {
+    for state in waits() {
+        let actions = outcome_of(&without_two(&state, 40), &lost(&[1, 2])).unwrap();
+        assert!(matches!(actions.last(), Some(Action::Lead { .. })));
+    }
+}
