@@ -42,8 +42,8 @@ fn two_copies_do_not_outvote_a_current_volume() {
     assert!(!world.runs(1) && !world.runs(2));
 }
 
-/// Servers that lost their disks together keep their node IDs, so these do not tell that their earlier
-/// volumes are old.
+/// Servers that lost their disks together keep their node IDs, so these do not tell that their
+/// earlier volumes are old.
 #[test]
 fn lost_volumes_that_turn_up_again_do_not_outvote_a_current_one() {
     let find = [1, 2].map(|server| Event::Discover(server, vec![0, 1, 2]));

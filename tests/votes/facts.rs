@@ -1,10 +1,11 @@
-//! What the models show to convene's rules for a start.
+//! What the models show to convene's rules.
 
-use crate::raft::ip;
+use crate::raft::{self, Raft, ip};
 use convene::server::cluster::ledger::{AgentStart, NodeId, Volume};
 use convene::server::cluster::marker::MarkerStatus;
 use convene::server::peers::{Discovery, Peer, Status};
 use convene::server::start::decide::{Expect, Identity, Rule, Start, StartFacts};
+use convene::server::stop::other_voters::OtherVoters;
 use convene::volume::State;
 use std::time::Duration;
 
@@ -68,5 +69,26 @@ pub fn agent_start(
             bootstrap_expect: start.bootstrap_expect,
             ..State::default()
         },
+    }
+}
+
+/// Returns what the server at `address` finds out before it stops. `knows_leader` says whether the
+/// server at another address answers with a leader. If ACLs hide the votes, each peer counts.
+pub fn other_voters(
+    raft: &Raft,
+    address: usize,
+    hides_votes: bool,
+    knows_leader: impl Fn(usize) -> bool,
+) -> OtherVoters {
+    let voters = || raft.peers().iter().filter(|peer| peer.votes || hides_votes);
+    OtherVoters {
+        voters: voters().map(raft::Peer::socket).collect(),
+        includes_this: raft.peer_at(address).is_some(),
+        behind: [].into(),
+        know_leader: voters()
+            .filter(|peer| peer.address != address && knows_leader(peer.address))
+            .map(raft::Peer::socket)
+            .collect(),
+        joining: voters().count() < raft.peers().len(),
     }
 }

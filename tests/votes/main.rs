@@ -11,15 +11,15 @@
 //! 3. With a lost minority, there is a leader whenever plain Consul has one ([`plain`]).
 //!
 //! A server that lost its disk counts as lost until it has every committed entry again, and all
-//! servers that are not lost list it as a voter. So does a server that ran during `convene recover`, until it
-//! has recorded that. Two losses are allowed: `convene recover` can lose writes that only lost servers had, and
-//! deleting all volumes loses all writes.
+//! servers that are not lost list it as a voter. So does a server that ran during `convene
+//! recover`, until it has recorded that. Two losses are allowed: `convene recover` can lose writes
+//! that only lost servers had, and deleting all volumes loses all writes.
 //!
 //! The model allows more than hashicorp/raft: servers vote even if they know a leader, there is no
-//! pre-vote, and leaders step down only at the end. The model has no snapshots and no leadership transfers.
-//! It also makes two assumptions. First, one disk is not rolled back in place: not even Consul
-//! notices that. Second, if the Kubernetes API fails, it answers again before a server with data
-//! stops waiting for the API.
+//! pre-vote, and leaders step down only at the end. The model has no leadership transfers, and only
+//! a recovery makes a snapshot. It also makes two assumptions. First, one disk is not rolled back
+//! in place: not even Consul notices that. Second, if the Kubernetes API fails, it answers again
+//! before a server with data stops waiting for the API.
 //!
 //! Two more searches use the same model of Raft, with pre-vote. [`pods`] has servers without
 //! rights, whose addresses change. [`rescue`] has Pods, claims and time.
@@ -121,8 +121,8 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     }
 }
 
-/// Asserts that a schedule of five servers loses a write under weaker `rules`, but not with convene.
-/// Server 0 leads, and all servers but the last one have the write.
+/// Asserts that a schedule of five servers loses a write under weaker `rules`, but not with
+/// convene. Server 0 leads, and all servers but the last one have the write.
 #[track_caller]
 fn votes_only_under(rules: Rules, then: &[Vec<Event>]) {
     let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()];
@@ -162,63 +162,45 @@ fn empty_servers_do_not_vote_while_data_can_return() {
 
 #[test]
 fn the_list_of_a_leader_whose_removal_is_not_committed_is_not_enough() {
-    let removed = vec![
-        Event::Remove(0, 1),
-        Event::Discover(1, vec![0, 2]),
-        Event::Start(1),
-        Event::Cut(0, 1),
-        Event::Cut(0, 2),
+    let then = [
+        vec![Event::Remove(0, 1)],
+        started(&[1], 3),
+        vec![Event::Cut(0, 1), Event::Cut(0, 2)],
+        elected(2, &[1]),
     ];
-    waits_unless(
-        Rules::OneList,
-        1,
-        &after_a_loss(Event::Wipe(1), &[removed, elected(2, &[1])]),
-    );
+    waits_unless(Rules::OneList, 1, &after_a_loss(Event::Wipe(1), &then));
 }
 
 #[test]
 fn a_listed_server_that_is_silent_may_still_list_this_one() {
-    let silent = vec![
-        Event::Cut(1, 2),
-        Event::Remove(0, 1),
-        Event::Discover(1, vec![0, 2]),
-        Event::Start(1),
+    let then = [
+        vec![Event::Cut(1, 2), Event::Remove(0, 1)],
+        started(&[1], 3),
+        vec![Event::Kill(0), Event::Heal(1, 2)],
+        elected(2, &[1]),
     ];
-    let gone = vec![Event::Kill(0), Event::Heal(1, 2)];
-    waits_unless(
-        Rules::EveryListThatAnswers,
-        1,
-        &after_a_loss(Event::Wipe(1), &[silent, gone, elected(2, &[1])]),
-    );
+    let schedule = after_a_loss(Event::Wipe(1), &then);
+    waits_unless(Rules::EveryListThatAnswers, 1, &schedule);
 }
 
 #[test]
 fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down() {
-    let down = vec![
-        Event::Kill(0),
-        Event::Kill(2),
-        Event::Discover(1, vec![0, 2]),
-        Event::Start(1),
-        Event::Start(2),
+    let then = [
+        vec![Event::Kill(0), Event::Kill(2)],
+        started(&[1], 3),
+        vec![Event::Start(2)],
+        elected(2, &[1]),
     ];
-    waits_unless(
-        Rules::WithoutMarker,
-        1,
-        &after_a_loss(Event::Wipe(1), &[down, elected(2, &[1])]),
-    );
+    let schedule = after_a_loss(Event::Wipe(1), &then);
+    waits_unless(Rules::WithoutMarker, 1, &schedule);
 }
 
 #[test]
 fn servers_that_a_recovery_left_out_do_not_vote_after_a_power_loss() {
-    let recovered = vec![
-        Event::Reinstall(vec![]),
-        Event::Recover(0, false),
-        Event::Discover(0, vec![1, 2]),
-        Event::Start(0),
-    ];
     let power_loss = vec![Event::Reinstall(vec![]), Event::Start(1), Event::Start(2)];
     let then = [
-        recovered,
+        vec![Event::Reinstall(vec![]), Event::Recover(0, false)],
+        started(&[0], 3),
         elected(0, &[]),
         written(0, &[]),
         power_loss,
@@ -242,8 +224,9 @@ fn a_server_that_does_not_know_of_a_recovery_gets_no_votes() {
     all_return(run(Rules::Convene, 4, &schedule).unwrap()).unwrap();
 }
 
-/// Returns a schedule in which server 2 is removed by `removal` while it is down, and server 1 leaves.
-/// Then server 1 loses its disk, and both return. At first, server 0 reaches neither of them.
+/// Returns a schedule in which server 2 is removed by `removal` while it is down, and server 1
+/// leaves. Then server 1 loses its disk, and both return. At first, server 0 reaches neither of
+/// them.
 fn removed_while_down(removal: &[Event]) -> Vec<Vec<Event>> {
     vec![
         elected(0, &[1, 2]),
@@ -306,21 +289,12 @@ fn a_volume_of_an_earlier_cluster_does_not_vote() {
 
 #[test]
 fn an_api_that_fails_is_no_missing_marker() {
-    let down = vec![
-        Event::Kill(0),
-        Event::Kill(2),
-        Event::Api(true),
-        Event::Discover(1, vec![0, 2]),
-        Event::Start(1),
-    ];
     let then = [
-        down,
+        vec![Event::Kill(0), Event::Kill(2), Event::Api(true)],
+        started(&[1], 3),
         vec![Event::Api(false), Event::Start(2)],
         elected(2, &[1]),
     ];
-    waits_unless(
-        Rules::ErrorsAreAnswers,
-        1,
-        &after_a_loss(Event::Wipe(1), &then),
-    );
+    let schedule = after_a_loss(Event::Wipe(1), &then);
+    waits_unless(Rules::ErrorsAreAnswers, 1, &schedule);
 }

@@ -1,13 +1,14 @@
-//! Servers as in `deploy/examples`: at their Pods' addresses, and without rights in Kubernetes. Each
-//! schedule runs twice, with convene and with plain Consul, and two properties must hold:
+//! Servers as in `deploy/examples`: at their Pods' addresses, and without rights in Kubernetes.
+//! Each schedule runs twice, with convene and with plain Consul, and two properties must hold:
 //!
 //! 1. convene loses no write that plain Consul keeps, unless it says `DataLost`.
 //! 2. convene has a leader whenever plain Consul has one without a loss, if only a minority is lost
-//!    or away. A server counts as lost from the loss of its disk or of its vote, until it votes again.
+//!    or away. A server counts as lost from the loss of its disk or of its vote, until it votes
+//!    again.
 //!
 //! convene's own code decides when a server starts, which node ID it takes, and how it stops
-//! ([`decisions`]). [`consul`] has elections and autopilot. Servers return at a new address, at their own
-//! one, or at that of another server, and time passes in seconds.
+//! ([`decisions`]). [`consul`] has elections and autopilot. Servers return at a new address, at
+//! their own one, or at that of another server, and time passes in seconds.
 //!
 //! The model leaves out what Consul does alike on both sides. Gossip knows each agent that runs. A
 //! server that has another one's address is asked in its place, but counts only once. And an empty
@@ -60,16 +61,12 @@ impl Setup {
         })
     }
 
-    fn formed(self) -> Sides {
-        Sides {
+    fn run(self, events: &[Event]) -> Sides {
+        let mut sides = Sides {
             convene: World::formed(self.size, self.rules, self.has_acls),
             plain: World::formed(self.size, Rules::Plain, self.has_acls),
             schedule: Vec::new(),
-        }
-    }
-
-    fn run(self, events: &[Event]) -> Sides {
-        let mut sides = self.formed();
+        };
         events.iter().for_each(|event| sides.apply(event));
         sides
     }
@@ -82,7 +79,7 @@ impl Setup {
             size: self.size,
         };
         search(cases, draws, |draws| {
-            let mut sides = self.formed();
+            let mut sides = self.run(&[]);
             for draw in draws {
                 for event in events(&sides.convene, draw) {
                     sides.apply(&event);
@@ -249,8 +246,8 @@ fn if_all_servers_stop_any_one_disk_may_be_lost() {
     }
 }
 
-/// Server 0 stops first. If it lagged, Consul could elect it at the address of a lost server, where it
-/// gets that server's vote from itself.
+/// Server 0 stops first. If it lagged, Consul could elect it at the address of a lost server, where
+/// it gets that server's vote from itself.
 #[test]
 fn if_all_of_three_servers_stop_each_has_all_writes() {
     for leader in 0..3 {

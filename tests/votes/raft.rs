@@ -189,6 +189,19 @@ impl Raft {
         peers.find(|peer| peer.address == address).copied()
     }
 
+    /// Returns the peers to which a leader sends its log. A peer still gets the entry that removes
+    /// it.
+    pub fn receivers(&self) -> Vec<Peer> {
+        let (since, peers) = self.configuration();
+        let mut receivers = peers.to_vec();
+        if since == self.log.len() && since > self.snapshot_length() {
+            let before = self.up_to(since - 1);
+            let is_removed = |peer: &&Peer| self.peer(peer.id).is_none();
+            receivers.extend(before.peers().iter().filter(is_removed));
+        }
+        receivers
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &Peer> {
         self.peers().iter().filter(|peer| peer.votes)
     }

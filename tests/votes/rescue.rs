@@ -4,12 +4,12 @@
 //!
 //! Six properties must hold ([`properties`]):
 //!
-//! 1. No acknowledged write is lost while a disk has it, unless the person has given up that disk, and a
-//!    step has shown the loss.
+//! 1. No acknowledged write is lost while a disk has it, unless the person has given up that disk,
+//!    and a step has shown the loss.
 //! 2. A forced leader has no rival: the disks that can return by themselves cannot elect a leader.
 //! 3. If a cluster would heal without an action, it also heals with it, and survives a restart.
-//! 4. If a disk has data, and only disks and addresses are lost, the rescue ends with a whole cluster.
-//!    The person names the lost disks. The rescue never calls another cluster whole.
+//! 4. If a disk has data, and only disks and addresses are lost, the rescue ends with a whole
+//!    cluster. The person names the lost disks. The rescue never calls another cluster whole.
 //! 5. Each server that runs is saved before the first action, and each claim before a scale-up
 //!    starts it beside others. A join that can lose nothing loses nothing, also if disks have gone
 //!    back in time.
@@ -137,7 +137,7 @@ fn a_rescue_keeps_its_promises() {
     }
 }
 
-/// Finds a schedule in which these rules break a promise, and checks that today's rules keep it.
+/// Finds a schedule in which these rules break a promise, and checks that the real rules keep it.
 fn assert_only_they_fail(
     rules: Rules,
     expected: Broken,
@@ -153,7 +153,7 @@ fn assert_only_they_fail(
 }
 
 #[test]
-fn each_rule_of_the_first_release_breaks_a_promise() {
+fn each_weaker_rule_breaks_a_promise_in_a_common_accident() {
     for (rules, expected) in [
         (Rules::ForcesBesideMajority, Broken::Rival),
         (Rules::NoFence, Broken::Rival),
@@ -170,7 +170,7 @@ fn each_rule_of_the_first_release_breaks_a_promise() {
 }
 
 #[test]
-fn each_rule_that_guessed_breaks_a_promise() {
+fn each_weaker_rule_breaks_a_promise_in_a_rare_accident() {
     for (rules, expected) in [
         (Rules::SavesLate, Broken::Unsaved),
         (Rules::JoinsAll, Broken::NothingWasUnknown),

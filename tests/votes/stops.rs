@@ -1,5 +1,4 @@
-//! Schedules in which servers stop, leave or return in a way that convene once got wrong. Each fails under one
-//! weaker rule.
+//! Schedules in which servers stop, leave or return. Each fails under one weaker rule.
 
 use crate::checks::{all_return, lead_again, loses_only_under, run};
 use crate::raft::{ALL_ENTRIES, socket};
@@ -7,7 +6,8 @@ use crate::rules::Rules;
 use crate::schedule::{elected, replicated, scaled_down, started, written};
 use crate::world::{Event, World};
 
-/// Asserts that all servers return to a healthy cluster after a schedule, but not under weaker `rules`.
+/// Asserts that all servers return to a healthy cluster after a schedule, but not under weaker
+/// `rules`.
 #[track_caller]
 fn returns_unless(rules: Rules, size: usize, schedule: &[Vec<Event>]) {
     all_return(run(rules, size, schedule).unwrap()).expect_err("the cluster returns");
@@ -43,7 +43,8 @@ fn servers_that_do_not_know_whether_they_have_left_lead_again() {
     returns_unless(Rules::AssumesRemoval, 3, &schedule);
 }
 
-/// All claims are new, and only one volume was restored. It does not matter which server starts first.
+/// All claims are new, and only one volume was restored. It does not matter which server starts
+/// first.
 #[test]
 fn one_restored_volume_leads_again() {
     let only = |restored: usize| {
@@ -92,8 +93,9 @@ fn one_restored_volume_leads_again() {
     assert!(fails, "the marker is not needed");
 }
 
-/// Server 2 is not mounted while somebody deletes the marker. Server 0 writes a new one, and then loses its
-/// claim. The marker must not go with that claim, since server 2 has a write that server 1 lacks.
+/// Server 2 is not mounted while somebody deletes the marker. Server 0 writes a new one, and then
+/// loses its claim. The marker must not go with that claim, since server 2 has a write that server
+/// 1 lacks.
 #[test]
 fn a_new_marker_outlives_the_claim_of_its_writer() {
     let schedule = [
@@ -127,8 +129,8 @@ fn data_that_plain_consul_wrote_is_not_old() {
     returns_unless(Rules::DistrustsPlainData, 3, &schedule);
 }
 
-/// One cluster has its servers in two StatefulSets. Both are scaled to 0 at once, and each of them would leave
-/// for the voters in the other one.
+/// One cluster has its servers in two StatefulSets. Both are scaled to 0 at once, and each of them
+/// would leave for the voters in the other one.
 #[test]
 fn stateful_sets_that_stop_together_keep_their_votes() {
     let stopped = |rules| {

@@ -49,11 +49,11 @@ pub enum Event {
     /// A server stops and loses its disk, but keeps its PersistentVolumeClaim. Nothing happens if
     /// the schedule may not lose another server.
     Wipe(usize),
-    /// These servers stop, and their PersistentVolumeClaims are deleted. Nothing happens to those that
-    /// the schedule may not lose.
+    /// These servers stop, and their PersistentVolumeClaims are deleted. Nothing happens to those
+    /// that the schedule may not lose.
     Lose(Vec<usize>),
-    /// A server stops. From now on, its directory is empty, since its disk is not mounted. Nothing happens if
-    /// the server has never started on its claim.
+    /// A server stops. From now on, its directory is empty, since its disk is not mounted. Nothing
+    /// happens if the server has never started on its claim.
     Unmount(usize),
     /// A server stops, and its disk is mounted again.
     Mount(usize),
@@ -138,7 +138,8 @@ pub struct World {
     pub marker: Option<Marker>,
     /// How many claims and node IDs have been used, so that new ones get new names.
     names: usize,
-    /// The node ID with which each server last started. The Raft peers list it, also if the disk is away.
+    /// The node ID with which each server last started. The Raft peers list it, also if the disk is
+    /// away.
     node_ids: Vec<String>,
     /// The ID of the last recovery that counts.
     last_recovery: Option<String>,
@@ -379,7 +380,7 @@ impl World {
         }
     }
 
-    /// Returns an event without what the schedule may not lose, so that another world can repeat it.
+    /// Returns the part of an event that is allowed here, so that another world can repeat it.
     pub fn allowed(&self, event: &Event) -> Option<Event> {
         match event {
             Event::Lose(servers) => Some(Event::Lose(self.may_lose_claims(servers))),

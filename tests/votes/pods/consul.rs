@@ -69,13 +69,7 @@ impl World {
     /// Sends the whole log, and acknowledges its writes if a majority has it.
     fn replicate(&mut self, leader: usize, reached: &[usize]) {
         let raft = self.raft(leader).clone();
-        // A server that is removed still gets this entry.
-        let before = raft.up_to(raft.log.len() - 1);
-        let removed = before
-            .peers()
-            .iter()
-            .filter(|it| raft.peer(it.id).is_none());
-        for peer in raft.peers().iter().chain(removed) {
+        for peer in &raft.receivers() {
             if (self.route(leader, peer)).is_some_and(|at| reached.contains(&at)) {
                 self.send(leader, peer, ALL_ENTRIES);
             }

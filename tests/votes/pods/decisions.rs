@@ -2,7 +2,7 @@
 //! see, and carries its steps out.
 
 use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
-use crate::facts::{agent_start, name, peer, start_facts};
+use crate::facts::{agent_start, name, other_voters, peer, start_facts};
 use crate::raft::{Change, Cluster, Node, Peer as RaftPeer, ip, socket};
 use convene::server::cluster::ledger::{Ledger, Volume};
 use convene::server::cluster::marker::MarkerStatus;
@@ -253,7 +253,8 @@ impl World {
     }
 
     fn leave(&mut self, server: usize, since: u64) -> Option<Stage> {
-        // Consul transfers leadership itself, without a token. It may choose a server that leaves too.
+        // Consul transfers leadership itself, without a token. It may choose a server that leaves
+        // too.
         self.transfer_leadership(server, (0..self.pods.len()).rev());
         let pod = &mut self.pods[server];
         pod.has_left = self.now >= since + WAN_LEAVE;
@@ -275,26 +276,12 @@ impl World {
         }
     }
 
-    fn answering_at(&self, address: usize) -> Option<usize> {
-        let mut pods = self.pods.iter();
-        pods.position(|pod| pod.address == address && pod.answers())
-    }
-
     fn other_voters(&self, server: usize) -> OtherVoters {
         let pod = &self.pods[server];
-        let peers = || pod.raft.peers().iter();
-        let voters = || peers().filter(|peer| peer.votes || self.has_acls);
-        let sees_leader = |voter: &&RaftPeer| {
-            self.answering_at(voter.address)
-                .is_some_and(|at| at != server && self.leader_of(at).is_some())
-        };
-        OtherVoters {
-            voters: voters().map(RaftPeer::socket).collect(),
-            includes_this: peers().any(|peer| peer.address == pod.address),
-            behind: [].into(),
-            know_leader: voters().filter(sees_leader).map(RaftPeer::socket).collect(),
-            joining: voters().count() < peers().count(),
-        }
+        other_voters(&pod.raft, pod.address, self.has_acls, |address| {
+            (0..self.size())
+                .any(|at| self.pods[at].address == address && self.leader_of(at).is_some())
+        })
     }
 
     fn observe(&self, server: usize) -> Seen {

@@ -1,4 +1,5 @@
-//! The Pods, and what happens to them. An [`Event`] that is impossible at the moment changes nothing.
+//! The Pods, and what happens to them. An [`Event`] that is impossible at the moment changes
+//! nothing.
 
 use crate::raft::{Cluster, Node, Peer, Raft};
 use convene::server::stop::leave::rules::LeaveFacts;
@@ -223,8 +224,8 @@ impl World {
         }
     }
 
-    /// Returns this world after all servers but `absent` have returned at new addresses, and have had
-    /// time.
+    /// Returns this world after all servers but `absent` have returned at new addresses, and have
+    /// had time.
     pub fn settled(&self, absent: Option<usize>) -> Self {
         let mut world = self.clone();
         world.settle(absent);

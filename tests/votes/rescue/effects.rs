@@ -91,7 +91,8 @@ impl World {
         }
     }
 
-    /// Takes back what an action has changed in the StatefulSet. Returns whether there was a change.
+    /// Takes back what an action has changed in the StatefulSet. Returns whether there was a
+    /// change.
     pub fn revert(&mut self, before: &Self) -> bool {
         if self.replicas != before.replicas {
             self.scale(before.replicas);

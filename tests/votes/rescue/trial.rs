@@ -75,6 +75,7 @@ pub enum Limit {
     OlderCopy,
 }
 
+#[derive(Default)]
 struct Rescue {
     request: Request,
     history: Option<History>,
@@ -216,12 +217,8 @@ impl Trial {
                 allowed: BTreeSet::from([Consent::ResetAcl, Consent::LoseWrites]),
                 ..Request::default()
             },
-            history: None,
-            saved: Saved::default(),
             given_up,
-            begun_again: BTreeSet::new(),
-            saved_stopped: BTreeSet::new(),
-            is_reverted: false,
+            ..Rescue::default()
         });
     }
 
@@ -236,7 +233,8 @@ impl Trial {
         Err(End::Broken(Broken::Endless))
     }
 
-    /// Collects a view, and acts on it. If the rescue has ended, returns whether the cluster is whole.
+    /// Collects a view, and acts on it. If the rescue has ended, returns whether the cluster is
+    /// whole.
     fn round(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, End> {
         let Some(mut rescue) = self.rescues[terminal].take() else {
             return Ok(Some(false));
@@ -298,7 +296,8 @@ impl Trial {
         Ok(None)
     }
 
-    /// Carries out a step, and checks the last two properties. Returns whether its commands succeed.
+    /// Carries out a step, and checks the last two properties. Returns whether its commands
+    /// succeed.
     fn take(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
         if rescue.is_reverted {
             return Err(End::Broken(Broken::Fights));

@@ -1,4 +1,4 @@
-//! Rules that earlier releases had. Each one deceives today's rules, or replaces their step.
+//! Weaker rules for a rescue. Each one deceives the real rules, or replaces their step.
 
 use super::events::Event;
 use super::trial::Move;

@@ -66,14 +66,15 @@ impl World {
     }
 
     pub(super) fn replicate(&mut self, leader: usize, to: usize, most: usize) {
-        let Some(peer) = self.raft(leader).peer(to) else {
+        let receivers = self.raft(leader).receivers();
+        let Some(peer) = receivers.iter().find(|peer| peer.id == to) else {
             return;
         };
         // A server that has started to vote without data gets the whole log at once. So the only
         // server with data does not fail while it copies its log, which takes about a second.
         let marker = self.marker.as_ref();
         let votes = marker.is_some_and(|marker| marker.started_to_vote(&name(to)));
-        self.send(leader, &peer, if votes { ALL_ENTRIES } else { most });
+        self.send(leader, peer, if votes { ALL_ENTRIES } else { most });
     }
 
     /// Commits, and acknowledges the writes. A lost server is back if it has all of them.

@@ -1,4 +1,5 @@
-//! What happens to the servers' disks and PersistentVolumeClaims: they are lost, copied, restored and replaced.
+//! What happens to the servers' disks and PersistentVolumeClaims: they are lost, copied, restored
+//! and replaced.
 
 use super::records::{is_old, owner};
 use super::{Backup, Disk, Server, World};
@@ -55,8 +56,8 @@ impl World {
         }
     }
 
-    /// Whether convene has recorded that a server's data is on its present claim. If not, nobody can tell an
-    /// empty disk there from a new one.
+    /// Whether convene has recorded that a server's data is on its present claim. If not, nobody
+    /// can tell an empty disk there from a new one.
     pub(super) fn knows_claim(&self, server: usize) -> bool {
         self.servers[server].disk.is_on(self.servers[server].claim)
     }
@@ -74,8 +75,8 @@ impl World {
         !disk.is_on(*claim) && state.claims.values().any(exists)
     }
 
-    /// Copies all disks, if the cluster is healthy: volumes from before a server had caught up are no
-    /// backup of the cluster.
+    /// Copies all disks, if the cluster is healthy: volumes from before a server had caught up are
+    /// no backup of the cluster.
     pub(super) fn back_up(&mut self) {
         if self.leader().is_some_and(|leader| self.is_healthy(leader)) {
             self.backup = Some(Backup {
@@ -127,8 +128,8 @@ impl World {
         }
     }
 
-    /// While convene is away, plain Consul runs all servers, and somebody replaces a server's disk and claim.
-    /// Then the servers stop, to return with convene.
+    /// While convene is away, plain Consul runs all servers, and somebody replaces a server's disk
+    /// and claim. Then the servers stop, to return with convene.
     pub(super) fn replace_without_convene(&mut self, server: usize) {
         let Some(leader) = self.leader().filter(|leader| self.is_healthy(*leader)) else {
             return;

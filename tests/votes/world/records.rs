@@ -1,8 +1,9 @@
-//! What the servers record, by convene's own code: [`Ledger`] changes a server's volume and the marker. The
-//! model only decides when that happens, and whether the server is killed between the two writes.
+//! What the servers record, by convene's own code: [`Ledger`] changes a server's volume and the
+//! marker. The model only decides when that happens, and whether the server is killed between the
+//! two writes.
 
 use super::{Disk, World};
-use crate::facts::{agent_start, name};
+use crate::facts::{agent_start, name, other_voters};
 use crate::raft::{Cluster, Peer};
 use crate::rules::{Rules, peers};
 use convene::server::cluster::ledger::{Ledger, ReadyView, Volume, WriteFirst};
@@ -80,8 +81,8 @@ impl World {
         !is_killed
     }
 
-    /// Writes the marker if it has changed. After a recovery, all data but that of one server is old. Writes that
-    /// only the others had are lost.
+    /// Writes the marker if it has changed. After a recovery, all data but that of one server is
+    /// old. Writes that only the others had are lost.
     fn write_marker(&mut self, writer: usize, mut new: Marker) {
         let is_same = match &self.marker {
             Some(old) => *old == new,
@@ -134,8 +135,8 @@ impl World {
         (*uid != self.servers[server].claim.to_string()).then(|| uid.clone())
     }
 
-    /// Returns the marker as a server sees it when it decides. It also finds out which other empty servers have
-    /// lost their data, if its own is lost.
+    /// Returns the marker as a server sees it when it decides. It also finds out which other empty
+    /// servers have lost their data, if its own is lost.
     pub(super) fn marker_for(&self, number: usize) -> MarkerStatus {
         let mut status = self.marker_status();
         let MarkerStatus::Present(marker) = &mut status else {
@@ -151,7 +152,8 @@ impl World {
         status
     }
 
-    /// Does what convene does before an agent starts. Returns false if the server was killed meanwhile.
+    /// Does what convene does before an agent starts. Returns false if the server was killed
+    /// meanwhile.
     pub(super) fn record_start(&mut self, number: usize, start: Start) -> bool {
         let new = self.new_name("id");
         let starting = agent_start(start, new.clone(), Some(new), self.new_name("cluster"));
@@ -175,7 +177,8 @@ impl World {
         }
     }
 
-    /// Records that a server is ready. Returns false if the API fails, or if the server was killed meanwhile.
+    /// Records that a server is ready. Returns false if the API fails, or if the server was killed
+    /// meanwhile.
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
@@ -186,7 +189,8 @@ impl World {
         self.record(server, |ledger| ledger.ready(&ready)) && !self.api_fails
     }
 
-    /// The first commit of a cluster waits until the marker is written. Returns false if that fails.
+    /// The first commit of a cluster waits until the marker is written. Returns false if that
+    /// fails.
     pub(super) fn confirm_first(&mut self, leader: usize) -> bool {
         !self.rules.have_marker()
             || self.marker.as_ref().is_some_and(|marker| marker.formed)
@@ -224,21 +228,9 @@ impl World {
 
     /// Returns what a server finds out about the other voters before it stops.
     pub fn others(&self, server: usize) -> OtherVoters {
-        let raft = self.raft(server);
-        let sees_leader = |Peer { id, .. }: &&Peer| {
-            *id != server && self.reaches(server, *id) && self.leader_of(*id).is_some()
-        };
-        OtherVoters {
-            voters: raft.voters().map(Peer::socket).collect(),
-            includes_this: raft.peer(server).is_some(),
-            behind: [].into(),
-            know_leader: raft
-                .voters()
-                .filter(sees_leader)
-                .map(Peer::socket)
-                .collect(),
-            joining: raft.voters().count() < raft.peers().len(),
-        }
+        other_voters(self.raft(server), server, false, |other| {
+            self.reaches(server, other) && self.leader_of(other).is_some()
+        })
     }
 
     /// A server is about to ask whether it may leave, if the others keep a quorum.
