@@ -2,14 +2,16 @@
 //! Kubernetes, each script is a step of a Job.
 
 use super::documentation::find;
+use crate::inject::without_lists;
+use crate::support::kustomize::run;
 use crate::support::server::{Server, new_ip, until};
 use crate::support::skip::{needs_consul, skip};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
+use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use tempfile::TempDir;
+use std::process::{Command, Stdio};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/components/backup");
 const BACKUP: [&str; 3] = ["save.sh backup.snap", "test.sh", "upload.sh"];
@@ -18,9 +20,8 @@ const RESTORE: [&str; 4] = ["save.sh before.snap", "fetch.sh", "test.sh", "resto
 /// A bucket, and a directory that the steps of a Job share.
 struct Job {
     consul: PathBuf,
-    directory: TempDir,
-    address: String,
-    bucket: Child,
+    /// Runs `rclone serve`. Its volume is the shared directory.
+    bucket: Server,
     /// Restores only keys that begin like this, unless it is empty.
     keys: &'static str,
 }
@@ -29,51 +30,36 @@ impl Job {
     /// Returns `None` if this machine lacks Consul or an rclone that can serve a bucket.
     fn new(test: &str) -> Option<Self> {
         let consul = needs_consul(test)?;
-        let help = Command::new("rclone")
-            .args(["serve", "s3", "--help"])
-            .output();
-        if !help.is_ok_and(|help| help.status.success()) {
-            skip(
-                test,
-                "`rclone serve s3` does not work; it needs rclone 1.65 or newer",
-            );
+        if run(Command::new("rclone").args(["serve", "s3", "--help"])).is_err() {
+            let reason = "`rclone serve s3` does not work; it needs rclone 1.65 or newer";
+            skip(test, reason);
             return None;
         }
-        let directory = tempfile::tempdir().unwrap();
-        let path = |name: &str| directory.path().join(name);
-        symlink(&consul, path("consul")).unwrap();
-        fs::create_dir_all(path("bucket/consul")).unwrap();
-        let address = format!("{}:8333", new_ip());
-        let bucket = Command::new("rclone")
-            .args([
-                "serve",
-                "s3",
-                "--auth-key=consul-key,right-secret",
-                "--addr",
-                &address,
-            ])
-            .arg("--config=/dev/null")
-            .arg(path("bucket"))
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let job = Self {
+        let mut job = Self {
             consul,
-            directory,
-            address,
-            bucket,
+            bucket: Server::new("bucket"),
             keys: "",
         };
-        until("the bucket", || {
-            std::net::TcpStream::connect(&job.address).ok()
-        });
+        symlink(&job.consul, job.file("consul")).unwrap();
+        fs::create_dir_all(job.file("bucket/consul")).unwrap();
+        let mut serve = Command::new("rclone");
+        serve
+            .args(["serve", "s3", "--auth-key=consul-key,right-secret"])
+            .args(["--config=/dev/null", "--addr", &job.address()])
+            .arg(job.file("bucket"));
+        job.bucket.spawn(serve);
+        until("the bucket", || TcpStream::connect(job.address()).ok());
         job.use_key("right-secret");
         Some(job)
     }
 
+    fn address(&self) -> String {
+        format!("{}:8333", self.bucket.ip)
+    }
+
     /// Writes the configuration of rclone, with the type of the remote `backup`.
     fn configure(&self, key: &str, backup: &str) {
-        let address = &self.address;
+        let address = self.address();
         let text = format!(
             "[bucket]\ntype = s3\nprovider = Rclone\nendpoint = http://{address}\naccess_key_id = consul-key\nsecret_access_key = {key}\n\
              [backup]\nremote = bucket:consul/dc1\ntype = {backup}\n"
@@ -94,13 +80,11 @@ impl Job {
 
     /// Returns what rclone prints.
     fn rclone(&self, words: &[&str]) -> String {
-        let output = Command::new("rclone")
+        let config = self.file("rclone.conf");
+        run(Command::new("rclone")
             .args(words)
-            .env("RCLONE_CONFIG", self.file("rclone.conf"))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
+            .env("RCLONE_CONFIG", config))
+        .unwrap()
     }
 
     /// Replaces the command `consul` by a script, for which `$consul` is the real command.
@@ -118,16 +102,13 @@ impl Job {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.bucket.data.join(name)
     }
 
     /// Starts a server without convene, with this flag more.
     fn server(&self, name: &str, flag: &str) -> Server {
         let mut server = Server::new(name);
-        let words = server.consul(&self.consul, &["-server", &format!("-node={name}"), flag]);
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
-        server.spawn(command);
+        server.run_plain(&self.consul, &["-server", &format!("-node={name}"), flag]);
         server
     }
 
@@ -149,11 +130,8 @@ impl Job {
         let output = Command::new("sh")
             .arg(Path::new(SCRIPTS).join(words.next().unwrap()))
             .args(words)
-            .current_dir(&self.directory)
-            .env(
-                "PATH",
-                format!("{}:{path}", self.directory.path().display()),
-            )
+            .current_dir(&self.bucket.data)
+            .env("PATH", format!("{}:{path}", self.bucket.data.display()))
             .env("CONSUL_HTTP_ADDR", format!("http://{}:8500", server.ip))
             .env("RCLONE_CONFIG", self.file("rclone.conf"))
             .env("TEST_ADDRESS", new_ip().to_string())
@@ -173,13 +151,6 @@ impl Job {
         let mut names: Vec<_> = names.filter(|name| name.ends_with(".snap")).collect();
         names.sort();
         names
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        let _ = self.bucket.kill();
-        let _ = self.bucket.wait();
     }
 }
 
@@ -217,7 +188,7 @@ fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
     until("the new server in the catalog", || {
         let nodes = new.get("/v1/catalog/service/consul");
         let own = new.get("/v1/agent/self");
-        let is_only = nodes[0]["ID"] == own["Config"]["NodeID"] && nodes[1].is_null();
+        let is_only = nodes[0]["ID"] == own["Config"]["NodeID"].as_str()? && nodes[1].is_null();
         is_only.then_some(())
     });
 
@@ -392,12 +363,7 @@ fn objects() -> Vec<Value> {
         let text = fs::read_to_string(file).unwrap();
         serde_saphyr::from_multiple::<Value>(&text).unwrap()
     });
-    documents
-        .flat_map(|document| match &document["items"] {
-            Value::Array(items) => items.clone(),
-            _ => vec![document],
-        })
-        .collect()
+    without_lists(documents.collect())
 }
 
 #[test]

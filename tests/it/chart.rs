@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use tempfile::{NamedTempFile, TempPath};
 
 mod notes;
 mod other_charts;
@@ -54,6 +55,13 @@ fn template(chart: &str, arguments: &[&str]) -> Result<String, String> {
         .args(["template", "consul", chart])
         .args(arguments)
         .env("KUBECONFIG", "/dev/null"))
+}
+
+/// Returns a file with values, for Helm's flag `-f`.
+fn values_file(values: &Value) -> TempPath {
+    let file = NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&file, values.to_string()).unwrap();
+    file
 }
 
 /// Copies the chart to `path`, and adds a template that makes an object of the chart's notes.
@@ -130,21 +138,8 @@ fn remove_labels(object: &mut Value) {
     }
 }
 
-/// Returns a value as text that does not depend on the order of fields.
-fn sorted_text(value: &Value) -> String {
-    match value {
-        Value::Object(fields) => {
-            let fields = fields
-                .iter()
-                .map(|(name, value)| (name, sorted_text(value)));
-            format!("{:?}", fields.collect::<BTreeMap<_, _>>())
-        }
-        Value::Array(items) => items.iter().map(sorted_text).collect(),
-        _ => value.to_string(),
-    }
-}
-
-/// Sorts the volumes of a Pod and their sources, whose order has no meaning.
+/// Sorts the volumes of a Pod and their sources, whose order has no meaning. The fields of all
+/// objects must be sorted already.
 fn sort_volumes(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -153,7 +148,7 @@ fn sort_volumes(value: &mut Value) {
                 if ["volumes", "sources", "volumeMounts"].contains(&name.as_str())
                     && let Some(list) = value.as_array_mut()
                 {
-                    list.sort_by_cached_key(sorted_text);
+                    list.sort_by_cached_key(Value::to_string);
                 }
             }
         }
@@ -200,6 +195,7 @@ fn helm_makes_the_same_objects_as_kustomize() {
             let mut made = helm.remove(&name).expect(&name);
             for object in [&mut made, &mut object] {
                 remove_labels(object);
+                object.sort_all_objects();
                 sort_volumes(object);
             }
             assert_eq!(made, object, "{name} with {values}: Helm, then kustomize");

@@ -49,9 +49,7 @@ fn recover_also_works_on_servers_that_run_without_convene() {
         server.kill();
         server.wipe();
     }
-    first.until("the loss of the leader", || {
-        first.leader().is_none().then_some(())
-    });
+    first.until_no_leader();
     let names = "--stopped=consul-server-1,consul-server-2";
     assert_eq!(recover(first, &["--yes", names]), (0, vec![]));
     assert_eq!(first.end(), 3, "the agent has ended, and not by itself");

@@ -1,11 +1,11 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 use crate::manifests::check_grace_period;
-use crate::support::http::{request, serve};
 use crate::support::kubernetes::Kubernetes;
 use crate::support::server::{Server, new_ip};
 use convene_report::Reason;
 use convene_tools::inject::{Injected, inject as inject_with};
+use json_patch::merge;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::SocketAddr;
@@ -39,13 +39,18 @@ fn objects(manifest: &str) -> Vec<Value> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(&first.manifest).unwrap();
     let given: Vec<Value> = serde_saphyr::from_multiple(manifest).unwrap();
     assert!(nulls(&documents) <= nulls(&given), "{}", first.manifest);
-    let items = documents
-        .into_iter()
-        .flat_map(|document| match document["items"].as_array() {
-            Some(items) => items.clone(),
-            None => vec![document],
-        });
-    items.collect()
+    without_lists(documents)
+}
+
+/// Replaces each `List` by its items.
+pub fn without_lists(documents: Vec<Value>) -> Vec<Value> {
+    let items = |document: Value| {
+        document["items"]
+            .as_array()
+            .cloned()
+            .unwrap_or(vec![document])
+    };
+    documents.into_iter().flat_map(items).collect()
 }
 
 #[track_caller]
@@ -58,17 +63,12 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
     first
 }
 
-/// A StatefulSet of three servers with this container.
-fn stateful_set(container: &Value) -> Value {
-    let mut container = container.clone();
-    let defaults = json!({"name": "consul", "image": "hashicorp/consul:1.22.6", "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}]});
-    for (key, value) in defaults.as_object().unwrap() {
-        container
-            .as_object_mut()
-            .unwrap()
-            .entry(key)
-            .or_insert(value.clone());
-    }
+/// A StatefulSet of three servers, with this change of their container.
+fn stateful_set(change: &Value) -> Value {
+    let mounts = json!([{"name": "data", "mountPath": "/consul/data"}]);
+    let mut container =
+        json!({"name": "consul", "image": "hashicorp/consul:1.22.6", "volumeMounts": mounts});
+    merge(&mut container, change);
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "consul"},
         "spec": {
@@ -79,11 +79,27 @@ fn stateful_set(container: &Value) -> Value {
     })
 }
 
+/// A StatefulSet that nothing is wrong with.
+fn plain() -> Value {
+    stateful_set(&json!({"args": ["agent", "-server"]}))
+}
+
+/// Applies a merge patch to the specification of the Pods.
+fn with_pods(mut set: Value, change: Value) -> Value {
+    merge(&mut set["spec"]["template"]["spec"], &change);
+    set
+}
+
+/// The StatefulSet with convene.
+#[track_caller]
+fn injected(manifest: &Value) -> Value {
+    find(&objects(&manifest.to_string()), "StatefulSet", "consul").clone()
+}
+
 /// The container with convene.
 #[track_caller]
 fn container(manifest: &Value) -> Value {
-    let objects = objects(&manifest.to_string());
-    find(&objects, "StatefulSet", "consul")["spec"]["template"]["spec"]["containers"][0].clone()
+    injected(manifest)["spec"]["template"]["spec"]["containers"][0].clone()
 }
 
 #[test]
@@ -172,19 +188,16 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
 
 #[test]
 fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
-    let changed = |probe: Option<Value>| {
-        let mut given = json!({"args": ["agent", "-server"]});
-        if let Some(probe) = probe {
-            given["livenessProbe"] = probe;
-        }
+    let changed = |probe: Value| {
+        let given = json!({"args": ["agent", "-server"], "livenessProbe": probe});
         container(&stateful_set(&given))["livenessProbe"].clone()
     };
-    assert_eq!(changed(None), Value::Null);
+    assert_eq!(changed(Value::Null), Value::Null);
     let socket = |port| json!({"tcpSocket": {"port": port}});
-    assert_eq!(changed(Some(socket(8300))), socket(8510));
+    assert_eq!(changed(socket(8300)), socket(8510));
     for (period, failures) in [(1, 6), (60, 18)] {
         let given = json!({"exec": {"command": ["consul", "members"]}, "periodSeconds": period});
-        let probe = changed(Some(given));
+        let probe = changed(given);
         assert_eq!(probe["httpGet"]["path"], "/live");
         assert_eq!(probe["failureThreshold"], failures);
     }
@@ -192,7 +205,7 @@ fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
 
 #[test]
 fn empty_rules_of_an_earlier_version_are_removed() {
-    let manifest = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let manifest = plain();
     let expected = objects(&manifest.to_string());
     let mut earlier = expected.clone();
     for object in &mut earlier {
@@ -247,7 +260,7 @@ fn a_manifest_that_a_person_must_change_is_refused() {
         by_hand["command"]
     );
 
-    let server = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let server = plain();
     let service = json!({"kind": "Service", "metadata": {"name": "consul-1"}, "spec": {"selector": {"app": "consul"}}});
     assert_eq!(
         refused(&format!("{server}\n---\n{service}")),
@@ -262,80 +275,43 @@ fn a_manifest_that_a_person_must_change_is_refused() {
     }
 }
 
-/// A StatefulSet with this name, in which Consul runs beside another program. Its configuration is in a
-/// ConfigMap that is not in the manifest.
-fn beside(name: &str, containers: [&str; 2], args: &[&str]) -> Value {
-    let mounts = json!([{"name": "data", "mountPath": "/consul/data"}]);
-    let mut set = stateful_set(&json!({}));
-    set["metadata"]["name"] = json!(name);
-    set["spec"]["template"]["spec"]["containers"] = containers
-        .iter()
-        .map(|program| match *program {
-            "consul" => json!({"name": "consul", "image": "hashicorp/consul:1.22.6", "args": args, "volumeMounts": mounts}),
-            other => json!({"name": other, "image": other}),
-        })
-        .collect();
-    set
-}
-
+/// Consul's configuration is in a ConfigMap that is not in the manifest.
 #[test]
 fn a_client_beside_another_program_is_no_server() {
-    let (hidden, joins) = ("-config-dir=/consul/config", "-retry-join=consul");
-    for (set, expected) in [
+    let joins = "-retry-join=consul";
+    // The name of the StatefulSet, its programs, the agent's flags, and whether it gets convene.
+    for (name, programs, flags, expected) in [
+        ("vault", ["vault", "consul"], &[joins][..], Ok(false)),
+        ("vault", ["consul", "vault"], &[joins], Ok(false)),
+        ("vault", ["vault", "consul"], &["-server=false"], Ok(false)),
         (
-            beside("vault", ["vault", "consul"], &["agent", hidden, joins]),
-            Ok(false),
-        ),
-        (
-            beside("vault", ["consul", "vault"], &["agent", hidden, joins]),
-            Ok(false),
-        ),
-        (
-            beside(
-                "vault",
-                ["vault", "consul"],
-                &["agent", hidden, "-server=false"],
-            ),
-            Ok(false),
-        ),
-        (
-            beside(
-                "consul",
-                ["consul", "exporter"],
-                &["agent", hidden, "-server=false"],
-            ),
+            "consul",
+            ["consul", "exporter"],
+            &["-server=false"],
             Ok(false),
         ),
         // Nothing says what this agent is.
         (
-            beside("vault", ["vault", "consul"], &["agent", hidden]),
+            "vault",
+            ["vault", "consul"],
+            &[],
             Err(Reason::CommandUnclear),
         ),
-        (
-            beside(
-                "vault",
-                ["vault", "consul"],
-                &["agent", hidden, joins, "-server"],
-            ),
-            Ok(true),
-        ),
+        ("vault", ["vault", "consul"], &[joins, "-server"], Ok(true)),
         // The other program helps Consul.
-        (
-            beside("consul", ["exporter", "consul"], &["agent", hidden, joins]),
-            Ok(true),
-        ),
-        (
-            beside(
-                "discovery",
-                ["consul", "exporter"],
-                &["agent", hidden, joins],
-            ),
-            Ok(true),
-        ),
+        ("consul", ["exporter", "consul"], &[joins], Ok(true)),
+        ("discovery", ["consul", "exporter"], &[joins], Ok(true)),
     ] {
+        let args = [&["agent", "-config-dir=/consul/config"], flags].concat();
+        let mut set = stateful_set(&json!({ "args": args }));
+        set["metadata"]["name"] = json!(name);
+        let containers = &mut set["spec"]["template"]["spec"]["containers"];
+        *containers = json!(programs.map(|program| match program {
+            "consul" => containers[0].clone(),
+            other => json!({"name": other, "image": other}),
+        }));
         let given = set.to_string();
-        let output = inject_with(&given, IMAGE);
-        let changes = output
+        let changes = inject_with(&given, IMAGE)
             .map(|output| output.manifest != given)
             .map_err(|failure| failure.reason);
         assert_eq!(changes, expected, "{set}");
@@ -358,16 +334,8 @@ fn the_report_says_what_the_manifest_does_not_show() {
     let server = stateful_set(
         &json!({"args": ["agent", "-server"], "envFrom": [{"configMapRef": {"name": "acls"}}]}),
     );
-    for (data, lacks) in [
-        (
-            json!({"a.json": "{\"acl\": {\"default_policy\": \"deny\"}}"}),
-            true,
-        ),
-        (
-            json!({"a.json": "{\"acl\": {\"default_policy\": \"allow\"}}"}),
-            false,
-        ),
-    ] {
+    for (policy, lacks) in [("deny", true), ("allow", false)] {
+        let data = json!({"a.json": format!(r#"{{"acl": {{"default_policy": "{policy}"}}}}"#)});
         let map = json!({"kind": "ConfigMap", "metadata": {"name": "acls"}, "data": data});
         let report = inject(&format!("{server}\n---\n{map}")).report.concat();
         assert_eq!(report.contains(token), lacks, "{data}");
@@ -386,7 +354,7 @@ fn warnings(manifest: &str) -> Vec<String> {
 
 #[test]
 fn each_warning_has_a_reason_in_the_manifest() {
-    let plain = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let plain = plain();
     assert_eq!(warnings(&plain.to_string()), [""; 0]);
 
     let service = |kind: &str| json!({"kind": "Service", "metadata": {"name": "gossip"}, "spec": {"type": kind, "selector": {"app": "consul"}, "ports": [{"port": 8301}]}});
@@ -451,13 +419,12 @@ fn a_container_that_ignores_sigterm_delays_no_stop_longer_than_before() {
         (script("until date; do sleep 1; done; exec exporter"), 120),
         (json!(null), 120),
     ] {
-        let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
+        let mut set = plain();
         let pod = &mut set["spec"]["template"]["spec"];
         pod["terminationGracePeriodSeconds"] = json!(10);
         let sidecar = json!({"name": "second", "image": "busybox", "command": command});
         pod["containers"].as_array_mut().unwrap().push(sidecar);
-        let objects = objects(&set.to_string());
-        let template = &find(&objects, "StatefulSet", "consul")["spec"]["template"];
+        let template = &injected(&set)["spec"]["template"];
         assert_eq!(
             template["spec"]["terminationGracePeriodSeconds"], seconds,
             "{command}"
@@ -501,16 +468,12 @@ fn a_port_that_a_person_chose_stays() {
 #[test]
 fn convene_knows_the_grace_period() {
     for given in [json!(null), json!(10), json!(600)] {
-        let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
-        set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = given;
-        let objects = objects(&set.to_string());
-        let mut changed = find(&objects, "StatefulSet", "consul").clone();
+        let set = with_pods(plain(), json!({"terminationGracePeriodSeconds": given}));
+        let mut changed = injected(&set);
         check_grace_period(&changed["spec"]["template"]);
         // The user changes only one of the two values, and runs the command again.
         changed["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(900);
-        let again: Value = serde_json::from_str(&inject(&changed.to_string()).manifest).unwrap();
-        let again = again["items"].as_array().unwrap();
-        check_grace_period(&find(again, "StatefulSet", "consul")["spec"]["template"]);
+        check_grace_period(&injected(&changed)["spec"]["template"]);
     }
 }
 
@@ -523,31 +486,20 @@ fn leader_for_doctor(set: &Value) -> Value {
     let kubernetes = Kubernetes::start(SocketAddr::new(ip, 6443));
     kubernetes.apply("statefulsets/consul", set.clone());
     (0..3).for_each(|number| kubernetes.pod(&format!("consul-{number}"), ip));
-    let (objects, proxy) = (kubernetes.address, SocketAddr::new(ip, 6444));
-    serve(proxy, move |asked| {
-        match asked.path.split_once(":8510/proxy/v1/") {
-            Some((_, "status/leader")) => Some((200, json!(LEADER))),
-            Some((_, "status/peers")) => Some((200, json!([LEADER]))),
+    let proxy = kubernetes.at(SocketAddr::new(ip, 6444), |api, asked| {
+        Some(match asked.path.split_once(":8510/proxy/v1/") {
+            Some((_, "status/leader")) => (200, json!(LEADER)),
+            Some((_, "status/peers")) => (200, json!([LEADER])),
             // With ACLs, these are the only answers without a token.
-            Some(_) => Some((403, json!("Permission denied"))),
-            None if asked.path.ends_with("/log") => Some((200, json!(""))),
-            None => {
-                let path = format!("{}?{}", asked.path, asked.query);
-                let (status, body) = request(objects, &asked.method, &path, &asked.body)?;
-                Some((status, serde_json::from_str(&body).ok()?))
-            }
-        }
+            Some(_) => (403, json!("Permission denied")),
+            None if asked.path.ends_with("/log") => (200, json!("")),
+            None => api.answer(asked),
+        })
     });
-    let kubeconfig = kubernetes
-        .kubeconfig()
-        .replace(&objects.to_string(), &proxy.to_string());
-    let server = Server::new("doctor");
-    std::fs::write(server.file("kubeconfig"), kubeconfig).unwrap();
-    let mut doctor = server.convene(["doctor", "--stateful-set=consul", "--output=json"]);
-    let output = doctor
-        .env("KUBECONFIG", server.file("kubeconfig"))
-        .output()
-        .unwrap();
+    let mut machine = Server::new("doctor");
+    machine.in_kubernetes(&proxy);
+    let mut doctor = machine.convene(["doctor", "--stateful-set=consul", "--output=json"]);
+    let output = doctor.output().unwrap();
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(found["not_checked"].as_array().unwrap().len(), 2, "{found}");
     found["leader"].clone()
@@ -556,8 +508,7 @@ fn leader_for_doctor(set: &Value) -> Value {
 #[test]
 fn doctor_sees_servers_whose_api_is_open_only_to_convene() {
     let server = stateful_set(&json!({"args": ["agent", "-server", "-client=127.0.0.1"]}));
-    let objects = objects(&server.to_string());
-    let mut set = find(&objects, "StatefulSet", "consul").clone();
+    let mut set = injected(&server);
     assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
     // Earlier versions declared no port.
     set["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([]);
@@ -688,7 +639,7 @@ fn the_servers_get_services_and_rights_of_their_own() {
         "consul-convene"
     );
     // A name that contains the one in `deploy/server`.
-    let manifest = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let manifest = plain();
     let manifest = manifest
         .to_string()
         .replace("{\"name\":\"consul\"}", "{\"name\":\"my-consul-server\"}");
@@ -730,15 +681,14 @@ fn a_role_names_only_the_servers_own_claims() {
             ),
         ),
     ] {
-        let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
+        let mut set = with_pods(plain(), json!({ "volumes": volumes }));
         set["spec"]["volumeClaimTemplates"] = templates;
-        set["spec"]["template"]["spec"]["volumes"] = volumes;
         let objects = objects(&set.to_string());
         let rules = find(&objects, "Role", "consul-convene")["rules"]
             .as_array()
             .unwrap();
         assert!(
-            rules.iter().all(|rule| rule["resourceNames"] != json!([])),
+            !rules.is_empty() && rules.iter().all(|rule| rule["resourceNames"] != json!([])),
             "{rules:?}"
         );
         let of_claims = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
@@ -749,11 +699,8 @@ fn a_role_names_only_the_servers_own_claims() {
         assert_eq!(named, claims);
     }
     // Earlier versions wrote an empty list.
-    let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
-    set["spec"]
-        .as_object_mut()
-        .unwrap()
-        .remove("volumeClaimTemplates");
+    let mut set = plain();
+    merge(&mut set, &json!({"spec": {"volumeClaimTemplates": null}}));
     let right = inject(&set.to_string()).manifest;
     let mut wrong: Value = serde_json::from_str(&right).unwrap();
     let roles = wrong["items"].as_array_mut().unwrap().iter_mut();
@@ -767,8 +714,7 @@ fn a_role_names_only_the_servers_own_claims() {
 #[test]
 fn servers_without_a_lasting_volume_are_reported() {
     let report = |container: Value, volumes: Value| {
-        let mut set = stateful_set(&container);
-        set["spec"]["template"]["spec"]["volumes"] = volumes;
+        let set = with_pods(stateful_set(&container), json!({ "volumes": volumes }));
         inject(&set.to_string()).report.concat()
     };
     let note = "volumeClaimTemplates";
@@ -792,13 +738,7 @@ fn servers_with_a_rule_for_hosts_get_one_for_zones() {
     const ZONE: &str = "topology.kubernetes.io/zone";
     let rule = |key: &str, when: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": when, "labelSelector": {"matchLabels": {"app": "consul"}}});
     let spread = |pod: Value| {
-        let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
-        let spec = &mut set["spec"]["template"]["spec"];
-        spec.as_object_mut()
-            .unwrap()
-            .extend(pod.as_object().unwrap().clone());
-        let objects = objects(&set.to_string());
-        let pod = &find(&objects, "StatefulSet", "consul")["spec"]["template"]["spec"];
+        let pod = &injected(&with_pods(plain(), pod))["spec"]["template"]["spec"];
         (
             pod["topologySpreadConstraints"].clone(),
             pod["affinity"].clone(),
@@ -828,9 +768,8 @@ fn servers_with_a_rule_for_hosts_get_one_for_zones() {
 
 #[test]
 fn with_the_host_network_servers_keep_the_addresses_of_their_nodes() {
-    let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
-    set["spec"]["template"]["spec"]["hostNetwork"] = json!(true);
-    set["spec"]["template"]["spec"]["serviceAccountName"] = json!("mine");
+    let pods = json!({"hostNetwork": true, "serviceAccountName": "mine"});
+    let set = with_pods(plain(), pods);
     let objects = objects(&set.to_string());
     assert!(!objects.iter().any(|object| ["Service", "ServiceAccount"].contains(&object["kind"].as_str().unwrap())));
     assert_eq!(
@@ -842,21 +781,20 @@ fn with_the_host_network_servers_keep_the_addresses_of_their_nodes() {
 
 #[test]
 fn a_stateful_set_of_a_removed_version_becomes_a_current_one() {
-    let mut old = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let mut old = plain();
     let expected = old["spec"]["selector"].take();
     old["apiVersion"] = json!("apps/v1beta1");
     old["spec"].as_object_mut().unwrap().remove("selector");
     // An earlier version of convene added this label, but no selector.
     old["spec"]["template"]["metadata"]["labels"]["convene.dev/reachable"] = json!("true");
-    let objects = objects(&old.to_string());
-    let set = find(&objects, "StatefulSet", "consul");
+    let set = injected(&old);
     assert_eq!(set["apiVersion"], "apps/v1");
     assert_eq!(set["spec"]["selector"], expected);
 }
 
 #[test]
 fn a_running_object_loses_only_what_the_api_server_set() {
-    let mut set = stateful_set(&json!({"args": ["agent", "-server"]}));
+    let mut set = plain();
     set["metadata"] = json!({
         "annotations": {"mine": "1"}, "creationTimestamp": "2026-01-01T00:00:00Z", "generation": 2, "managedFields": [],
         "name": "consul", "resourceVersion": "5", "uid": "5f2f7a3e",

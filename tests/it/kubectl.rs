@@ -1,7 +1,7 @@
 //! Tests that `convene doctor` and `rescue` reach the Kubernetes API wherever the real `kubectl`
 //! does, and also without `kubectl`.
 
-use crate::support::http::{request, serve};
+use crate::support::http::Request;
 use crate::support::kubernetes::{Kubernetes, NAMESPACE};
 use crate::support::server::{Server, new_ip, until};
 use crate::support::skip::needs_kubectl;
@@ -74,14 +74,15 @@ fn the_path_in_the_url_of_an_api_server_is_kept() {
         return;
     }
     let (mut machine, kubernetes) = machine();
-    let (api, gateway) = (kubernetes.address, SocketAddr::new(new_ip(), 6443));
-    serve(gateway, move |asked| {
-        let path = asked.path.strip_prefix("/clusters/one")?;
-        let (status, body) = request(api, "GET", &format!("{path}?{}", asked.query), "")?;
-        Some((status, serde_json::from_str(&body).ok()?))
+    let gateway = SocketAddr::new(new_ip(), 6443);
+    let behind = kubernetes.at(gateway, |api, asked| {
+        let path = asked.path.strip_prefix("/clusters/one")?.to_owned();
+        Some(api.answer(&Request {
+            path,
+            ..asked.clone()
+        }))
     });
-    let config = kubernetes.kubeconfig();
-    let config = config.replace(&api.to_string(), &format!("{gateway}/clusters/one"));
+    let config = behind.kubeconfig().replace(":6443", ":6443/clusters/one");
     fs::write(machine.file("config"), config).unwrap();
     // Only `kubectl` accepts this list.
     use_files(&mut machine, &["missing", "config"]);

@@ -62,9 +62,7 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     // One of the lost servers runs again with an empty volume. Its address may have belonged to
     // another server before, so convene cannot know whose data is lost, and must refuse.
     start(&mut servers[1], &consul, &options);
-    servers[0].until("the loss of the leader", || {
-        servers[0].leader().is_none().then_some(())
-    });
+    servers[0].until_no_leader();
     let stopped = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
 
     assert_eq!(recover(&servers[0], &["--yes"]), refused(&["OthersKnown"]));
@@ -123,9 +121,7 @@ fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
     let stopped = format!("--stopped={},{}", second.ip, third.ip);
     second.kill();
     third.kill();
-    first.until("the loss of the leader", || {
-        first.leader().is_none().then_some(())
-    });
+    first.until_no_leader();
     for _ in ["with", "without"] {
         let _ = fs::remove_file(first.data.join("raft/peers.json"));
         assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
@@ -176,9 +172,7 @@ fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
     let (mut servers, options) = three_formed(&consul);
     let [first, others @ ..] = &mut servers;
     others.iter_mut().for_each(Server::kill);
-    first.until("the loss of the leader", || {
-        first.leader().is_none().then_some(())
-    });
+    first.until_no_leader();
     let stopped = format!("--stopped={},{}", others[0].ip, others[1].ip);
     assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
     let prepared = fs::read(first.data.join("raft/peers.json")).unwrap();

@@ -3,6 +3,7 @@
 
 use crate::support::http::{Request, serve};
 use crate::support::kubernetes::Kubernetes;
+use crate::support::kustomize::run;
 use crate::support::server::new_ip;
 use serde_json::{Value, json};
 use std::fs;
@@ -10,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Command;
 use tempfile::TempDir;
 
 /// Each server has a directory with its address and its files. Commands that only read files really run
@@ -156,10 +157,20 @@ impl Cluster {
 
     #[track_caller]
     fn rescue(&self, arguments: &[&str], code: i32) -> String {
-        ended(
-            self.convene(&["rescue"]).args(arguments).output().unwrap(),
-            code,
-        )
+        ended(self.convene(&["rescue"]).args(arguments), code)
+    }
+
+    /// Returns the report of `convene doctor`.
+    fn doctor(&self) -> Value {
+        let output = self.convene(&["doctor", "-o", "json"]).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    /// Asserts that no command has changed or saved anything, and that the annotation is this one.
+    #[track_caller]
+    fn assert_untouched(&self, annotation: &Value) {
+        assert_eq!(self.read("calls"), "");
+        assert_eq!(self.annotation(), *annotation);
     }
 
     fn annotation(&self) -> Value {
@@ -214,7 +225,8 @@ fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value
 }
 
 #[track_caller]
-fn ended(output: Output, code: i32) -> String {
+fn ended(command: &mut Command, code: i32) -> String {
+    let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -223,10 +235,8 @@ fn ended(output: Output, code: i32) -> String {
 fn without_yes_nothing_happens() {
     let cluster = Cluster::without_majority();
     cluster.rescue(&[], 1);
-    assert_eq!(
-        (cluster.read("calls"), cluster.annotation(), cluster.saved()),
-        (String::new(), Value::Null, None)
-    );
+    cluster.assert_untouched(&Value::Null);
+    assert_eq!(cluster.saved(), None);
 }
 
 #[test]
@@ -263,11 +273,10 @@ fn what_runs_was_shown_and_the_data_is_saved_first() {
 fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
     let cluster = Cluster::without_majority();
     let seen = || {
-        let doctor = cluster.convene(&["doctor", "-o", "json"]).output().unwrap();
         let plan = cluster.rescue(&[], 1);
         // The name of the directory for the saved data has the time.
         let plan = Vec::from_iter(plan.lines().filter(|line| !line.contains("consul-rescue-")));
-        (String::from_utf8(doctor.stdout).unwrap(), plan.join("\n"))
+        (cluster.doctor(), plan.join("\n"))
     };
     let (before, mut random) = (seen(), fastrand::Rng::with_seed(1));
     let other = include_bytes!("run/format-1/volume/raft/raft.db");
@@ -344,10 +353,7 @@ fn a_second_person_is_refused() {
         json!({"metadata": {"annotations": annotations}}),
     );
     cluster.rescue(&["--yes"], 75);
-    assert_eq!(
-        (cluster.read("calls"), cluster.annotation()),
-        (String::new(), note)
-    );
+    cluster.assert_untouched(&note);
 }
 
 #[test]
@@ -377,19 +383,11 @@ fn a_damaged_snapshot_or_a_misspelt_name_changes_nothing() {
     cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
     let mut tar = Command::new("tar");
     tar.args(["czf", "saved.tar.gz", "-C", "consul-0", "raft"]);
-    assert!(
-        tar.current_dir(cluster.path(""))
-            .status()
-            .unwrap()
-            .success()
-    );
+    run(tar.current_dir(cluster.path(""))).unwrap();
     let refusal = cluster.rescue(&["--yes", "--restore=saved.tar.gz"], 78);
     assert!(refusal.contains("#use-saved-data"));
     cluster.rescue(&["--yes", "--lost=consul-7"], 64);
-    assert_eq!(
-        (cluster.read("calls"), cluster.annotation()),
-        (String::new(), Value::Null)
-    );
+    cluster.assert_untouched(&Value::Null);
 }
 
 #[test]
@@ -407,40 +405,29 @@ fn claims_that_cannot_be_read_are_not_lost() {
 #[test]
 fn consent_from_a_variable_is_named() {
     let cluster = Cluster::healthy();
-    let output = cluster
-        .convene(&["rescue"])
-        .env("CONVENE_YES", "true")
-        .output();
-    assert!(ended(output.unwrap(), 0).contains("CONVENE_YES"));
+    let mut rescue = cluster.convene(&["rescue"]);
+    assert!(ended(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
     assert!(!cluster.rescue(&["--yes"], 0).contains("CONVENE_YES"));
 }
 
 #[test]
 fn a_token_is_never_an_argument() {
     let cluster = Cluster::without_majority();
-    let output = cluster
-        .convene(&["rescue", "--yes"])
-        .env("CONSUL_HTTP_TOKEN", TOKEN)
-        .output();
-    assert!(!ended(output.unwrap(), 0).contains(TOKEN));
-    assert!(!cluster.read("all-calls").contains(TOKEN));
+    let mut rescue = cluster.convene(&["rescue", "--yes"]);
+    assert!(!ended(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
+    let calls = cluster.read("all-calls");
+    assert!(calls.contains(" exec ") && !calls.contains(TOKEN));
 }
 
 #[test]
 fn doctor_sees_the_voters_in_an_image_without_a_shell() {
     let cluster = Cluster::healthy();
     cluster.touch("no-shell");
-    let output = cluster.convene(&["doctor", "-o", "json"]).output().unwrap();
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let report = cluster.doctor();
+    assert_eq!(report["leader"], "consul-0");
     let servers = report["look"]["servers"].as_array().unwrap();
     let roles = Vec::from_iter(servers.iter().map(|server| &server["role"]));
-    assert_eq!(
-        (&report["leader"], roles),
-        (
-            &json!("consul-0"),
-            vec![&json!("Leader"), &json!("Voter"), &json!("Voter")]
-        )
-    );
+    assert_eq!(roles, ["Leader", "Voter", "Voter"]);
 }
 
 #[test]
@@ -458,31 +445,19 @@ fn doctor_and_rescue_choose_the_same_cluster() {
     fs::write(cluster.path("kubeconfig"), config.to_string()).unwrap();
     // `doctor` has findings for this manifest.
     for (tool, code) in [("doctor", 1), ("rescue", 0)] {
-        ended(cluster.convene(&[tool]).output().unwrap(), 69);
+        ended(&mut cluster.convene(&[tool]), 69);
         ended(
-            cluster
-                .convene(&[tool])
-                .env("CONVENE_CONTEXT", "test")
-                .output()
-                .unwrap(),
+            cluster.convene(&[tool]).env("CONVENE_CONTEXT", "test"),
             code,
         );
         for flags in [
             ["--context=test", "consul"],
             ["--kubeconfig=right", "--stateful-set=consul"],
         ] {
-            ended(cluster.convene(&[tool]).args(flags).output().unwrap(), code);
+            ended(cluster.convene(&[tool]).args(flags), code);
         }
     }
-    assert!(
-        cluster
-            .read("all-calls")
-            .lines()
-            .all(|call| !call.starts_with("--namespace"))
-    );
-    assert!(
-        cluster
-            .read("all-calls")
-            .contains("--kubeconfig=right --context=test ")
-    );
+    let calls = cluster.read("all-calls");
+    assert!(calls.lines().all(|call| !call.starts_with("--namespace")));
+    assert!(calls.contains("--kubeconfig=right --context=test "));
 }

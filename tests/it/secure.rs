@@ -5,15 +5,15 @@ mod takeover;
 
 use crate::support::http::request;
 use crate::support::kubernetes::Kubernetes;
+use crate::support::kustomize::run;
 use crate::support::server::{Server, new_ip, until};
 use crate::support::skip::needs_consul;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use tempfile::TempDir;
+use std::process::Command;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 const MANAGEMENT: &str = "secrets/consul-management-acl";
@@ -21,57 +21,57 @@ const CERTIFICATE: &str = "secrets/consul-server-tls";
 const AUTHORITY: &str = "secrets/consul-ca-key";
 const TRUSTED: &str = "configmaps/consul-ca";
 const SERVER: &str = "secrets/consul-server-acl";
+
 /// `convene secrets` as it runs in its Pod, and a server that mounts the Secrets.
 struct Cluster {
-    directory: TempDir,
     kubernetes: Kubernetes,
+    secrets: Server,
     server: Server,
-    process: Option<Child>,
     /// Whether the server's API demands a certificate of its callers.
     verifies_callers: bool,
 }
 
 impl Cluster {
     fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        for name in ["config", "tmp"] {
-            fs::create_dir(directory.path().join(name)).unwrap();
-        }
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 80));
-        let mut server = Server::new("server");
-        let address = format!("https://{}:8501", server.ip);
-        server
+        let (mut secrets, server) = (Server::new("secrets"), Server::new("server"));
+        for name in ["config", "tmp"] {
+            fs::create_dir(secrets.file(name)).unwrap();
+        }
+        secrets
             .in_kubernetes(&kubernetes)
-            .set("CONSUL_HTTP_ADDR", &address);
+            .set("CONSUL_HTTP_ADDR", &format!("https://{}:8501", server.ip));
         Self {
-            directory,
             kubernetes,
+            secrets,
             server,
-            process: None,
             verifies_callers: false,
         }
     }
 
-    /// Returns the path of a file that convene reads or writes.
-    fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+    /// Starts convene, and then the server with the Secrets that convene has created.
+    fn start(&mut self, consul: &Path) {
+        self.secure();
+        self.restart(consul);
     }
 
-    /// Starts convene. If it runs, restarts it.
+    /// Returns the path of a file that convene reads or writes.
+    fn path(&self, name: &str) -> PathBuf {
+        self.secrets.file(name)
+    }
+
+    /// Starts convene with an empty log. If it runs, restarts it.
     fn secure(&mut self) {
-        self.stop();
-        let log = File::create(self.path("log")).unwrap();
+        self.secrets.kill();
+        fs::write(self.path("stderr"), "").unwrap();
         let option = |name: &str, path: &Path| format!("--{name}={}", path.display());
-        let words = [
-            "secrets".to_owned(),
-            "--interval=200ms".to_owned(),
-            option("config-dir", &self.path("config")),
-            option("policies", &Path::new(DEPLOY).join("policies")),
-            option("files", &self.path("tmp")),
-        ];
-        let mut command = self.server.convene(words);
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        self.process = Some(command.spawn().unwrap());
+        self.secrets.spawn(self.secrets.convene([
+            "secrets",
+            "--interval=200ms",
+            &option("config-dir", &self.path("config")),
+            &option("policies", &Path::new(DEPLOY).join("policies")),
+            &option("files", &self.path("tmp")),
+        ]));
     }
 
     /// Waits until a whole round has begun and ended.
@@ -95,6 +95,13 @@ impl Cluster {
         String::from_utf8(bytes).unwrap()
     }
 
+    /// Waits until a Secret or ConfigMap has a value, and returns that value.
+    fn until_value(&self, name: &str, key: &str) -> String {
+        until(key, || {
+            Some(self.value(name, key)).filter(|text| !text.is_empty())
+        })
+    }
+
     /// Creates or changes a Secret, as a person would.
     fn write(&self, name: &str, key: &str, text: &str) {
         let value = ByteString(text.into());
@@ -112,10 +119,7 @@ impl Cluster {
             (CERTIFICATE, "tls.key"),
             (SERVER, "token.hcl"),
         ] {
-            let text = until(key, || {
-                Some(self.value(name, key)).filter(|text| !text.is_empty())
-            });
-            fs::write(mounted.join(key), text).unwrap();
+            fs::write(mounted.join(key), self.until_value(name, key)).unwrap();
         }
         let file = |key: &str| mounted.join(key).display().to_string();
         let settings = format!(
@@ -130,10 +134,7 @@ impl Cluster {
         fs::write(mounted.join("settings.hcl"), settings).unwrap();
         let directory = format!("-config-dir={}", mounted.display());
         let more = ["-server", "-node=server", "-bootstrap", &directory];
-        let words = self.server.consul(consul, &more);
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
-        self.server.spawn(command);
+        self.server.run_plain(consul, &more);
     }
 
     /// Sends a request to Consul with a token, until Consul has a leader. Returns the answer, or
@@ -164,33 +165,6 @@ impl Cluster {
                 .then_some(token)
         })
     }
-
-    fn stop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().unwrap();
-            process.wait().unwrap();
-        }
-    }
-
-    /// Waits until convene ends by itself, and returns its exit code.
-    fn end(&mut self) -> i32 {
-        let mut process = self.process.take().unwrap();
-        let status = until("the end", || process.try_wait().unwrap());
-        status.code().unwrap()
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("--- output of convene secrets ---\n{}", self.log());
-        }
-        self.stop();
-    }
 }
 
 #[test]
@@ -199,8 +173,7 @@ fn a_replaced_management_token_stays_deleted() {
         return;
     };
     let mut cluster = Cluster::new();
-    cluster.secure();
-    cluster.restart(&consul);
+    cluster.start(&consul);
     let first = cluster.replaced("");
 
     cluster.kubernetes.delete(MANAGEMENT);
@@ -221,7 +194,7 @@ fn a_replaced_management_token_stays_deleted() {
     // The log has the IDs of the old tokens.
     let ids = [&first, &second].map(|token| cluster.id(token).unwrap());
     until("both IDs in the log", || {
-        let log = cluster.log();
+        let log = cluster.secrets.output();
         ids.iter().all(|id| log.contains(id)).then_some(())
     });
     // For a moment after its start, Consul knows no token.
@@ -243,8 +216,7 @@ fn after_the_loss_of_all_secrets_agents_trust_the_old_and_the_new_authority() {
         return;
     };
     let mut cluster = Cluster::new();
-    cluster.secure();
-    cluster.restart(&consul);
+    cluster.start(&consul);
     let token = cluster.replaced("");
     let authority = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
     let before = authority(&cluster);
@@ -280,8 +252,7 @@ fn secrets_that_exist_are_used_and_an_old_certificate_gets_all_names_once() {
     ] {
         let mut command = Command::new(&consul);
         command.arg("tls").args(arguments.split(' '));
-        let output = command.current_dir(&cluster.directory).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        run(command.current_dir(cluster.path(""))).unwrap();
     }
     let read = |name: &str| fs::read_to_string(cluster.path(name)).unwrap();
     let authority = read("consul-agent-ca.pem");
@@ -315,11 +286,8 @@ fn secrets_that_exist_are_used_and_an_old_certificate_gets_all_names_once() {
     let file = cluster.path("certificate");
     fs::write(&file, &certificates[0]).unwrap();
     for name in ["server.dc1.consul", "consul.demo.svc.cluster.local"] {
-        let mut command = Command::new("openssl");
-        command
-            .args(["x509", "-noout", "-checkhost", name, "-in"])
-            .arg(&file);
-        let answer = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let check = ["x509", "-noout", "-checkhost", name, "-in"];
+        let answer = run(Command::new("openssl").args(check).arg(&file)).unwrap();
         assert!(answer.contains("does match"), "{answer}");
     }
 }

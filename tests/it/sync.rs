@@ -110,6 +110,29 @@ impl Node {
         conditions.any(|condition| condition["type"] == GATE && condition["status"] == "True")
     }
 
+    fn until_gate_is_open(&self, pod: &str) {
+        self.sync
+            .until("an open gate", || self.gate_is_open(pod).then_some(()));
+    }
+
+    /// Registers a service, as another program would.
+    fn register(&self, service: &Value) {
+        let (address, path) = (
+            SocketAddr::new(self.agent.ip, 8500),
+            "/v1/agent/service/register",
+        );
+        let (status, body) = request(address, "PUT", path, &service.to_string()).unwrap();
+        assert_eq!(status, 200, "{body}");
+    }
+
+    /// Returns the catalog's entries for the service `web`, and their checks.
+    fn entries(&self) -> (Vec<Value>, Vec<Value>) {
+        let list = |path: &str| self.agent.get(path).as_array().unwrap().clone();
+        let entries = list("/v1/health/service/web");
+        let services = entries.iter().map(|entry| entry["Service"].clone());
+        (services.collect(), list("/v1/health/checks/web"))
+    }
+
     #[track_caller]
     fn until_event(&self, reason: &str) {
         self.sync.until(reason, || {
@@ -125,10 +148,7 @@ impl Node {
 /// Starts a server that forms a cluster alone.
 fn start(agent: &mut Server, consul: &Path, more: &[&str]) {
     let own = ["-server", "-bootstrap-expect=1", "-node=agent"];
-    let words = agent.consul(consul, &[&own, more].concat());
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]);
-    agent.spawn(command);
+    agent.run_plain(consul, &[&own, more].concat());
     agent.until("a leader", || agent.leader());
 }
 
@@ -150,8 +170,7 @@ fn clients_find_a_pod_while_it_is_ready() {
     assert!(!node.gate_is_open("web-1") && !node.gate_is_open("wrong"));
     node.web("web-1", true);
     node.until_instances("web", &[("web-1", "passing")]);
-    node.sync
-        .until("an open gate", || node.gate_is_open("web-1").then_some(()));
+    node.until_gate_is_open("web-1");
     // The annotations change while the Pod runs.
     node.pod(
         "web-1",
@@ -180,24 +199,13 @@ fn a_restart_is_invisible_and_repairs_what_was_missed() {
         return;
     };
     let mut node = Node::new(&consul);
-    let address = SocketAddr::new(node.agent.ip, 8500);
-    let register = |service: Value| {
-        request(
-            address,
-            "PUT",
-            "/v1/agent/service/register",
-            &service.to_string(),
-        )
-        .unwrap();
-    };
     // Three services exist before `sync` starts: one of another program, and two of katalog-sync.
     // The Pod of one of katalog-sync's services does not exist any more.
-    register(json!({"Name": "other"}));
+    node.register(&json!({"Name": "other"}));
     for pod in ["web-1", "gone"] {
         let id = format!("katalog-sync_web_demo_{pod}");
         let check = json!({"CheckID": id, "TTL": "10m", "Status": "passing"});
-        register(
-            json!({"ID": id, "Name": "web", "Meta": {"external-sync-source": "katalog-sync"}, "Check": check}),
+        node.register(&json!({"ID": id, "Name": "web", "Meta": {"external-sync-source": "katalog-sync"}, "Check": check}),
         );
     }
     node.pod(
@@ -209,55 +217,26 @@ fn a_restart_is_invisible_and_repairs_what_was_missed() {
     node.start_sync();
     node.until_instances("web", &[("web-2", "passing"), ("web-1", "passing")]);
 
-    let web = || {
-        let web = node.agent.get("/v1/health/service/web");
-        web.as_array()
-            .unwrap()
-            .iter()
-            .map(|entry| entry["Service"].clone())
-            .collect::<Vec<_>>()
-    };
     let is_taken_over = |service: &Value| service["Meta"]["external-sync-source"] == "convene";
     node.sync.until("the end of katalog-sync's services", || {
-        web().iter().all(is_taken_over).then_some(())
+        let (services, _) = node.entries();
+        (services.len() == 2 && services.iter().all(is_taken_over)).then_some(())
     });
-    let before = (web(), node.agent.get("/v1/health/checks/web"));
+    let before = node.entries();
     node.sync.kill();
     node.web("api-1", true);
     node.start_sync();
-    node.until_instances(
-        "web",
-        &[
-            ("api-1", "passing"),
-            ("web-2", "passing"),
-            ("web-1", "passing"),
-        ],
-    );
+    let all = ["api-1", "web-2", "web-1"].map(|pod| (pod, "passing"));
+    node.until_instances("web", &all);
     // The entries have the same indices as before, so `sync` has not written them again.
-    let after = node.agent.get("/v1/health/service/web");
-    let after: Vec<_> = after.as_array().unwrap()[1..]
-        .iter()
-        .map(|entry| entry["Service"].clone())
-        .collect();
-    let checks = node.agent.get("/v1/health/checks/web");
-    assert_eq!(
-        (&after[..], &checks.as_array().unwrap()[1..]),
-        (&before.0[..], &before.1.as_array().unwrap()[..])
-    );
+    let (services, checks) = node.entries();
+    assert_eq!((services[1..].to_vec(), checks[1..].to_vec()), before);
     assert!(!node.agent.get("/v1/agent/services")["other"].is_null());
 
     node.agent.kill();
-    std::fs::remove_dir_all(&node.agent.data).unwrap();
-    std::fs::create_dir(&node.agent.data).unwrap();
+    node.agent.wipe();
     start(&mut node.agent, &consul, &[]);
-    node.until_instances(
-        "web",
-        &[
-            ("api-1", "passing"),
-            ("web-2", "passing"),
-            ("web-1", "passing"),
-        ],
-    );
+    node.until_instances("web", &all);
 }
 
 #[test]
@@ -268,15 +247,13 @@ fn an_agent_that_is_away_closes_no_gate_and_opens_none() {
     let mut node = Node::new(&consul);
     node.web("web-1", true);
     node.start_sync();
-    node.sync
-        .until("an open gate", || node.gate_is_open("web-1").then_some(()));
+    node.until_gate_is_open("web-1");
     node.agent.kill();
     node.web("web-2", true);
     node.until_event("AgentUnavailable");
     assert!(node.gate_is_open("web-1") && !node.gate_is_open("web-2"));
     start(&mut node.agent, &consul, &[]);
-    node.sync
-        .until("an open gate", || node.gate_is_open("web-2").then_some(()));
+    node.until_gate_is_open("web-2");
     node.until_instances("web", &[("web-1", "passing"), ("web-2", "passing")]);
 }
 
@@ -347,14 +324,10 @@ fn a_service_that_another_program_registered_again_is_repaired() {
     node.start_sync();
     node.until_instances("web", &[("web-1", "passing")]);
     let port = || node.agent.get("/v1/agent/services")["convene_web_demo_web-1"]["Port"].clone();
-    let (id, meta) = (
-        "convene_web_demo_web-1",
-        json!({"external-sync-source": "katalog-sync"}),
+    let meta = json!({"external-sync-source": "katalog-sync"});
+    node.register(
+        &json!({"ID": "convene_web_demo_web-1", "Name": "web", "Port": -1, "Meta": meta}),
     );
-    let service = json!({"ID": id, "Name": "web", "Port": -1, "Meta": meta});
-    let address = SocketAddr::new(node.agent.ip, 8500);
-    let path = "/v1/agent/service/register";
-    request(address, "PUT", path, &service.to_string()).unwrap();
     node.sync
         .until("the right port", || (port() == 80).then_some(()));
 }

@@ -2,6 +2,7 @@
 //! changed in the meantime. Tests can make calls fail.
 
 use super::http::{Request, accept, serve};
+use json_patch::merge;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -46,17 +47,28 @@ impl Kubernetes {
             address,
             store: Arc::default(),
         };
-        let store = Arc::clone(&this.store);
-        serve(address, move |request| {
-            let answer = store.lock().unwrap().answer(request);
-            // Wait before an answer without changes, since the client starts the next watch at
-            // once.
-            if answer.1["type"] == "BOOKMARK" {
-                std::thread::sleep(WATCH_PAUSE);
-            }
-            Some(answer)
-        });
-        this
+        this.at(address, |api, request| Some(api.answer(request)))
+    }
+
+    /// Serves the same objects at an address, where `answer` can watch, change or answer each call.
+    pub fn at(
+        &self,
+        address: SocketAddr,
+        answer: impl Fn(&Self, &Request) -> Option<(u16, Value)> + Send + Sync + 'static,
+    ) -> Self {
+        let api = self.clone();
+        serve(address, move |request| answer(&api, request));
+        let store = Arc::clone(&self.store);
+        Self { address, store }
+    }
+
+    pub fn answer(&self, request: &Request) -> (u16, Value) {
+        let answer = self.lock().answer(request);
+        // Wait before an answer without changes, since the client starts the next watch at once.
+        if answer.1["type"] == "BOOKMARK" {
+            std::thread::sleep(WATCH_PAUSE);
+        }
+        answer
     }
 
     /// Starts an API server that accepts connections, but never answers.
@@ -232,14 +244,10 @@ impl Store {
             .find(|(method, resource, _)| *method == request.method && name.starts_with(resource));
         if let Some((_, _, status)) = failure {
             self.failed += 1;
-            return failed(
-                *status,
-                if *status == 403 {
-                    "Forbidden"
-                } else {
-                    "InternalError"
-                },
-            );
+            return match status {
+                403 => failed(403, "Forbidden"),
+                _ => failed(*status, "InternalError"),
+            };
         }
         if let Some((_, after)) = request
             .query
@@ -391,20 +399,4 @@ fn failed(code: u16, reason: &str) -> (u16, Value) {
         code,
         json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": reason}),
     )
-}
-
-/// Applies a JSON merge patch (RFC 7396).
-fn merge(object: &mut Value, change: &Value) {
-    let Value::Object(fields) = change else {
-        return *object = change.clone();
-    };
-    if !object.is_object() {
-        *object = json!({});
-    }
-    for (key, value) in fields {
-        match value {
-            Value::Null => drop(object.as_object_mut().and_then(|object| object.remove(key))),
-            value => merge(&mut object[key], value),
-        }
-    }
 }

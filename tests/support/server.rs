@@ -178,6 +178,13 @@ impl Server {
         self.spawn(command);
     }
 
+    /// Starts an agent without convene. `more` is as for [`Self::consul`].
+    pub fn run_plain(&mut self, consul: &Path, more: &[&str]) {
+        let mut command = Command::new(consul);
+        command.args(&self.consul(consul, more)[1..]);
+        self.spawn(command);
+    }
+
     /// Starts a command as this server's process.
     pub fn spawn(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "{} runs", self.name);
@@ -387,6 +394,13 @@ impl Server {
             .parse::<SocketAddr>()
             .ok()
             .map(|leader| leader.ip())
+    }
+
+    /// Waits until this server knows no leader.
+    pub fn until_no_leader(&self) {
+        self.until("the loss of the leader", || {
+            self.leader().is_none().then_some(())
+        });
     }
 
     /// Returns the names of the voters in the leader's configuration, sorted. Waits while there is

@@ -45,9 +45,7 @@ impl Cluster {
         first.assert_has(&state);
         this.state = Some(state);
         others.iter_mut().for_each(Server::kill);
-        first.until("the loss of the leader", || {
-            first.leader().is_none().then_some(())
-        });
+        first.until_no_leader();
         this
     }
 

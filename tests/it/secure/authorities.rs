@@ -1,5 +1,6 @@
 //! Tests the certificates themselves.
 
+use crate::support::kustomize::run;
 use crate::support::skip::needs_consul;
 use convene_controllers::secrets::authority::{self, Authority, is_accepted};
 use std::fs;
@@ -15,11 +16,7 @@ fn every_usual_authority_can_sign() {
         let arguments = arguments
             .replace("KEY", &path("key"))
             .replace("CERT", &path("cert"));
-        let output = Command::new("openssl")
-            .args(arguments.split(' '))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
+        run(Command::new("openssl").args(arguments.split(' '))).unwrap();
     };
     let names = ["server.dc1.consul", "consul"].map(str::to_owned);
     let now = SystemTime::now();
@@ -46,14 +43,12 @@ fn every_usual_authority_can_sign() {
             "{key}"
         );
         fs::write(path("signed"), signed.certificate).unwrap();
-        openssl(&format!(
-            "verify -x509_strict -purpose sslserver -CAfile CERT {}",
-            path("signed")
-        ));
-        openssl(&format!(
-            "verify -x509_strict -purpose sslclient -CAfile CERT {}",
-            path("signed")
-        ));
+        for purpose in ["sslserver", "sslclient"] {
+            let file = path("signed");
+            openssl(&format!(
+                "verify -x509_strict -purpose {purpose} -CAfile CERT {file}"
+            ));
+        }
     }
 }
 
@@ -70,7 +65,5 @@ fn consuls_cli_can_use_a_new_authority() {
     }
     let arguments = "tls cert create -server -ca=a.pem -key=a-key.pem";
     let mut command = Command::new(consul);
-    command.args(arguments.split(' ')).current_dir(&directory);
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    run(command.args(arguments.split(' ')).current_dir(&directory)).unwrap();
 }

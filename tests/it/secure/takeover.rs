@@ -53,8 +53,7 @@ fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
     // The script's certificate becomes too old a month after this test was written.
     let is_young = is_valid(&cluster, &NAMES, 335);
     let mut before = all(&cluster);
-    cluster.secure();
-    cluster.restart(&consul);
+    cluster.start(&consul);
     cluster.round();
     if !is_young {
         before = all(&cluster);
@@ -92,8 +91,8 @@ fn a_key_that_cannot_be_read_is_never_replaced() {
         cluster.write(AUTHORITY, "tls.key", key);
         let before = [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name));
         cluster.secure();
-        assert_eq!(cluster.end(), 78, "{key}");
-        assert!(cluster.log().contains("SecretUnusable"));
+        assert_eq!(cluster.secrets.end(), 78, "{key}");
+        assert!(cluster.secrets.logged("SecretUnusable").is_some());
         assert_eq!(
             [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name)),
             before
@@ -144,14 +143,12 @@ fn the_first_certificate_has_the_names_of_the_configuration() {
         let mut cluster = Cluster::new();
         fs::write(cluster.path("config").join(file), text).unwrap();
         cluster.secure();
-        until("a certificate", || {
-            Some(cluster.value(CERTIFICATE, "tls.crt")).filter(|text| !text.is_empty())
-        });
+        cluster.until_value(CERTIFICATE, "tls.crt");
         assert!(is_valid(&cluster, &[name, "localhost"], 0), "{text}");
         assert!(!is_valid(&cluster, &["server.c.consul"], 0));
         // The Helm chart has more settings in a variable.
         cluster
-            .server
+            .secrets
             .set("EXTRA_CONFIG", "{\"datacenter\":\"helm\",\"domain\":\"x\"}");
         cluster.secure();
         until("the chart's names", || {
@@ -161,7 +158,7 @@ fn the_first_certificate_has_the_names_of_the_configuration() {
     let mut cluster = Cluster::new();
     fs::write(cluster.path("config/server.hcl"), "datacenter = {").unwrap();
     cluster.secure();
-    assert_eq!(cluster.end(), 64);
+    assert_eq!(cluster.secrets.end(), 64);
 }
 
 #[test]
@@ -175,8 +172,7 @@ fn a_secret_without_a_token_creates_none() {
         let mut cluster = Cluster::new();
         let own = format!("acl {{ tokens {{ initial_management = {management:?}{settings} }} }}");
         cluster.write(SERVER, "token.hcl", &own);
-        cluster.secure();
-        cluster.restart(&consul);
+        cluster.start(&consul);
         for _ in 0..3 {
             cluster.round();
             let path = format!("/v1/acl/tokens?token={management}");
@@ -193,15 +189,13 @@ fn a_gossip_secret_without_a_key_stops_only_a_new_cluster() {
     let mut cluster = Cluster::new();
     cluster.write("secrets/consul-gossip", "key", "a2V5");
     cluster.secure();
-    assert_eq!(cluster.end(), 78);
+    assert_eq!(cluster.secrets.end(), 78);
     assert_eq!(cluster.kubernetes.get(SERVER), Value::Null);
 
     cluster.write(SERVER, "token.hcl", "");
     cluster.secure();
-    until("a certificate", || {
-        Some(cluster.value(CERTIFICATE, "tls.crt")).filter(|text| !text.is_empty())
-    });
-    assert!(cluster.log().contains("SecretUnusable"));
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    assert!(cluster.secrets.logged("SecretUnusable").is_some());
 }
 
 #[test]
@@ -211,18 +205,15 @@ fn an_api_that_demands_a_certificate_gets_one() {
     };
     let mut cluster = Cluster::new();
     cluster.verifies_callers = true;
-    cluster.secure();
-    cluster.restart(&consul);
+    cluster.start(&consul);
     cluster.round();
-    assert!(!cluster.log().contains("SecretUnusable"));
+    assert_eq!(cluster.secrets.logged("SecretUnusable"), None);
 
     // With the Secrets of another authority, convene does not trust the running server.
-    cluster.stop();
+    cluster.secrets.kill();
     for name in [AUTHORITY, TRUSTED, CERTIFICATE] {
         cluster.kubernetes.delete(name);
     }
     cluster.secure();
-    until("a warning about TLS", || {
-        cluster.log().contains("SecretUnusable").then_some(())
-    });
+    cluster.secrets.until_logged("SecretUnusable");
 }

@@ -1,7 +1,7 @@
 //! Tests `convene sync` with a simulated agent and a simulated Kubernetes API that refuse calls.
 
 use super::{NODE, Node};
-use crate::support::http::{Request, request, serve};
+use crate::support::http::{Request, serve};
 use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -69,8 +69,8 @@ fn a_refused_service_stops_no_other_and_is_sent_more_rarely() {
         (count("/registerwrong") + 1 < rounds && count(GONE) + 1 < rounds).then_some(())
     });
     assert!(count("/registerweb") > 0);
-    let log = node.sync.log();
-    assert!(log.iter().all(|line| line["service"] != GONE));
+    let is_logged = |id: &str| node.sync.log().iter().any(|line| line["service"] == id);
+    assert!(is_logged("convene_web_demo_web-1") && !is_logged(GONE));
 }
 
 #[test]
@@ -130,9 +130,8 @@ fn missing_rights_are_logged_once_for_all_pods() {
     let lines = node.sync.count("KubernetesForbidden");
     assert!(lines <= 3, "{lines}");
     node.kubernetes.recover();
-    node.sync.until("open gates", || {
-        (node.gate_is_open("web-1") && node.gate_is_open("web-2")).then_some(())
-    });
+    node.until_gate_is_open("web-1");
+    node.until_gate_is_open("web-2");
 }
 
 #[test]
@@ -140,8 +139,7 @@ fn a_failed_watch_is_logged_with_its_reason() {
     let mut node = node(|_| None);
     pod_at_its_gate(&node, "web-1");
     node.start_sync();
-    node.sync
-        .until("an open gate", || node.gate_is_open("web-1").then_some(()));
+    node.until_gate_is_open("web-1");
     for (status, reason) in [(403, "KubernetesForbidden"), (503, "KubernetesUnavailable")] {
         node.kubernetes.fail("GET", "pods", status);
         node.sync.until_logged(reason);
@@ -157,20 +155,15 @@ fn a_failed_watch_is_logged_with_its_reason() {
 #[test]
 fn a_watch_is_renewed_within_a_minute() {
     let mut node = node(|_| None);
-    let (api, proxy) = (node.kubernetes.address, SocketAddr::new(new_ip(), 6443));
     let watches: Arc<Mutex<Vec<String>>> = Arc::default();
-    let seen = Arc::clone(&watches);
-    serve(proxy, move |got| {
-        if got.query.contains("watch=true") {
-            seen.lock().unwrap().push(got.query.clone());
+    let (seen, address) = (Arc::clone(&watches), SocketAddr::new(new_ip(), 6443));
+    let proxy = node.kubernetes.at(address, move |api, request| {
+        if request.query.contains("watch=true") {
+            seen.lock().unwrap().push(request.query.clone());
         }
-        let path = format!("{}?{}", got.path, got.query);
-        let (status, body) = request(api, &got.method, &path, &got.body)?;
-        Some((status, serde_json::from_str(&body).ok()?))
+        Some(api.answer(request))
     });
-    let mut through_proxy = node.kubernetes.clone();
-    through_proxy.address = proxy;
-    node.sync.in_kubernetes(&through_proxy);
+    node.sync.in_kubernetes(&proxy);
     node.start_sync();
     let query = node
         .sync
