@@ -48,7 +48,7 @@ pub(super) async fn collector(args: &ClusterArgs) -> Result<Collector, Failure> 
     .await
 }
 
-/// Shows the servers again and again, until the user presses Ctrl-C. Only the first look must succeed.
+/// Shows the servers repeatedly, until the user presses Ctrl-C. Only the first query must succeed.
 async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Failure> {
     let mut view = Ok(collector.collect().await?);
     loop {

@@ -5,7 +5,7 @@ use crate::server::cluster::if_allowed;
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
 use convene_consul::rpc::{Connection, LogEnd, connect};
-use convene_consul::survivors::{Place, Remembered, is_lost, name_of_peer};
+use convene_consul::survivors::{OldVolume, Remembered, is_lost, name_of_peer};
 use convene_consul::{Member, RaftPeer};
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::{Failure, Reason};
@@ -27,15 +27,15 @@ pub struct Other {
     /// PersistentVolumeClaim.
     pub id: String,
     pub voter: bool,
-    pub fate: Fate,
+    pub data: DataStatus,
 }
 
 #[derive(Debug, Clone)]
-pub enum Fate {
+pub enum DataStatus {
     /// The server answers, and has its data. `None` if the end of its Raft log is unknown.
     Remains(Option<LogEnd>),
     /// The server's data is permanently lost: its claim was deleted, or its volume is empty.
-    Gone,
+    Lost,
     /// The user says that the server's data is permanently lost, but this claim still exists.
     GivenUp { claim: String },
     /// The server may still have its data, but does not answer. The text says more.
@@ -44,7 +44,7 @@ pub enum Fate {
 
 impl Other {
     pub fn remains(&self) -> bool {
-        matches!(self.fate, Fate::Remains(_))
+        matches!(self.data, DataStatus::Remains(_))
     }
 }
 
@@ -69,7 +69,7 @@ impl Others<'_> {
             let ip = raft.address.ip();
             let name = peer.map_or_else(|| ip.to_string(), |peer| peer.name.clone());
             others.push(Other {
-                fate: self.fate(&name, Some(ip), peer).await,
+                data: self.data_status(&name, Some(ip), peer).await,
                 name,
                 id: raft.id.clone(),
                 voter: raft.voter,
@@ -82,7 +82,7 @@ impl Others<'_> {
                     name: peer.name.clone(),
                     id: String::new(),
                     voter: false,
-                    fate: self.fate(&peer.name, None, Some(peer)).await,
+                    data: self.data_status(&peer.name, None, Some(peer)).await,
                 });
             }
         }
@@ -103,7 +103,7 @@ impl Others<'_> {
                     name: name.to_owned(),
                     id: claim.uid,
                     voter: false,
-                    fate: self.fate(name, None, None).await,
+                    data: self.data_status(name, None, None).await,
                 });
             }
         }
@@ -180,16 +180,21 @@ impl Others<'_> {
 
     /// Finds out whether a server still has its data. Without proof that the data is lost, the user
     /// must say so. `listed` is the server's address in the Raft configuration.
-    async fn fate(&self, name: &str, listed: Option<IpAddr>, peer: Option<&Peer>) -> Fate {
+    async fn data_status(
+        &self,
+        name: &str,
+        listed: Option<IpAddr>,
+        peer: Option<&Peer>,
+    ) -> DataStatus {
         let context = self.context;
         let address = peer
             .and_then(Peer::address)
             .map(|ip| SocketAddr::new(ip, context.config.server_port));
         let is_stopped = self.is_stopped(name, listed, peer);
         let claim = claim(context, name).await;
-        let place = match claim {
-            ClaimStatus::Deleted => Place::Gone,
-            ClaimStatus::Exists(_) | ClaimStatus::Unknown => Place::Doubtful,
+        let volume = match claim {
+            ClaimStatus::Deleted => OldVolume::Deleted,
+            ClaimStatus::Exists(_) | ClaimStatus::Unknown => OldVolume::Unknown,
         };
         let is_empty =
             peer.is_some_and(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty));
@@ -198,7 +203,7 @@ impl Others<'_> {
                 return self.with_data(view, address).await;
             }
             // The person's word counts at once only for an empty server. Any other may still run.
-            _ if is_lost(place, is_empty, is_stopped && is_empty) => return Fate::Gone,
+            _ if is_lost(volume, is_empty, is_stopped && is_empty) => return DataStatus::Lost,
             (status, _) if !is_stopped => {
                 let status =
                     status.map_or_else(|| "has no known address".to_owned(), ToString::to_string);
@@ -222,12 +227,12 @@ impl Others<'_> {
                          cluster"
                             .to_owned()
                     }
-                    (_, ClaimStatus::Exists(claim)) => return Fate::GivenUp { claim },
-                    _ => return Fate::Gone,
+                    (_, ClaimStatus::Exists(claim)) => return DataStatus::GivenUp { claim },
+                    _ => return DataStatus::Lost,
                 },
             },
         };
-        Fate::Unclear(problem)
+        DataStatus::Unclear(problem)
     }
 
     /// Whether the user has named this server by its name, or by one of its addresses.
@@ -242,21 +247,21 @@ impl Others<'_> {
         })
     }
 
-    /// The fate of a server that answers, and has data.
-    async fn with_data(&self, view: &View, address: SocketAddr) -> Fate {
+    /// Returns the status of a server that answers with data.
+    async fn with_data(&self, view: &View, address: SocketAddr) -> DataStatus {
         let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
         else {
-            return Fate::Remains(None);
+            return DataStatus::Remains(None);
         };
         let log_end = server.log_end().await.ok();
         // The logs of two clusters cannot be compared.
         match self.this.is_in_cluster_of(&mut server, view).await {
-            Some(false) => Fate::Unclear(
+            Some(false) => DataStatus::Unclear(
                 "has the data of another cluster: save the data of both, and decide which one you \
                  need"
                     .to_owned(),
             ),
-            _ => Fate::Remains(log_end),
+            _ => DataStatus::Remains(log_end),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What must hold before a recovery. Pure functions of the facts.
 
 use super::facts::{OtherLeader, RecoveryFacts};
-use super::others::{Fate, Other};
+use super::others::{DataStatus, Other};
 use crate::server::peers::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
@@ -92,16 +92,16 @@ pub fn others_found(discovery: &Discovery) -> Answer {
     }
 }
 
-fn describe(Other { name, fate, .. }: &Other) -> String {
-    match fate {
-        Fate::Remains(_) => format!("{name} still has its data"),
-        Fate::Gone => format!("{name} has permanently lost its data"),
-        Fate::GivenUp { claim } => format!(
+fn describe(Other { name, data, .. }: &Other) -> String {
+    match data {
+        DataStatus::Remains(_) => format!("{name} still has its data"),
+        DataStatus::Lost => format!("{name} has permanently lost its data"),
+        DataStatus::GivenUp { claim } => format!(
             "{name} has permanently lost its data, according to --stopped. But its \
              PersistentVolumeClaim {claim} still exists: if it has data, start that server \
              instead, or you lose the writes that only it has"
         ),
-        Fate::Unclear(problem) => format!("{name} {problem}"),
+        DataStatus::Unclear(problem) => format!("{name} {problem}"),
     }
 }
 
@@ -109,7 +109,7 @@ fn others_known(others: &[Other]) -> Answer {
     let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
     let is_unclear = others
         .iter()
-        .any(|other| matches!(other.fate, Fate::Unclear(_)));
+        .any(|other| matches!(other.data, DataStatus::Unclear(_)));
     if is_unclear {
         Answer::No(text)
     } else {
@@ -141,8 +141,8 @@ fn quorum_lost(facts: &RecoveryFacts) -> Answer {
 }
 
 fn latest_data(facts: &RecoveryFacts) -> Answer {
-    for Other { name, id, fate, .. } in &facts.others {
-        let Fate::Remains(theirs) = fate else {
+    for Other { name, id, data, .. } in &facts.others {
+        let DataStatus::Remains(theirs) = data else {
             continue;
         };
         let own = (facts.this.log_end, &facts.this.node_id);

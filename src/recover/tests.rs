@@ -1,4 +1,4 @@
-use super::others::{Fate, Other};
+use super::others::{DataStatus, Other};
 use super::preconditions::Answer;
 use super::this_server::ThisServer;
 use super::*;
@@ -17,20 +17,20 @@ fn raft(number: u8) -> RaftPeer {
     }
 }
 
-/// Returns the facts that server 0 has about its cluster. Each item of `fates` stands for one of
+/// Returns the facts that server 0 has about its cluster. Each item of `statuses` stands for one of
 /// the other servers.
-fn facts(fates: &[Fate]) -> RecoveryFacts {
-    let other = |(number, fate): (u8, &Fate)| {
+fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
+    let other = |(number, data): (u8, &DataStatus)| {
         let name = number.to_string();
         Other {
             id: name.clone(),
             name,
             voter: true,
-            fate: fate.clone(),
+            data: data.clone(),
         }
     };
-    let others: Vec<Other> = (1..).zip(fates).map(other).collect();
-    let raft_peers = (0..=fates.len() as u8).map(raft).collect();
+    let others: Vec<Other> = (1..).zip(statuses).map(other).collect();
+    let raft_peers = (0..=statuses.len() as u8).map(raft).collect();
     let this = ThisServer {
         node_id: "0".to_owned(),
         log_end: Some((2, 100)),
@@ -57,9 +57,12 @@ fn refuses(facts: &RecoveryFacts, expected: &[&str]) {
 
 #[test]
 fn every_other_server_is_gone_or_remains_without_a_quorum_and_without_more_data() {
-    let (gone, unclear) = (|| Fate::Gone, || Fate::Unclear("Pending".to_owned()));
-    let remains = |term, index| Fate::Remains(Some((term, index)));
-    for (fates, refused) in [
+    let (gone, unclear) = (
+        || DataStatus::Lost,
+        || DataStatus::Unclear("Pending".to_owned()),
+    );
+    let remains = |term, index| DataStatus::Remains(Some((term, index)));
+    for (statuses, refused) in [
         (vec![gone(), gone()], vec![]),
         (vec![gone(), unclear()], vec!["OthersKnown"]),
         (vec![gone(), remains(2, 100)], vec!["QuorumLost"]),
@@ -76,11 +79,11 @@ fn every_other_server_is_gone_or_remains_without_a_quorum_and_without_more_data(
             vec!["LatestData"],
         ),
         (
-            vec![gone(), gone(), gone(), Fate::Remains(None)],
+            vec![gone(), gone(), gone(), DataStatus::Remains(None)],
             vec!["LatestData"],
         ),
     ] {
-        refuses(&facts(&fates), &refused);
+        refuses(&facts(&statuses), &refused);
     }
     let mut offline = facts(&[gone(), gone()]);
     offline.this.log_end = None;
@@ -92,8 +95,8 @@ fn every_other_server_is_gone_or_remains_without_a_quorum_and_without_more_data(
 
 #[test]
 fn of_two_servers_with_the_same_data_one_may_lead() {
-    let gone = || Fate::Gone;
-    let mut facts = facts(&[gone(), gone(), Fate::Remains(Some((2, 100)))]);
+    let gone = || DataStatus::Lost;
+    let mut facts = facts(&[gone(), gone(), DataStatus::Remains(Some((2, 100)))]);
     refuses(&facts, &[]);
     (facts.this.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
     refuses(&facts, &["LatestData"]);
@@ -106,7 +109,7 @@ fn a_server_that_never_was_in_a_cluster_has_nothing_to_recover() {
 
 #[test]
 fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
-    let mut found = facts(&[Fate::Gone, Fate::Gone]);
+    let mut found = facts(&[DataStatus::Lost, DataStatus::Lost]);
     let view = View {
         leader: Some(raft(3).address),
         ..View::default()

@@ -2,7 +2,7 @@
 //! answers belongs to another server.
 
 mod catch_up;
-pub mod patience;
+pub mod serving;
 pub mod stall;
 
 use crate::settings::Config;

@@ -68,7 +68,7 @@ struct Supervisor<'a> {
     must_exit: bool,
 }
 
-/// Why [`Supervisor::run_beside`] returned.
+/// Why [`Supervisor::supervise`] returned.
 enum End<T> {
     Done(T),
     /// This signal asks convene to stop: SIGTERM or SIGINT.
@@ -231,7 +231,7 @@ async fn run_once(
     METRICS.enter("running");
     // The watch must end before the shutdown, which needs its thread.
     let end = agent
-        .run_beside(pin!(monitor(context, storage, thread, begun, min_run)))
+        .supervise(pin!(monitor(context, storage, thread, begun, min_run)))
         .await;
     let restart = match end {
         End::Done(restart) => restart,
@@ -342,7 +342,7 @@ pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<Ex
 impl Supervisor<'_> {
     /// Runs `work` until it is done, the agent exits, or convene is asked to stop. Forwards all
     /// other signals to the agent.
-    async fn run_beside<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> End<T> {
+    async fn supervise<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> End<T> {
         loop {
             tokio::select! {
                 signal = self.signals.next() => match signal {
@@ -428,7 +428,7 @@ impl Supervisor<'_> {
         mut work: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T, ExitCode> {
         loop {
-            match self.run_beside(work.as_mut()).await {
+            match self.supervise(work.as_mut()).await {
                 End::Done(done) => return Ok(done),
                 // Only people send SIGINT. The second one means that the agent must stop at once.
                 // Consul does that when it gets two signals, and it may have got none so far.

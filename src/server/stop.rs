@@ -12,7 +12,7 @@ mod steps;
 
 use crate::server::cluster::confirm::keep_votes;
 use crate::server::cluster::record::remember;
-use crate::server::cluster::remove::voters_elsewhere;
+use crate::server::cluster::remove::external_voters;
 use crate::server::context::Context;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
@@ -89,8 +89,8 @@ struct Shutdown<'a> {
     agent: AgentClient,
     state: State,
     own: BTreeSet<SocketAddr>,
-    /// The voters elsewhere for which this server leaves, since its whole StatefulSet stops.
-    elsewhere: BTreeSet<SocketAddr>,
+    /// The external voters for which this server leaves, since its whole StatefulSet stops.
+    external_voters: BTreeSet<SocketAddr>,
     begun: Instant,
     grace_period: Duration,
     left: HasLeft,
@@ -134,8 +134,8 @@ pub async fn shut_down(
     let agent = context.agent_client().await;
     let state = context.state();
     let own = context.config.own_server_ports(state.advertise);
-    let elsewhere = voters_that_go_on(context, &agent, &own, stop.cause, &state).await;
-    if !elsewhere.is_empty() {
+    let external_voters = voters_that_go_on(context, &agent, &own, stop.cause, &state).await;
+    if !external_voters.is_empty() {
         stop.cause = Cause::Replaced;
     }
     let leave = stop.leave_override.unwrap_or(args.leave);
@@ -151,7 +151,7 @@ pub async fn shut_down(
     let mut shutdown = Shutdown {
         agent,
         own,
-        elsewhere,
+        external_voters,
         context,
         cause: stop.cause,
         state,
@@ -205,7 +205,7 @@ pub async fn shut_down(
     }
 }
 
-/// Returns the voters elsewhere that continue the cluster, if this whole StatefulSet stops. Empty
+/// Returns the external voters that continue the cluster, if this whole StatefulSet stops. Empty
 /// if there are none, or if they do not need its servers to leave.
 async fn voters_that_go_on(
     context: &Context,
@@ -221,7 +221,7 @@ async fn voters_that_go_on(
         return BTreeSet::new();
     }
     let until_led = async {
-        let voters = voters_elsewhere(context, agent).await;
+        let voters = external_voters(context, agent).await;
         let voters: BTreeSet<SocketAddr> = voters.iter().filter_map(RaftServer::socket).collect();
         while !voters.is_empty() && !other_voters(agent, own).await.go_on(&voters) {
             sleep(POLL_INTERVAL).await;

@@ -46,7 +46,7 @@ pub fn start_facts<'a>(
         forces_bootstrap: false,
         damage: None,
         volume,
-        copy_beside: None,
+        peer_on_old_claim: None,
         marker: &MarkerStatus::Unused,
         discovery,
         waited: Duration::ZERO,

@@ -146,7 +146,7 @@ impl Rules {
                     _ => Duration::from_secs(3600),
                 };
                 return match decide(&StartFacts {
-                    copy_beside: is_lone_copy.then_some("another server"),
+                    peer_on_old_claim: is_lone_copy.then_some("another server"),
                     marker: &marker,
                     waited,
                     ..start_facts(&name(number), number, replicas, &volume, &discovery)

@@ -17,20 +17,20 @@ pub const SNAPSHOT_MARK: &str = "for-recovery";
 /// The names that gossip has seen, each with its addresses.
 pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
 
-/// What is known of the place where a server's data was.
+/// What is known of the volume that had a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
-    /// It was deleted, and no agent has used its replacement.
-    Gone,
-    /// It has nothing but what the server shows.
-    Visible,
-    /// It may have data that the server does not show.
-    Doubtful,
+pub enum OldVolume {
+    /// The volume was deleted, and no agent has used its replacement.
+    Deleted,
+    /// The server has the volume mounted, so the volume has no data that the server does not show.
+    Mounted,
+    /// The volume may have data that the server does not show, for example since it is not mounted.
+    Unknown,
 }
 
-/// `is_named`: a person says that the data is lost for ever.
-pub fn is_lost(place: Place, is_empty: bool, is_named: bool) -> bool {
-    is_named || place == Place::Gone || place == Place::Visible && is_empty
+/// Whether a server's data is permanently lost. `is_named` means that a person says so.
+pub fn is_lost(volume: OldVolume, is_empty: bool, is_named: bool) -> bool {
+    is_named || volume == OldVolume::Deleted || volume == OldVolume::Mounted && is_empty
 }
 
 /// What shows to which cluster a server's data belongs.

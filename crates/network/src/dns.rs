@@ -83,7 +83,7 @@ impl Dns {
         }
         let records = match (
             self.records(name, RecordType::A).await,
-            self.beside_this_pod(&hosts, name),
+            self.in_pods_domain(&hosts, name),
         ) {
             // Nameservers without an upstream fail for a name that does not exist yet, since it
             // could be outside of the cluster.
@@ -95,7 +95,7 @@ impl Dns {
 
     /// The full name, if `name` is short for a Service in this namespace, or for a Pod of this
     /// Pod's own headless Service.
-    fn beside_this_pod(&self, hosts: &str, name: &str) -> Option<String> {
+    fn in_pods_domain(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);
         name.split_once('.')
             .is_none_or(|(_, service)| hosts.contains(&format!(".{service}.{domain}.")))
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn names_beside_this_pod_are_completed() {
+    fn names_in_this_pods_domain_are_completed() {
         let search = ["demo.svc.cluster.local", "svc.cluster.local"]
             .map(str::to_owned)
             .to_vec();
@@ -317,7 +317,7 @@ mod tests {
             ("consul.example", None),
             ("consul-1.consul.demo.svc", None),
         ] {
-            assert_eq!(dns.beside_this_pod(hosts, name).as_deref(), full);
+            assert_eq!(dns.in_pods_domain(hosts, name).as_deref(), full);
         }
     }
 }

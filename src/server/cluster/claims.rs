@@ -33,7 +33,7 @@ pub async fn deleted_claim(
 /// Returns the name of another server that still has its PersistentVolumeClaim, if this volume is
 /// on a new one: then it may be an older copy. `None` if all servers have new claims: then somebody
 /// has moved or restored all volumes, and none is older than the others.
-pub async fn lone_copy_beside(context: &Context, state: &State) -> Result<Option<String>, Error> {
+pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Option<String>, Error> {
     if_allowed(context.try_claim().await)?;
     let Some(Cluster {
         kube,

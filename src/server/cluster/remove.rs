@@ -131,7 +131,7 @@ impl DividedPeers {
         Self { siblings, others }
     }
 
-    /// Whether the voters elsewhere need more votes for a quorum as long as the servers of this
+    /// Whether the external voters need more votes for a quorum as long as the servers of this
     /// StatefulSet keep theirs, so that these must leave. With one server in each zone's
     /// StatefulSet, they do not: then all servers may stop at the same time, and return together.
     fn others_need_fewer_votes(&self) -> bool {
@@ -185,7 +185,7 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
 
 /// Returns the voters that are not servers of this StatefulSet, if they need its servers to leave.
 /// Returns an empty list otherwise, and if this is unknown.
-pub async fn voters_elsewhere(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
+pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
     let (Some((_, stateful_set)), Some(ordinal)) =
         (context.stateful_set_api(), &context.config.ordinal)
     else {

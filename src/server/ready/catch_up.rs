@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 /// Consul hands at most this many entries at once from its log to its data (`MaxAppendEntries` in
 /// hashicorp/raft).
 const BATCH: u64 = 64;
-/// The time between two looks at the agent. In this time, the agent applies one batch.
+/// The time between two queries of the agent. In this time, the agent applies one batch.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a server may take to tell where its log ends. Kubernetes ends a probe after 1 s by
 /// default.
@@ -78,7 +78,7 @@ impl Applied {
         })
     }
 
-    /// Whether the entry `log_end` is in the server's data. `later` is a second look at the agent.
+    /// Whether the entry `log_end` is in the server's data. `later` is from a second query.
     /// The agent takes a batch out of the queue before it applies the batch, so one empty queue
     /// proves nothing. And under constant load, the queue may never be empty.
     fn has(self, later: Self, log_end: u64) -> bool {

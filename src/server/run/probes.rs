@@ -1,7 +1,7 @@
 //! The HTTP server of `convene run --probe-port`. `/ready`, `/live` and `/joined` return what
 //! `convene check` prints, but need no new process for each probe. While the start waits, `/ready`
-//! and `/joined` return the reason instead. `/serving` is `/ready` with the patience of
-//! [`crate::server::ready::patience`]. `/metrics` is for Prometheus, and `/disk` for the other
+//! and `/joined` return the reason instead. `/serving` is `/ready`, but tolerates an election: see
+//! [`crate::server::ready::serving`]. `/metrics` is for Prometheus, and `/disk` for the other
 //! servers.
 //!
 //! Every answer to a probe comes within a second. If the agent or the volume is slower, the server
@@ -10,7 +10,7 @@
 use super::storage::{Storage, witnesses};
 use super::threads::Threads;
 use crate::server::context::CurrentObstacle;
-use crate::server::ready::patience::{CheckResult, Patience, ask_others};
+use crate::server::ready::serving::{CheckResult, Serving, ask_others};
 use crate::server::ready::{Probe, check};
 use crate::settings::Config;
 use clap::ValueEnum;
@@ -112,7 +112,7 @@ struct Probes {
     threads: Threads,
     success: Mutex<Option<Success>>,
     last: Mutex<BTreeMap<Question, ProbeResult>>,
-    patience: Mutex<Patience>,
+    serving: Mutex<Serving>,
 }
 
 pub async fn serve(
@@ -128,7 +128,7 @@ pub async fn serve(
         threads: Threads::new(CHECKS_AT_ONCE),
         success: Mutex::default(),
         last: Mutex::default(),
-        patience: Mutex::default(),
+        serving: Mutex::default(),
     });
     let listener = listen(port).await;
     loop {
@@ -260,7 +260,7 @@ impl Probes {
             Question::Check(Probe::Ready) => failure.map(Err),
             Question::Serving => {
                 let failure = failure?;
-                *self.patience.lock().await = Patience::Ended;
+                *self.serving.lock().await = Serving::No;
                 *self.success.lock().await = None;
                 Some(Err(failure))
             }
@@ -315,10 +315,10 @@ impl Probes {
 
     async fn check_serving(&self) -> ProbeResult {
         let answer = self.check_ready_rarely().await;
-        let has_ended = *self.patience.lock().await == Patience::Ended;
+        let is_unready = *self.serving.lock().await == Serving::No;
         let result = match &answer {
             Ok(_) => CheckResult::Ready,
-            Err(failure) if failure.reason == Reason::NoLeader && !has_ended => {
+            Err(failure) if failure.reason == Reason::NoLeader && !is_unready => {
                 let config = Arc::clone(&self.config);
                 self.threads
                     .run(async move || ask_others(&config).await)
@@ -326,10 +326,10 @@ impl Probes {
             }
             Err(_) => CheckResult::NotReady,
         };
-        let mut patience = self.patience.lock().await;
-        patience.note(result, Instant::now());
+        let mut serving = self.serving.lock().await;
+        serving.note(result, Instant::now());
         match answer {
-            Err(failure) if *patience != Patience::Ended => {
+            Err(failure) if *serving != Serving::No => {
                 Ok(format!("still serving: {}: {failure}", failure.reason))
             }
             answer => answer,

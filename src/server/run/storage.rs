@@ -1,7 +1,7 @@
 //! Watches whether a server stores writes. Consul's heartbeats go on while its disk hangs or is
 //! full, so neither Consul nor Kubernetes notices (hashicorp/consul#22064).
 //!
-//! This module looks and acts, and `rules` decides. It runs on the main thread, and never waits
+//! This module observes and acts, and `rules` decides. It runs on the main thread, and never waits
 //! for the volume.
 
 mod rules;
@@ -26,9 +26,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-/// How often to look at the volume, and at the agent while something may be wrong.
+/// How often to check the volume, and also the agent while something may be wrong.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often to look at the agent otherwise.
+/// How often to check the agent otherwise.
 const CALM_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the volume or a server may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ impl Storage {
         let mut observed = Instant::now();
         loop {
             sleep(INTERVAL).await;
-            watch.look_at_space().await;
+            watch.check_space().await;
             let is_calm = watch.history.is_calm() && self.disk.waited() < INTERVAL / 2;
             if is_calm && observed.elapsed() < CALM_INTERVAL {
                 continue;
@@ -116,7 +116,7 @@ impl Storage {
 }
 
 impl Watch<'_> {
-    async fn look_at_space(&mut self) {
+    async fn check_space(&mut self) {
         let context = Arc::clone(self.context);
         let space = self
             .volume_thread
@@ -136,7 +136,7 @@ impl Watch<'_> {
     }
 
     /// Reads this server's addresses, and returns the size of its snapshots.
-    async fn look_at_files(&self) -> Option<u64> {
+    async fn read_files(&self) -> Option<u64> {
         let context = Arc::clone(self.context);
         let files = self.volume_thread.run(async move || {
             let own = own_ports(&context.config, context.state().advertise);
@@ -149,7 +149,7 @@ impl Watch<'_> {
 
     async fn observe_and_act(&mut self, earliest: Instant) -> Option<RestartCause> {
         let (agent, disk) = (&self.context.config.agent_client, &self.storage.disk);
-        let snapshot_bytes = self.look_at_files().await;
+        let snapshot_bytes = self.read_files().await;
         let own = self.storage.own();
         let log_end = own_log_end(agent, &own).await;
         let observation = Observation {

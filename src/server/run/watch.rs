@@ -109,7 +109,7 @@ pub async fn watch(context: &Context, begun: Instant, min_run: Duration) -> Rest
         if watch.state.server {
             context.add_to_service().await;
         }
-        if let Some(restart) = watch.look_for_new_address().await {
+        if let Some(restart) = watch.check_address().await {
             return restart;
         }
         if let Err(obstacle) = watch.check_joined().await {
@@ -162,7 +162,7 @@ impl<'a> Watch<'a> {
 
     /// Asks for a restart if this server's own Service was created again with another address. One
     /// answer is not enough: somebody may just be creating it.
-    async fn look_for_new_address(&mut self) -> Option<RestartCause> {
+    async fn check_address(&mut self) -> Option<RestartCause> {
         if self.address_asked.elapsed() < ADDRESS_INTERVAL {
             return None;
         }
@@ -204,7 +204,7 @@ impl<'a> Watch<'a> {
         }
         let role = self.context.config.role;
         let search = self.search.get_or_insert_with(|| Search::new(role));
-        search.look(self.context, &self.state, obstacle).await
+        search.run_if_due(self.context, &self.state, obstacle).await
     }
 
     /// Records that the server is ready, if it is.

@@ -80,9 +80,10 @@ pub struct StartFacts<'a> {
     pub volume: &'a Volume,
     /// What is wrong with the volume's state file, if it is damaged.
     pub damage: Option<&'a str>,
-    /// The server beside which this volume may be an older copy: see
-    /// [`crate::server::cluster::claims::lone_copy_beside`].
-    pub copy_beside: Option<&'a str>,
+    /// Another server that still has its old PersistentVolumeClaim, while this volume is on a new
+    /// one. This volume may then be an older copy: see
+    /// [`crate::server::cluster::claims::peer_on_old_claim`].
+    pub peer_on_old_claim: Option<&'a str>,
     pub marker: &'a MarkerStatus,
     pub discovery: &'a Discovery,
     /// How long this server has already looked for the others.
@@ -160,9 +161,9 @@ impl Expect {
     /// See [`bootstrap_expect`]. Without a number of the user's, a server whose `retry_join` leads
     /// out of its StatefulSet is meant to join.
     pub fn new(config: &Config, discovery: &Discovery) -> Self {
-        let leads_elsewhere = config.left_to_consul || discovery.has_outsider;
+        let joins_outside = config.left_to_consul || discovery.has_outsider;
         match bootstrap_expect(config.expect, discovery.replicas) {
-            _ if config.expect.is_none() && leads_elsewhere => Self::ToJoin,
+            _ if config.expect.is_none() && joins_outside => Self::ToJoin,
             Some(servers) => Self::Servers(servers),
             None if config.ordinal.is_some() && !discovery.failures.is_empty() => Self::Unknown,
             None => Self::ToJoin,
@@ -432,13 +433,13 @@ fn is_old(facts: &StartFacts<'_>) -> bool {
     let went_on = facts.marker.content().is_some_and(|marker| {
         marker.went_on_without(facts.pod_name, node_id.as_deref(), state.as_ref())
     });
-    !facts.volume.has_peers_json && (went_on || facts.copy_beside.is_some())
+    !facts.volume.has_peers_json && (went_on || facts.peer_on_old_claim.is_some())
 }
 
 /// `OldData`: join the cluster as an empty server. This needs a leader, since this volume's data
 /// could still be the only copy.
 fn with_old_data(facts: &StartFacts<'_>) -> Decision {
-    if let (None, Some(other)) = (facts.discovery.leader(), facts.copy_beside) {
+    if let (None, Some(other)) = (facts.discovery.leader(), facts.peer_on_old_claim) {
         let this = facts.pod_name;
         return wait(
             Reason::VolumeOutdated,

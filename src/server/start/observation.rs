@@ -2,7 +2,7 @@
 //! and from the other servers. Nothing here writes.
 
 use super::decide::{Expect, StartFacts};
-use crate::server::cluster::claims::{deleted_claim, lone_copy_beside};
+use crate::server::cluster::claims::{deleted_claim, peer_on_old_claim};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::{read_marker, read_volume};
@@ -39,7 +39,7 @@ pub(super) struct Observation {
     pub(super) volume: Volume,
     /// What is wrong with the state file, if it is damaged.
     pub(super) damage: Option<String>,
-    copy_beside: Option<String>,
+    peer_on_old_claim: Option<String>,
     /// The UIDs of deleted claims, by the names of the other servers whose latest data they had.
     lost: BTreeMap<String, String>,
     /// When this server began to look for the others.
@@ -53,13 +53,13 @@ pub(super) struct VolumeAndMarker {
     damage: Option<String>,
     /// If this volume is on a new claim: another server that still has its old claim. Then this
     /// volume may be an older copy.
-    copy_beside: Option<String>,
+    peer_on_old_claim: Option<String>,
 }
 
 /// Reads the volume, the cluster marker and the claims.
 pub(super) async fn read_volume_and_marker(context: &Context) -> Result<VolumeAndMarker, Failure> {
     let volume = read_volume(&context.data)?;
-    let (marker, copy_beside) = read_marker_and_claims(context, &volume).await;
+    let (marker, peer_on_old_claim) = read_marker_and_claims(context, &volume).await;
     let damage = match context.data.state_file()? {
         StateFile::Damaged(error) => Some(error.to_string()),
         StateFile::Missing | StateFile::Read(_) => None,
@@ -68,7 +68,7 @@ pub(super) async fn read_volume_and_marker(context: &Context) -> Result<VolumeAn
         volume,
         damage,
         marker,
-        copy_beside,
+        peer_on_old_claim,
     })
 }
 
@@ -82,8 +82,8 @@ async fn read_marker_and_claims(
     let Some(state) = &volume.state else {
         return (marker, None);
     };
-    match lone_copy_beside(context, state).await {
-        Ok(copy_beside) => (marker, copy_beside),
+    match peer_on_old_claim(context, state).await {
+        Ok(peer_on_old_claim) => (marker, peer_on_old_claim),
         Err(error) => (MarkerStatus::Unreadable(error.to_string()), None),
     }
 }
@@ -100,7 +100,7 @@ pub(super) async fn observe(
         mut volume,
         damage,
         marker,
-        copy_beside,
+        peer_on_old_claim,
     } = stored;
     let pod_name = &context.config.pod_name;
     let mut discovery = find_servers(context, own, &volume, &marker, begun).await;
@@ -122,7 +122,7 @@ pub(super) async fn observe(
         discovery,
         volume,
         damage,
-        copy_beside,
+        peer_on_old_claim,
         lost,
         begun,
     }
@@ -281,7 +281,7 @@ impl Observation {
             forces_bootstrap: config.forces_bootstrap(),
             volume: &self.volume,
             damage: self.damage.as_deref(),
-            copy_beside: self.copy_beside.as_deref(),
+            peer_on_old_claim: self.peer_on_old_claim.as_deref(),
             marker,
             discovery: &self.discovery,
             waited: self.begun.elapsed(),

@@ -96,7 +96,7 @@ pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
 /// Says why a server does not leave, to a person who has typed `convene leave`.
 pub fn why_stay(cause: Cause, leave: Leave, plan: Plan) -> &'static str {
     match (leave, cause) {
-        _ if plan == Plan::Leave => "it has the lowest number, and is expected to return",
+        _ if plan == Plan::Leave => "it has the first ordinal, and is expected to return",
         (Leave::Never, _) => "--leave or the annotation convene.dev/leave says never",
         (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
         (_, Cause::TornDown) => "all servers stop, and keep their votes for their return",

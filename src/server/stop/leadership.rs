@@ -49,11 +49,11 @@ pub enum NextLeader {
     /// one longest ago. The others will still restart, the lowest one last. In this order, a rollout
     /// moves leadership once, or twice if the first server leads.
     RestartsLast,
-    /// The one with the lowest number, which a scale-down keeps.
-    Lowest,
+    /// The one with the first ordinal, which a scale-down keeps.
+    FirstOrdinal,
     /// The same, but only if its number is lower than the leader's. So servers that stop together
     /// never give leadership back to each other.
-    Lower,
+    LowerOrdinal,
 }
 
 /// Returns the servers that can take over leadership, the best one first. Servers that have just
@@ -75,8 +75,8 @@ pub fn next_leaders<'a>(
             let higher = next_leaders.split_off(lower);
             next_leaders = higher.into_iter().rev().chain(next_leaders).collect();
         }
-        NextLeader::Lowest => {}
-        NextLeader::Lower => next_leaders.truncate(lower),
+        NextLeader::FirstOrdinal => {}
+        NextLeader::LowerOrdinal => next_leaders.truncate(lower),
     }
     next_leaders.sort_by_key(|server| {
         (
@@ -284,10 +284,10 @@ mod tests {
     #[test]
     fn a_server_that_a_scale_down_keeps_takes_over_from_one_that_leaves() {
         for (leader, choice, expected) in [
-            (10, NextLeader::Lower, &[0, 2, 3][..]),
-            (3, NextLeader::Lower, &[0, 2]),
-            (0, NextLeader::Lower, &[]),
-            (0, NextLeader::Lowest, &[2, 3, 10]),
+            (10, NextLeader::LowerOrdinal, &[0, 2, 3][..]),
+            (3, NextLeader::LowerOrdinal, &[0, 2]),
+            (0, NextLeader::LowerOrdinal, &[]),
+            (0, NextLeader::FirstOrdinal, &[2, 3, 10]),
         ] {
             assert_eq!(
                 order(leader, &[], &[], choice),

@@ -52,12 +52,12 @@ impl Shutdown<'_> {
             grace_period: self.grace_period,
             is_in_pod: self.context.config.namespace.is_some(),
             may_stay: !self.cause.is_final() && leave == Leave::Auto,
-            elsewhere: self.elsewhere.clone(),
+            external_voters: self.external_voters.clone(),
         };
         let observer = Observer::new(self, &request, &peers).await;
         let mut facts = LeaveFacts::new(request, self.begun.elapsed());
         loop {
-            facts.note(observer.look(self).await, self.begun.elapsed());
+            facts.note(observer.observe(self).await, self.begun.elapsed());
             match next_step(&facts) {
                 LeaveStep::Wait => sleep(POLL_INTERVAL).await,
                 LeaveStep::OfferLeadership(choice) => {
@@ -77,7 +77,7 @@ impl Shutdown<'_> {
                 LeaveStep::Leave => return self.leave_at_last(&facts).await,
                 LeaveStep::Restart(why) => return self.restart_instead(why).await,
                 LeaveStep::Stay(why) => return Ok(self.stay(why).await),
-                LeaveStep::GiveUp => return Err(no_quorum(&facts.seen.others)),
+                LeaveStep::GiveUp => return Err(no_quorum(&facts.observed.others)),
             }
         }
     }
@@ -87,9 +87,9 @@ impl Shutdown<'_> {
             let text = "let other servers leave first";
             self.step("others", text, self.begun + since);
         }
-        self.transfer_leadership(NextLeader::Lowest).await;
+        self.transfer_leadership(NextLeader::FirstOrdinal).await;
         self.record_leave().await;
-        self.leave_now(&facts.seen.others).await
+        self.leave_now(&facts.observed.others).await
     }
 
     /// Keeps this server's vote, and stops as in a restart.
@@ -104,7 +104,7 @@ impl Shutdown<'_> {
                 "this server did not leave the cluster, since another one is still restarting",
             ));
         }
-        let why = "this server has the lowest number, which no scale-down removes, so it keeps \
+        let why = "this server has the first ordinal, which no scale-down removes, so it keeps \
                    its vote";
         self.steps.push(why.to_owned());
         Ok(Reason::Restarting)
@@ -115,17 +115,17 @@ impl Shutdown<'_> {
         let text = match why {
             WhyStay::Last => "all other servers have left the cluster, so this one keeps its data",
             WhyStay::AllStop => "all other servers stop too, so this one keeps its vote",
-            WhyStay::VotersElsewhereStop => {
+            WhyStay::ExternalVotersStop => {
                 "the other servers of the cluster stop too, so this one keeps its vote"
             }
             WhyStay::LeaderStops => {
                 "the last leader stops too, so all servers may be stopping, and this one keeps \
                  its vote"
             }
-            WhyStay::LowestStops => {
+            WhyStay::FirstStops => {
                 // Of five servers, three may go on.
                 self.transfer_leadership_quickly().await;
-                "the server with the lowest number does not run, so all servers may be stopping, \
+                "the server with the first ordinal does not run, so all servers may be stopping, \
                  and this one keeps its vote"
             }
         };

@@ -176,7 +176,7 @@ mod tests {
             know_leader: know_leader.iter().copied().collect(),
             ..OtherVoters::default()
         };
-        let elsewhere = BTreeSet::from([first, second, last]);
+        let external_voters = BTreeSet::from([first, second, last]);
         for (voters, know_leader, expected) in [
             (&[first, second, last][..], &[first, second, last][..], true),
             (&[first, second, last], &[first, second], true),
@@ -185,7 +185,7 @@ mod tests {
             (&[first, second], &[first, second], false),
         ] {
             let others = others(voters, know_leader);
-            assert_eq!(others.go_on(&elsewhere), expected, "{others:?}");
+            assert_eq!(others.go_on(&external_voters), expected, "{others:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ fn a_scale_down_after_a_rollout_leaves_a_leader() {
     first.put("key", "value");
 }
 
-/// With `--leave=always`, the lowest number is nothing special.
+/// With `--leave=always`, the first ordinal is nothing special.
 #[test]
 fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
     let Some(consul) = needs_consul("if_all_servers_must_leave_the_first_one_keeps_the_cluster")
@@ -198,7 +198,7 @@ fn an_agent_that_would_not_leave_gets_no_signal() {
     };
     let mut servers = three_without_token(&consul, &["-hcl=skip_leave_on_interrupt = true"]);
     let leader = servers[0].until("a leader", || servers[0].leader());
-    // The lowest number would not leave anyway.
+    // The first ordinal would not leave anyway.
     servers[1..].sort_by_key(|server| server.ip == leader);
     let follower = &servers[1];
     let warning = follower.logged("SettingOverridden").unwrap();

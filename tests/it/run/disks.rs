@@ -281,7 +281,7 @@ fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
     survivor.until_logged("VolumeNotWritable");
     cluster.disks[0].make_space().unwrap();
     until_metric(survivor, "convene_volume_free_bytes", 64 << 20);
-    // convene must see the log grow, and looks once a second.
+    // convene must see the log grow, and checks it once a second.
     for _ in 0..10 {
         put(survivor, "after", "value");
         sleep(Duration::from_secs(1));

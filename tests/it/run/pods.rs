@@ -210,7 +210,7 @@ fn if_all_servers_stop_all_keep_their_votes() {
     pods.until_whole(&["kept"]);
 }
 
-/// The lowest number restarts although its data goes with its Pod, as with an `emptyDir`.
+/// The first ordinal restarts although its data goes with its Pod, as with an `emptyDir`.
 #[test]
 fn a_rollout_keeps_the_data_of_servers_without_claims() {
     let Some(consul) = needs_consul("a_rollout_keeps_the_data_of_servers_without_claims") else {

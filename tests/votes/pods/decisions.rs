@@ -12,7 +12,7 @@ use convene::server::start::decide::{
 };
 use convene::server::stop::leadership::NextLeader;
 use convene::server::stop::leave::rules::{
-    Leader, LeaveFacts, LeaveRequest, LeaveStep, Leaving, Lock, OtherPeers, Seen, Siblings,
+    Leader, LeaveFacts, LeaveRequest, LeaveStep, Leaving, Lock, Observation, OtherPeers, Siblings,
     WhyStay, next_step,
 };
 use convene::server::stop::other_voters::OtherVoters;
@@ -178,7 +178,7 @@ impl World {
             grace_period: Duration::from_secs(GRACE_PERIOD),
             is_in_pod: true,
             may_stay: true,
-            elsewhere: BTreeSet::new(),
+            external_voters: BTreeSet::new(),
         };
         self.pods[server].stop = Some(Stop {
             begun: self.now,
@@ -220,7 +220,7 @@ impl World {
                 LeaveStep::Wait => return Some(Stage::Deciding(facts)),
                 LeaveStep::OfferLeadership(choice) => {
                     match choice {
-                        NextLeader::Lower => self.transfer_with_token(server, 0..server),
+                        NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
                         _ => self.transfer_with_token(server, (0..self.pods.len()).rev()),
                     }
                     facts.note_offer(!self.leads(server));
@@ -235,7 +235,7 @@ impl World {
                     return self.leave(server, self.now);
                 }
                 LeaveStep::Restart(_) => return self.restart(server),
-                LeaveStep::Stay(WhyStay::LowestStops) => {
+                LeaveStep::Stay(WhyStay::FirstStops) => {
                     self.transfer_with_token(server, 0..self.pods.len());
                     return None;
                 }
@@ -284,14 +284,14 @@ impl World {
         })
     }
 
-    fn observe(&self, server: usize) -> Seen {
+    fn observe(&self, server: usize) -> Observation {
         let pod = &self.pods[server];
         let others = || {
             let others = self.all().into_iter().filter(move |other| *other != server);
             others.map(|other| &self.pods[other])
         };
         let mut stops = others().filter_map(|other| other.stop.as_ref());
-        Seen {
+        Observation {
             others: self.other_voters(server),
             leader: match pod.agent().unwrap().leader {
                 None => Leader::None,
@@ -322,9 +322,9 @@ impl World {
         let mut pods = self.pods.iter();
         match pods.position(|pod| pod.address == first.address && pod.agent().is_some()) {
             _ if self.rules == Rules::AlwaysLeaves => Siblings::MayRun,
-            Some(at) if at == server => Siblings::LowestIsThis,
-            Some(_) => Siblings::LowestAnswers,
-            None => Siblings::LowestIsSilent,
+            Some(at) if at == server => Siblings::FirstIsThis,
+            Some(_) => Siblings::FirstAnswers,
+            None => Siblings::FirstIsSilent,
         }
     }
 }

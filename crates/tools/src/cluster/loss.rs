@@ -6,7 +6,7 @@
 use super::raft::Voter;
 use super::server::{Claim, PodState, Server, Storage};
 use super::view::ClusterView;
-use convene_consul::survivors::{Place, is_lost};
+use convene_consul::survivors::{OldVolume, is_lost};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ impl ClusterView {
                 _ => Data::Unknown,
             };
         }
-        if is_lost(self.place(server), server.is_empty(), is_given_up) {
+        if is_lost(self.old_volume(server), server.is_empty(), is_given_up) {
             Data::Lost
         } else {
             Data::Unknown
@@ -58,32 +58,32 @@ impl ClusterView {
         }
     }
 
-    pub fn place(&self, server: &Server) -> Place {
+    pub fn old_volume(&self, server: &Server) -> OldVolume {
         if server.disk.get().is_some_and(|disk| disk.has_set_aside) {
-            return Place::Visible;
+            return OldVolume::Mounted;
         }
         match &server.storage {
-            Storage::ClaimGone if server.starts == 0 => Place::Gone,
+            Storage::ClaimGone if server.starts == 0 => OldVolume::Deleted,
             // With a claim, the data may still be there, and only the data directory has changed.
             Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
-                0 => Place::Gone,
-                _ => Place::Visible,
+                0 => OldVolume::Deleted,
+                _ => OldVolume::Mounted,
             },
-            Storage::Claim(claim) => self.place_on(claim, server),
-            _ => Place::Doubtful,
+            Storage::Claim(claim) => self.old_volume_on(claim, server),
+            _ => OldVolume::Unknown,
         }
     }
 
     /// Only a new claim shows that the earlier disk is gone.
-    fn place_on(&self, claim: &Claim, server: &Server) -> Place {
+    fn old_volume_on(&self, claim: &Claim, server: &Server) -> OldVolume {
         let is_first_pod = server
             .created
             .is_some_and(|pod| pod.duration_since(claim.created) <= CLAIM_BEFORE_POD);
         match server.starts {
-            0 if is_first_pod && !claim.has_source => Place::Gone,
-            1 if is_first_pod => Place::Visible,
-            _ if self.shows_first_start(claim, server) == Some(true) => Place::Visible,
-            _ => Place::Doubtful,
+            0 if is_first_pod && !claim.has_source => OldVolume::Deleted,
+            1 if is_first_pod => OldVolume::Mounted,
+            _ if self.shows_first_start(claim, server) == Some(true) => OldVolume::Mounted,
+            _ => OldVolume::Unknown,
         }
     }
 

@@ -34,7 +34,7 @@ pub enum Position {
     Unknown,
 }
 
-/// One look at the server. `None` means unknown.
+/// What one check of the server has found. `None` means unknown.
 #[derive(Debug, Clone, Copy)]
 pub struct Observation {
     pub log_end: Option<LogEnd>,

@@ -61,7 +61,7 @@ impl Search {
 
     /// Makes the agent join servers, if the pause after the last search is over. Asks for a
     /// restart if nothing else can help.
-    pub(super) async fn look(
+    pub(super) async fn run_if_due(
         &mut self,
         context: &Context,
         state: &State,

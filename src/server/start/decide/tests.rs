@@ -83,7 +83,7 @@ struct World {
     state: Option<State>,
     has_data: bool,
     node_id: Option<&'static str>,
-    copy_beside: Option<&'static str>,
+    peer_on_old_claim: Option<&'static str>,
     recovers: bool,
     adopt_volume: Option<AdoptVolume>,
     forces_bootstrap: bool,
@@ -103,7 +103,7 @@ impl Default for World {
             state: None,
             has_data: false,
             node_id: None,
-            copy_beside: None,
+            peer_on_old_claim: None,
             recovers: false,
             adopt_volume: None,
             forces_bootstrap: false,
@@ -160,7 +160,7 @@ impl World {
                 node_id: self.node_id.map(str::to_owned),
                 has_peers_json: self.recovers,
             },
-            copy_beside: self.copy_beside,
+            peer_on_old_claim: self.peer_on_old_claim,
             marker: &self.marker,
             discovery: &discovery,
             waited: Duration::from_secs(self.waited),
@@ -238,7 +238,7 @@ fn a_person_can_end_a_wait_but_starts_no_old_data() {
     }
     let old = |peers| World {
         has_data: true,
-        copy_beside: Some("consul-server-0"),
+        peer_on_old_claim: Some("consul-server-0"),
         marker: marker(true),
         peers,
         ..World::default()
@@ -257,7 +257,7 @@ fn a_person_can_end_a_wait_but_starts_no_old_data() {
 }
 
 #[test]
-fn rule_2_another_servers_volume_is_refused_or_archived() {
+fn another_servers_volume_is_refused_or_archived() {
     let other = || State {
         node_name: Some("consul-server-1".to_owned()),
         ..state()
@@ -307,7 +307,7 @@ fn rule_2_another_servers_volume_is_refused_or_archived() {
 }
 
 #[test]
-fn rule_2_an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
+fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
     let adopted = |recovers| World {
         state: Some(State {
             adopted: true,
@@ -322,7 +322,7 @@ fn rule_2_an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
 }
 
 #[test]
-fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
+fn data_is_old_if_the_cluster_went_on_without_it() {
     let present = |change: fn(&mut Marker)| {
         let mut marker = Marker {
             formed: true,
@@ -395,7 +395,7 @@ fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
         .starts(Rule::Data, None);
     }
     World {
-        copy_beside: Some("consul-server-0"),
+        peer_on_old_claim: Some("consul-server-0"),
         ..with(|_| (), present(keeps))
     }
     .waits(Reason::VolumeOutdated);
@@ -420,7 +420,7 @@ fn rule_3_data_is_old_if_the_cluster_went_on_without_it() {
 }
 
 #[test]
-fn rule_4_a_server_with_data_starts_whatever_else_fails() {
+fn a_server_with_data_starts_whatever_else_fails() {
     let with_data = || World {
         state: Some(state()),
         has_data: true,
@@ -454,7 +454,7 @@ fn rule_4_a_server_with_data_starts_whatever_else_fails() {
 }
 
 #[test]
-fn rule_4_a_server_that_ran_without_a_cluster_still_bootstraps_one() {
+fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
     let never_formed = || State {
         in_cluster: false,
         bootstrap_expect: Some(3),
@@ -482,7 +482,7 @@ fn rule_4_a_server_that_ran_without_a_cluster_still_bootstraps_one() {
 }
 
 #[test]
-fn rule_5_an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
+fn an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
     let join = |peers: Vec<Peer>| World {
         peers,
         marker: marker(true),
@@ -536,7 +536,7 @@ fn rule_5_an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
 }
 
 #[test]
-fn rule_5_a_majority_of_the_voters_is_enough() {
+fn a_majority_of_the_voters_is_enough() {
     let join = |voters: Option<&[u8]>, others: Vec<Peer>| {
         let mut peers = two_with(&[0, 1, 3, 4, 5]);
         for peer in &mut peers {
@@ -561,18 +561,18 @@ fn rule_5_a_majority_of_the_voters_is_enough() {
 
 /// Server 1 ran while `convene recover` made server 0 the start of the cluster.
 #[test]
-fn rule_5_a_server_that_does_not_know_of_a_recovery_could_ask_for_a_vote() {
-    let beside = |peers: &[u8]| World {
+fn a_server_that_does_not_know_of_a_recovery_could_ask_for_a_vote() {
+    let with_peers = |peers: &[u8]| World {
         marker: marker(true),
         peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, peers)],
         ..World::default()
     };
-    beside(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
-    beside(&[0, 1]).starts(Rule::Join, None);
+    with_peers(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
+    with_peers(&[0, 1]).starts(Rule::Join, None);
 }
 
 #[test]
-fn rule_5_the_leader_must_answer_at_its_own_address() {
+fn the_leader_must_answer_at_its_own_address() {
     // The leader's address is that of a Service with several servers, so it does not show which
     // server answered.
     let behind_a_name = in_cluster(0, Some(100), &[100]);
@@ -589,7 +589,7 @@ fn rule_5_the_leader_must_answer_at_its_own_address() {
 }
 
 #[test]
-fn rules_6_and_7_an_empty_server_waits_while_a_cluster_may_exist() {
+fn an_empty_server_waits_while_a_cluster_may_exist() {
     World {
         marker: marker(true),
         ..World::default()
@@ -603,7 +603,7 @@ fn rules_6_and_7_an_empty_server_waits_while_a_cluster_may_exist() {
 }
 
 #[test]
-fn rule_7_a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
+fn a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
     let silent = |waited, user_expect, peers| World {
         marker: MarkerStatus::Unreadable("timeout".to_owned()),
         user_expect,
@@ -627,7 +627,7 @@ fn rule_7_a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
 }
 
 #[test]
-fn rule_8_a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
+fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     World::default().starts(Rule::Bootstrap, Some(3));
     World {
         marker: MarkerStatus::Unused,
@@ -658,7 +658,7 @@ fn rule_8_a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
 }
 
 #[test]
-fn rule_8_silent_servers_delay_a_new_cluster_only_for_a_while() {
+fn silent_servers_delay_a_new_cluster_only_for_a_while() {
     let silent = |namespace, waited, expect| World {
         expect,
         peers: vec![gone(0), peer(1, Status::Unknown("silent".to_owned()))],
@@ -753,7 +753,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
 }
 
 #[test]
-fn rule_2_outside_of_kubernetes_a_server_may_get_a_new_name() {
+fn outside_of_kubernetes_a_server_may_get_a_new_name() {
     let renamed = State {
         node_name: Some("other".to_owned()),
         in_cluster: true,
@@ -770,7 +770,7 @@ fn rule_2_outside_of_kubernetes_a_server_may_get_a_new_name() {
 }
 
 #[test]
-fn rule_8_the_number_of_servers_makes_two_clusters_impossible() {
+fn the_number_of_servers_makes_two_clusters_impossible() {
     let expect = |user, replicas, has_outsider, failures: &[&str]| {
         let words = ["consul", "agent", "-server"].map(Into::into).to_vec();
         let command = AgentCommand::read(words).unwrap();

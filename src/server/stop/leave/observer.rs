@@ -1,7 +1,7 @@
 //! Looks at the cluster for the rules of a leave. Nothing here writes.
 
 use super::removal::raft_peers_of;
-use super::rules::{Leader, LeaveRequest, Leaving, OtherPeers, Seen, Siblings};
+use super::rules::{Leader, LeaveRequest, Leaving, Observation, OtherPeers, Siblings};
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::stop::Shutdown;
@@ -32,8 +32,8 @@ enum AllStopSign {
     None,
     /// The Pods of the StatefulSet's other servers.
     Pods(Vec<String>),
-    /// The Raft peer with the lowest number.
-    Lowest(SocketAddr),
+    /// The Raft peer with the first ordinal.
+    FirstOrdinal(SocketAddr),
 }
 
 impl Observer {
@@ -54,7 +54,7 @@ impl Observer {
         }
     }
 
-    pub(super) async fn look(&self, stop: &Shutdown<'_>) -> Seen {
+    pub(super) async fn observe(&self, stop: &Shutdown<'_>) -> Observation {
         let (others, leader, other_peers, siblings, wan, is_uninstalled) = tokio::join!(
             storing_voters(&stop.agent, &stop.own),
             stop.agent.leader(),
@@ -71,7 +71,7 @@ impl Observer {
             }
             wan => leaving(&others.know_leader, &wan.unwrap_or_default()),
         };
-        Seen {
+        Observation {
             leader: match leader {
                 Ok(Some(leader)) if stop.own.contains(&leader) => Leader::This,
                 Ok(Some(_)) => Leader::Another,
@@ -100,11 +100,11 @@ impl Observer {
         match &self.sign {
             AllStopSign::Pods(names) if do_all_stop(stop.context, names).await => Siblings::AllStop,
             AllStopSign::Pods(_) | AllStopSign::None => Siblings::MayRun,
-            AllStopSign::Lowest(lowest) if stop.own.contains(lowest) => Siblings::LowestIsThis,
-            AllStopSign::Lowest(lowest) if runs(&stop.agent, *lowest).await => {
-                Siblings::LowestAnswers
+            AllStopSign::FirstOrdinal(first) if stop.own.contains(first) => Siblings::FirstIsThis,
+            AllStopSign::FirstOrdinal(first) if runs(&stop.agent, *first).await => {
+                Siblings::FirstAnswers
             }
-            AllStopSign::Lowest(_) => Siblings::LowestIsSilent,
+            AllStopSign::FirstOrdinal(_) => Siblings::FirstIsSilent,
         }
     }
 }
@@ -127,8 +127,8 @@ async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> AllStopSign {
     }
     let names = names(stop).await;
     let own = stop.own.iter().find_map(|own| names.get(&own.ip()));
-    lowest(ordinal, own.unwrap_or(&config.node_name), peers, &names)
-        .map_or(AllStopSign::None, AllStopSign::Lowest)
+    first(ordinal, own.unwrap_or(&config.node_name), peers, &names)
+        .map_or(AllStopSign::None, AllStopSign::FirstOrdinal)
 }
 
 /// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
@@ -155,11 +155,11 @@ async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
         .collect()
 }
 
-/// Returns the Raft peer with the lowest number. `None` if a peer may be outside of the StatefulSet.
+/// Returns the Raft peer with the first ordinal. `None` if a peer may be outside of the StatefulSet.
 ///
 /// The names in Consul must have the same text around the Pod's name as `own_name` has. A number
 /// alone proves nothing: the name of a node can have it by chance.
-fn lowest(
+fn first(
     own: &Ordinal,
     own_name: &str,
     peers: &[SocketAddr],
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_lowest_number_only_if_all_peers_are_of_this_stateful_set() {
+    fn there_is_a_first_ordinal_only_if_all_peers_are_of_this_stateful_set() {
         for (names, expected) in [
             (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
             (&["consul-1", "consul-2", "other-0"], None),
@@ -323,7 +323,7 @@ mod tests {
             let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
             let own = Ordinal::of_pod("consul-2").unwrap();
             let own_name = names.iter().find(|name| name.contains('2')).unwrap();
-            let found = lowest(&own, own_name, &[0, 1, 2].map(at), &named.collect());
+            let found = first(&own, own_name, &[0, 1, 2].map(at), &named.collect());
             assert_eq!(found, expected, "{names:?}");
         }
     }

@@ -158,7 +158,7 @@ impl Shutdown<'_> {
             // remove itself.
             let _ = timeout_at(
                 until,
-                transfer(None, &self.agent, &self.own, NextLeader::Lowest),
+                transfer(None, &self.agent, &self.own, NextLeader::FirstOrdinal),
             )
             .await;
             sleep_until(until.min(Instant::now() + POLL_INTERVAL / 2)).await;

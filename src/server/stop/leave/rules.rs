@@ -4,14 +4,14 @@
 //! | situation | step |
 //! |---|---|
 //! | No other server is left. | Wait until the others have stopped, and stay. |
-//! | It may stay, the StatefulSet cannot be read, and this server has the lowest number. | Hand leadership over, and restart. |
-//! | The same, but another server has the lowest number, and was silent. | Stay. |
+//! | It may stay, the StatefulSet cannot be read, and this server has the first ordinal. | Hand leadership over, and restart. |
+//! | The same, but another server has the first ordinal, and was silent. | Stay. |
 //! | The same, but that server answers. | Offer it leadership, and watch it for some seconds. |
 //! | This server leads. | Offer leadership to a lower number. |
 //! | It may stay, and the Pods of all servers are being deleted. | Stay. |
 //! | This server has not asked for the restart lock. | Ask for it. |
 //! | It may stay, and another server keeps the restart lock. | Restart. |
-//! | The voters elsewhere, for which this server leaves, stop too. | Stay. |
+//! | The external voters, for which this server leaves, stop too. | Stay. |
 //! | The others would have no quorum, or one of them votes soon. | Wait, and at last give up. |
 //! | This server still leads, and has no lock. | Let the others leave first. |
 //! | | Leave. |
@@ -20,10 +20,10 @@
 //!
 //! **When all servers stop at once, all keep their votes.** If they left, one disk would be the
 //! whole cluster. But without the right to read the StatefulSet, that stop looks like a scale-down,
-//! in which they must leave. The difference is the lowest number, which a scale-down never stops. So
+//! in which they must leave. The difference is the first ordinal, which a scale-down never stops. So
 //! that server always keeps its vote, and its silence tells the others to keep theirs. They then
 //! stop at once: if they waited for its return, autopilot would remove it. Until they stop, they
-//! could acknowledge writes that the lowest number lacks. So it keeps leadership that they offer it.
+//! could acknowledge writes that the first ordinal lacks. So it keeps leadership that they offer it.
 //!
 //! **Without the restart lock, servers can leave at the same time.** That is safe as long as the
 //! leader stays, since only the leader can remove a server. But a leader that leaves gives leadership
@@ -45,9 +45,9 @@ const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
 /// at once.
 const STOP_SKEW: Duration = Duration::from_secs(3);
-/// How long a server watches the voters elsewhere before it leaves for them.
-const WATCH_ELSEWHERE: Duration = Duration::from_secs(1);
-/// With fewer voters, a restart costs the quorum, so even the lowest number leaves.
+/// How long a server watches the external voters before it leaves for them.
+const WATCH_EXTERNAL: Duration = Duration::from_secs(1);
+/// With fewer voters, a restart costs the quorum, so even the first ordinal leaves.
 const VOTERS_FOR_RESTART: usize = 3;
 
 /// What is known of a leave from its beginning.
@@ -57,13 +57,13 @@ pub struct LeaveRequest {
     pub is_in_pod: bool,
     /// Whether the server may return, and nobody has ordered it to leave.
     pub may_stay: bool,
-    /// The voters elsewhere for which this server leaves, since its whole StatefulSet stops.
-    pub elsewhere: BTreeSet<SocketAddr>,
+    /// The external voters for which this server leaves, since its whole StatefulSet stops.
+    pub external_voters: BTreeSet<SocketAddr>,
 }
 
 /// What one look at the cluster has shown.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct Observation {
     pub others: OtherVoters,
     pub leader: Leader,
     pub other_peers: OtherPeers,
@@ -101,12 +101,12 @@ pub enum Siblings {
     MayRun,
     /// The Kubernetes API says that all their Pods are being deleted.
     AllStop,
-    /// The StatefulSet cannot be read, and this server has the lowest number.
-    LowestIsThis,
-    /// The StatefulSet cannot be read, and the server with the lowest number answers.
-    LowestAnswers,
-    /// The StatefulSet cannot be read, and the server with the lowest number does not run.
-    LowestIsSilent,
+    /// The StatefulSet cannot be read, and this server has the first ordinal.
+    FirstIsThis,
+    /// The StatefulSet cannot be read, and the server with the first ordinal answers.
+    FirstAnswers,
+    /// The StatefulSet cannot be read, and the server with the first ordinal does not run.
+    FirstIsSilent,
 }
 
 /// Whether another voter has begun to leave. A server first leaves the WAN, so gossip shows that
@@ -123,13 +123,13 @@ pub enum Leaving {
 #[derive(Debug, Clone, Default)]
 pub struct LeaveFacts {
     pub request: LeaveRequest,
-    pub seen: Seen,
+    pub observed: Observation,
     now: Duration,
-    /// Whether the lowest number was silent at any look. It may have returned since.
-    lowest_was_silent: bool,
+    /// Whether the first ordinal was silent at any look. It may have returned since.
+    first_was_silent: bool,
     /// When this server last saw a leader, or else began to look.
     last_leader: Duration,
-    /// When this server last saw a reason for which the lowest number would delay its restart.
+    /// When this server last saw a reason for which the first ordinal would delay its restart.
     last_unsettled: Option<Duration>,
     /// Whether another server has led at any look.
     has_followed: bool,
@@ -160,18 +160,18 @@ pub enum LeaveStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhyRestart {
-    Lowest,
+    FirstOrdinal,
     LockHeld,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhyStay {
     Last,
-    /// This server has the lowest number, and the leader has passed leadership to it.
+    /// This server has the first ordinal, and the leader has passed leadership to it.
     LeaderStops,
-    LowestStops,
+    FirstStops,
     AllStop,
-    VotersElsewhereStop,
+    ExternalVotersStop,
 }
 
 impl LeaveFacts {
@@ -185,18 +185,18 @@ impl LeaveFacts {
     }
 
     /// Takes the result of one look.
-    pub fn note(&mut self, seen: Seen, now: Duration) {
+    pub fn note(&mut self, observed: Observation, now: Duration) {
         self.now = now;
-        self.lowest_was_silent |= seen.siblings == Siblings::LowestIsSilent;
-        self.has_followed |= seen.leader == Leader::Another;
-        self.has_offered &= seen.leader == Leader::This;
-        if seen.leader != Leader::None {
+        self.first_was_silent |= observed.siblings == Siblings::FirstIsSilent;
+        self.has_followed |= observed.leader == Leader::Another;
+        self.has_offered &= observed.leader == Leader::This;
+        if observed.leader != Leader::None {
             self.last_leader = now;
         }
-        if seen.others.joining || !seen.others.allow_restart() {
+        if observed.others.joining || !observed.others.allow_restart() {
             self.last_unsettled = Some(now);
         }
-        self.seen = seen;
+        self.observed = observed;
     }
 
     /// [`LeaveStep::OfferLeadership`] was done. If another server has taken over, this one may lead again
@@ -237,7 +237,7 @@ impl LeaveFacts {
 
     /// Whether a wait for the other servers can still succeed.
     fn has_hope(&self) -> bool {
-        !self.seen.is_uninstalled && self.since(self.last_leader) < LEADERLESS_TIMEOUT
+        !self.observed.is_uninstalled && self.since(self.last_leader) < LEADERLESS_TIMEOUT
     }
 
     /// Whether there is still time and hope for a wait for the other servers.
@@ -246,7 +246,7 @@ impl LeaveFacts {
     }
 
     fn must_offer(&self) -> bool {
-        self.seen.leader == Leader::This && !self.has_offered
+        self.observed.leader == Leader::This && !self.has_offered
     }
 
     /// Applications use a Service, which still sends them to this Pod for a moment.
@@ -257,25 +257,27 @@ impl LeaveFacts {
 
 /// Returns what a server that is meant to leave does next.
 pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
-    let LeaveFacts { request, seen, .. } = facts;
-    match seen.other_peers {
+    let LeaveFacts {
+        request, observed, ..
+    } = facts;
+    match observed.other_peers {
         OtherPeers::LeftButRun if may_let_others_leave(facts) => return LeaveStep::LetOthersLeave,
         OtherPeers::LeftButRun | OtherPeers::LeftAndStopped => {
             return LeaveStep::Stay(WhyStay::Last);
         }
         OtherPeers::Listed => {}
     }
-    if let Some(step) = by_lowest_number(facts) {
+    if let Some(step) = by_first_ordinal(facts) {
         return step;
     }
     if facts.must_offer() {
-        return LeaveStep::OfferLeadership(NextLeader::Lower);
+        return LeaveStep::OfferLeadership(NextLeader::LowerOrdinal);
     }
     if facts.still_serves() {
         return LeaveStep::Wait;
     }
     let Some((lock, locked_at)) = facts.lock else {
-        if request.may_stay && seen.siblings == Siblings::AllStop {
+        if request.may_stay && observed.siblings == Siblings::AllStop {
             return LeaveStep::Stay(WhyStay::AllStop);
         }
         return LeaveStep::TakeLock;
@@ -283,10 +285,10 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
     if request.may_stay && lock == Lock::HeldByAnother {
         return LeaveStep::Restart(WhyRestart::LockHeld);
     }
-    if let Some(step) = by_voters_elsewhere(facts, locked_at) {
+    if let Some(step) = by_external_voters(facts, locked_at) {
         return step;
     }
-    let leaves_last = seen.leader == Leader::This
+    let leaves_last = observed.leader == Leader::This
         && lock != Lock::Taken
         && may_let_others_leave(facts)
         && !do_all_stay(facts);
@@ -300,24 +302,24 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
 }
 
 /// Tells a stop of all servers from a scale-down, without the StatefulSet.
-fn by_lowest_number(facts: &LeaveFacts) -> Option<LeaveStep> {
-    let seen = &facts.seen;
-    if !facts.request.may_stay || seen.others.voters.len() < VOTERS_FOR_RESTART {
+fn by_first_ordinal(facts: &LeaveFacts) -> Option<LeaveStep> {
+    let observed = &facts.observed;
+    if !facts.request.may_stay || observed.others.voters.len() < VOTERS_FOR_RESTART {
         return None;
     }
-    match seen.siblings {
-        Siblings::LowestIsThis => Some(as_lowest_number(facts)),
-        _ if facts.lowest_was_silent && facts.still_serves() => Some(LeaveStep::Wait),
-        _ if facts.lowest_was_silent => Some(LeaveStep::Stay(WhyStay::LowestStops)),
-        Siblings::LowestAnswers if may_lowest_still_stop(facts) && !facts.must_offer() => {
+    match observed.siblings {
+        Siblings::FirstIsThis => Some(as_first_ordinal(facts)),
+        _ if facts.first_was_silent && facts.still_serves() => Some(LeaveStep::Wait),
+        _ if facts.first_was_silent => Some(LeaveStep::Stay(WhyStay::FirstStops)),
+        Siblings::FirstAnswers if may_first_still_stop(facts) && !facts.must_offer() => {
             Some(LeaveStep::Wait)
         }
         _ => None,
     }
 }
 
-/// Whether the lowest number may still run although it stops together with this server.
-fn may_lowest_still_stop(facts: &LeaveFacts) -> bool {
+/// Whether the first ordinal may still run although it stops together with this server.
+fn may_first_still_stop(facts: &LeaveFacts) -> bool {
     let may_serve =
         facts.now < SERVICE_DELAY + STOP_SKEW && !facts.has_only(REMOVED_AFTER + STOP_RESERVE);
     let may_have_waited = facts
@@ -326,16 +328,16 @@ fn may_lowest_still_stop(facts: &LeaveFacts) -> bool {
     may_serve || may_have_waited && facts.may_wait()
 }
 
-fn as_lowest_number(facts: &LeaveFacts) -> LeaveStep {
-    let seen = &facts.seen;
+fn as_first_ordinal(facts: &LeaveFacts) -> LeaveStep {
+    let observed = &facts.observed;
     // Servers that have begun to leave need this one's vote for that.
-    if seen.leaving == Leaving::Somebody && !facts.is_late() {
+    if observed.leaving == Leaving::Somebody && !facts.is_late() {
         return LeaveStep::Wait;
     }
     // Only a server that stops gives leadership away. Without two servers, the quorum may be gone.
-    let voters = seen.others.voters.len();
+    let voters = observed.others.voters.len();
     let keeps_leadership =
-        seen.leader == Leader::This && facts.has_followed && !is_majority(voters - 2, voters);
+        observed.leader == Leader::This && facts.has_followed && !is_majority(voters - 2, voters);
     if facts.must_offer() && !facts.has_followed {
         LeaveStep::OfferLeadership(NextLeader::RestartsLast)
     } else if facts.still_serves() {
@@ -343,28 +345,28 @@ fn as_lowest_number(facts: &LeaveFacts) -> LeaveStep {
     } else if keeps_leadership {
         LeaveStep::Stay(WhyStay::LeaderStops)
     } else {
-        LeaveStep::Restart(WhyRestart::Lowest)
+        LeaveStep::Restart(WhyRestart::FirstOrdinal)
     }
 }
 
 /// If all StatefulSets of the cluster stop at the same time, all servers must keep their votes for
-/// their return. So this server watches the voters elsewhere for a moment. If two StatefulSets
-/// watch each other, the one with the lowest address decides first, and the others stay when they
+/// their return. So this server watches the external voters for a moment. If two StatefulSets
+/// watch each other, the one with the first address decides first, and the others stay when they
 /// see that a server has left.
-fn by_voters_elsewhere(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> {
-    let (others, elsewhere) = (&facts.seen.others, &facts.request.elsewhere);
-    if elsewhere.is_empty() {
+fn by_external_voters(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> {
+    let (others, external_voters) = (&facts.observed.others, &facts.request.external_voters);
+    if external_voters.is_empty() {
         return None;
     }
-    let is_first = others.voters.first() < elsewhere.first();
-    let watch = WATCH_ELSEWHERE * if is_first { 1 } else { 2 };
-    let go_on = others.go_on(elsewhere);
+    let is_first = others.voters.first() < external_voters.first();
+    let watch = WATCH_EXTERNAL * if is_first { 1 } else { 2 };
+    let go_on = others.go_on(external_voters);
     if go_on && facts.since(begun) >= watch {
         return None;
     }
-    let have_left = !elsewhere.is_subset(&others.voters);
+    let have_left = !external_voters.is_subset(&others.voters);
     if have_left || facts.is_late() || facts.since(begun) >= LEADERLESS_TIMEOUT {
-        return Some(LeaveStep::Stay(WhyStay::VotersElsewhereStop));
+        return Some(LeaveStep::Stay(WhyStay::ExternalVotersStop));
     }
     Some(LeaveStep::Wait)
 }
@@ -372,7 +374,7 @@ fn by_voters_elsewhere(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep>
 /// Waits until the other voters keep a quorum after this server has left, and until servers that
 /// have just joined vote too.
 fn by_quorum(facts: &LeaveFacts) -> Option<LeaveStep> {
-    let others = &facts.seen.others;
+    let others = &facts.observed.others;
     let keeps_quorum = others.keep_quorum_after_leave();
     // Without their votes, this server cannot leave, so it needs no time for that.
     let needs_votes = others.joining && !keeps_quorum;
@@ -395,7 +397,7 @@ fn do_all_stay(facts: &LeaveFacts) -> bool {
     let has_waited = facts
         .others_first
         .is_some_and(|begun| facts.since(begun) >= STOP_SKEW);
-    has_waited && facts.seen.leaving == Leaving::Nobody
+    has_waited && facts.observed.leaving == Leaving::Nobody
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::problems::{Problem, is_found, untracking};
 use crate::rescue::action::{Action, Loss, Needs, Noted, Obstacle};
 use crate::rescue::history::History;
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::Place;
+use convene_consul::survivors::OldVolume;
 
 /// Serf's status of a member that has failed.
 const FAILED: u8 = 4;
@@ -29,10 +29,9 @@ pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
         Writes::Unknown => Some("it is unknown whether a server leads".to_owned()),
     });
     if view.accepts_writes() {
-        let unseen = view
-            .servers
-            .iter()
-            .filter(|server| is_unscheduled(server) && view.place(server) != Place::Gone);
+        let unseen = view.servers.iter().filter(|server| {
+            is_unscheduled(server) && view.old_volume(server) != OldVolume::Deleted
+        });
         let may_be_cluster = is_majority(unseen.count(), view.servers.len());
         missing.extend(
             view.servers

@@ -12,7 +12,7 @@ use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::{Place, recovery_drops_entries, space_for_recovery};
+use convene_consul::survivors::{OldVolume, recovery_drops_entries, space_for_recovery};
 
 /// The snapshot that keeps a forced leader from dropping entries of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -278,7 +278,7 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
     let unmounted = view
         .servers
         .iter()
-        .filter(|server| server.is_empty() && view.place(server) == Place::Doubtful)
+        .filter(|server| server.is_empty() && view.old_volume(server) == OldVolume::Unknown)
         .map(|server| (server, server.claim().is_some_and(|it| it.is_replaceable)));
     // No Pod waits for a new volume there.
     let beyond = view
@@ -339,7 +339,7 @@ fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obs
 }
 
 fn may_have_data(situation: &Situation, server: &Server) -> bool {
-    !server.is_empty() && situation.view.place(server) != Place::Gone
+    !server.is_empty() && situation.view.old_volume(server) != OldVolume::Deleted
 }
 
 /// Returns the step that keeps a server's data from starting. `None` if there is no way.

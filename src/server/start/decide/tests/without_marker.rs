@@ -5,7 +5,7 @@ use super::*;
 /// Another address of each server is this much higher.
 const MOVED: u8 = 100;
 
-fn beside(peers: Vec<Peer>) -> World {
+fn with_peers(peers: Vec<Peer>) -> World {
     World {
         marker: MarkerStatus::Unused,
         peers,
@@ -48,9 +48,9 @@ fn empty(number: u8, address: u8) -> Peer {
 #[test]
 fn time_never_grants_a_vote() {
     for listed in [&[0, 1, 2], &[0, 1, 2 + MOVED]] {
-        beside(vec![naming(0, None, listed), gone(1)]).waits(Reason::NoLeader);
+        with_peers(vec![naming(0, None, listed), gone(1)]).waits(Reason::NoLeader);
         let led = [0, 1].map(|number| naming(number, Some(0), listed));
-        beside(led.to_vec()).waits(Reason::PredecessorListed);
+        with_peers(led.to_vec()).waits(Reason::PredecessorListed);
     }
 }
 
@@ -58,7 +58,7 @@ fn time_never_grants_a_vote() {
 fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
     let keeping = |node_id| World {
         node_id: Some(node_id),
-        ..beside(two_with(&[0, 1, 2 + MOVED]))
+        ..with_peers(two_with(&[0, 1, 2 + MOVED]))
     };
     keeping("id-102").waits(Reason::PredecessorListed);
     keeping("another").starts(Rule::Join, None);
@@ -67,13 +67,13 @@ fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
 #[test]
 fn with_acls_a_server_at_a_new_address_joins_beside_a_dead_peer() {
     let led = |listed| [0, 1].map(|number| with_acls(number, Some(0), listed));
-    beside(led(&[0, 1, 2 + MOVED]).to_vec()).starts(Rule::Join, None);
-    beside(led(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
+    with_peers(led(&[0, 1, 2 + MOVED]).to_vec()).starts(Rule::Join, None);
+    with_peers(led(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
 }
 
 #[test]
 fn at_its_old_address_a_server_votes_if_all_servers_with_data_are_there() {
-    let last = |status| beside(vec![with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+    let last = |status| with_peers(vec![with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
     last(Status::Empty).starts(Rule::Vote, None);
     last(Status::Uninitialized).starts(Rule::Vote, None);
     last(Status::Starting).waits(Reason::NoLeader);
@@ -91,12 +91,12 @@ fn at_its_old_address_a_server_votes_if_all_servers_with_data_are_there() {
 fn at_new_addresses_the_voters_are_found_by_their_names() {
     let listed = [0, 1 + MOVED, 2 + MOVED];
     let last = || naming(0, None, &listed);
-    beside(vec![last(), empty(1, 1)]).starts(Rule::Vote, None);
-    beside(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
+    with_peers(vec![last(), empty(1, 1)]).starts(Rule::Vote, None);
+    with_peers(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
     // An earlier version of convene tells no name.
-    beside(vec![last(), peer(1, Status::Empty)]).waits(Reason::NoLeader);
+    with_peers(vec![last(), peer(1, Status::Empty)]).waits(Reason::NoLeader);
     // A new server has the address of a voter that is away.
-    beside(vec![last(), empty(3, 1 + MOVED)]).waits(Reason::NoLeader);
+    with_peers(vec![last(), empty(3, 1 + MOVED)]).waits(Reason::NoLeader);
 }
 
 #[test]
@@ -110,11 +110,11 @@ fn outside_of_a_stateful_set_the_address_stands_for_a_name_that_nobody_has() {
     };
     let outside = |peers| World {
         namespace: None,
-        ..beside(peers)
+        ..with_peers(peers)
     };
     let at_same_addresses = || vec![with_old_names(&[0, 1, 2]), empty(1, 1)];
     outside(at_same_addresses()).starts(Rule::Vote, None);
-    beside(at_same_addresses()).waits(Reason::NoLeader);
+    with_peers(at_same_addresses()).waits(Reason::NoLeader);
     outside(vec![with_old_names(&[0, 1 + MOVED, 2]), empty(1, 1)]).waits(Reason::NoLeader);
     // The server with that name is elsewhere, so the one at its address is another one.
     let moved = vec![naming(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
@@ -139,7 +139,7 @@ fn only_a_server_that_votes_inherits_a_node_id() {
 fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
     let listed = [0, 1, 2, 3, 4];
     let second = |change: fn(&mut View)| {
-        beside(vec![
+        with_peers(vec![
             naming(0, None, &listed),
             with_view(naming(1, None, &listed), change),
             empty(3, 3),
@@ -156,19 +156,19 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
 fn a_server_that_has_left_does_not_count_if_it_knows_that() {
     let former = |listed| {
         let former = with_view(naming(1, None, listed), |view| view.log_end = Some((1, 5)));
-        beside(vec![naming(0, None, &[0, 2]), former])
+        with_peers(vec![naming(0, None, &[0, 2]), former])
     };
     former(&[0, 2]).starts(Rule::Vote, None);
     former(&[0, 1, 2]).waits(Reason::NoLeader);
     // This server was the only voter.
-    beside(vec![naming(0, None, &[2]), naming(1, None, &[2])]).waits(Reason::NoLeader);
+    with_peers(vec![naming(0, None, &[2]), naming(1, None, &[2])]).waits(Reason::NoLeader);
 }
 
 #[test]
 fn servers_that_start_at_the_same_time_can_show_their_cluster_first() {
     let after = |waited, status| World {
         waited,
-        ..beside(vec![peer(0, status), gone(1)])
+        ..with_peers(vec![peer(0, status), gone(1)])
     };
     for (status, limit) in [(gone(0).status, 15), (Status::Starting, 60)] {
         after(limit - 1, status.clone()).waits(Reason::PeerUnknown);

@@ -1,11 +1,11 @@
 use super::LeaveStep::{
     GiveUp, Leave, LetOthersLeave, OfferLeadership, Restart, Stay, TakeLock, Wait,
 };
-use super::Siblings::{AllStop, LowestAnswers, LowestIsSilent, LowestIsThis};
+use super::Siblings::{AllStop, FirstAnswers, FirstIsSilent, FirstIsThis};
 use super::*;
 
 /// Changes what a server sees.
-type Change = fn(&mut Seen);
+type Change = fn(&mut Observation);
 
 fn at(hosts: &[u8]) -> BTreeSet<SocketAddr> {
     let address = |host: &u8| SocketAddr::from(([10, 0, 0, *host], 8300));
@@ -13,8 +13,8 @@ fn at(hosts: &[u8]) -> BTreeSet<SocketAddr> {
 }
 
 /// What server 2 sees in a healthy cluster of three.
-fn healthy() -> Seen {
-    Seen {
+fn healthy() -> Observation {
+    Observation {
         others: OtherVoters {
             voters: at(&[0, 1, 2]),
             includes_this: true,
@@ -23,7 +23,7 @@ fn healthy() -> Seen {
             joining: false,
         },
         leader: Leader::Another,
-        ..Seen::default()
+        ..Observation::default()
     }
 }
 
@@ -32,20 +32,20 @@ fn in_pod() -> LeaveRequest {
         grace_period: Duration::from_secs(30),
         is_in_pod: true,
         may_stay: true,
-        elsewhere: BTreeSet::new(),
+        external_voters: BTreeSet::new(),
     }
 }
 
 /// Looks once a second, and does the steps. Each change counts from its second on. Returns the last
 /// step and its second.
 fn end(request: LeaveRequest, lock: Lock, changes: &[(u64, Change)]) -> (LeaveStep, u64) {
-    let (mut facts, mut seen) = (LeaveFacts::new(request, Duration::ZERO), healthy());
+    let (mut facts, mut observed) = (LeaveFacts::new(request, Duration::ZERO), healthy());
     for second in 0..60 {
         let now = Duration::from_secs(second);
         for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
-            change(&mut seen);
+            change(&mut observed);
         }
-        facts.note(seen.clone(), now);
+        facts.note(observed.clone(), now);
         loop {
             match next_step(&facts) {
                 Wait => break,
@@ -70,28 +70,29 @@ fn assert_ends(request: &LeaveRequest, lock: Lock, cases: &[Case]) {
     }
 }
 
-const LEADS: Change = |seen| seen.leader = Leader::This;
-const ONE_IS_DOWN: Change = |seen| seen.others.know_leader = at(&[0]);
-const JOINS: Change = |seen| seen.others.joining = true;
-const VOTES: Change = |seen| seen.others.joining = false;
-const IS_LOWEST: Change = |seen| seen.siblings = LowestIsThis;
-const LOWEST_ANSWERS: Change = |seen| seen.siblings = LowestAnswers;
-const LOWEST_IS_SILENT: Change = |seen| seen.siblings = LowestIsSilent;
-const ONE_LEAVES: Change = |seen| seen.leaving = Leaving::Somebody;
-const NOBODY_LEAVES: Change = |seen| seen.leaving = Leaving::Nobody;
-const FIVE_VOTE: Change = |seen| seen.others.voters = at(&[0, 1, 2, 3, 4]);
-const TWO_VOTE: Change = |seen| seen.others.voters = at(&[0, 2]);
+const LEADS: Change = |observed| observed.leader = Leader::This;
+const ONE_IS_DOWN: Change = |observed| observed.others.know_leader = at(&[0]);
+const JOINS: Change = |observed| observed.others.joining = true;
+const VOTES: Change = |observed| observed.others.joining = false;
+const IS_FIRST: Change = |observed| observed.siblings = FirstIsThis;
+const FIRST_ANSWERS: Change = |observed| observed.siblings = FirstAnswers;
+const FIRST_IS_SILENT: Change = |observed| observed.siblings = FirstIsSilent;
+const ONE_LEAVES: Change = |observed| observed.leaving = Leaving::Somebody;
+const NOBODY_LEAVES: Change = |observed| observed.leaving = Leaving::Nobody;
+const FIVE_VOTE: Change = |observed| observed.others.voters = at(&[0, 1, 2, 3, 4]);
+const TWO_VOTE: Change = |observed| observed.others.voters = at(&[0, 2]);
 
 #[test]
 fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
-    let no_leader: Change = |seen| (seen.leader, seen.others.know_leader) = (Leader::None, at(&[]));
-    let uninstalled: Change = |seen| seen.is_uninstalled = true;
-    let last: Change = |seen| {
-        (seen.others.voters, seen.others.know_leader) = (at(&[2]), at(&[]));
-        seen.others.joining = true;
+    let no_leader: Change =
+        |observed| (observed.leader, observed.others.know_leader) = (Leader::None, at(&[]));
+    let uninstalled: Change = |observed| observed.is_uninstalled = true;
+    let last: Change = |observed| {
+        (observed.others.voters, observed.others.know_leader) = (at(&[2]), at(&[]));
+        observed.others.joining = true;
     };
-    let returns: Change = |seen| *seen = healthy();
-    let all_stop: Change = |seen| seen.siblings = AllStop;
+    let returns: Change = |observed| *observed = healthy();
+    let all_stop: Change = |observed| observed.siblings = AllStop;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
         ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
@@ -121,44 +122,44 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
 }
 
 #[test]
-fn without_the_stateful_set_the_lowest_number_shows_whether_all_stop() {
-    let (restarts, stays) = (Restart(WhyRestart::Lowest), Stay(WhyStay::LowestStops));
-    let (lowest, answers) = ((0, IS_LOWEST), (0, LOWEST_ANSWERS));
+fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
+    let (restarts, stays) = (Restart(WhyRestart::FirstOrdinal), Stay(WhyStay::FirstStops));
+    let (first, answers) = ((0, IS_FIRST), (0, FIRST_ANSWERS));
     let cases: &[(_, &[_], _, _)] = &[
-        ("the lowest", &[lowest], restarts, 2),
-        ("the lowest leads", &[lowest, (0, LEADS)], restarts, 2),
+        ("the first", &[first], restarts, 2),
+        ("the first leads", &[first, (0, LEADS)], restarts, 2),
         (
-            "leadership comes to the lowest",
-            &[lowest, (1, LEADS)],
+            "leadership comes to the first",
+            &[first, (1, LEADS)],
             Stay(WhyStay::LeaderStops),
             2,
         ),
         (
             "the same, but three of five go on",
-            &[lowest, (0, FIVE_VOTE), (1, LEADS)],
+            &[first, (0, FIVE_VOTE), (1, LEADS)],
             restarts,
             2,
         ),
-        ("the lowest of two", &[lowest, (0, TWO_VOTE)], Leave, 2),
+        ("the first of two", &[first, (0, TWO_VOTE)], Leave, 2),
         (
-            "the lowest, while another leaves",
-            &[lowest, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
+            "the first, while another leaves",
+            &[first, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
             restarts,
             6,
         ),
         ("a scale-down", &[answers], Leave, 5),
         ("one never votes", &[answers, (0, JOINS)], Leave, 15),
         ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
-        ("all stop", &[answers, (4, LOWEST_IS_SILENT)], stays, 4),
+        ("all stop", &[answers, (4, FIRST_IS_SILENT)], stays, 4),
         (
-            "the lowest has returned",
-            &[(0, LOWEST_IS_SILENT), (1, LOWEST_ANSWERS)],
+            "the first has returned",
+            &[(0, FIRST_IS_SILENT), (1, FIRST_ANSWERS)],
             stays,
             2,
         ),
         (
             "all stop, when the third one votes",
-            &[answers, (0, JOINS), (8, VOTES), (9, LOWEST_IS_SILENT)],
+            &[answers, (0, JOINS), (8, VOTES), (9, FIRST_IS_SILENT)],
             stays,
             9,
         ),
@@ -172,10 +173,7 @@ fn a_short_grace_period_leaves_time_for_the_leave() {
         grace_period: Duration::from_secs(15),
         ..in_pod()
     };
-    assert_eq!(
-        end(short, Lock::Skipped, &[(0, LOWEST_ANSWERS)]),
-        (Leave, 4)
-    );
+    assert_eq!(end(short, Lock::Skipped, &[(0, FIRST_ANSWERS)]), (Leave, 4));
 }
 
 #[test]
@@ -184,8 +182,8 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
         may_stay: false,
         ..in_pod()
     };
-    let all_stop: Change = |seen| seen.siblings = AllStop;
-    for change in [IS_LOWEST, LOWEST_IS_SILENT, all_stop] {
+    let all_stop: Change = |observed| observed.siblings = AllStop;
+    for change in [IS_FIRST, FIRST_IS_SILENT, all_stop] {
         let found = end(must_leave.clone(), Lock::HeldByAnother, &[(0, change)]);
         assert_eq!(found, (Leave, 2));
     }
@@ -194,9 +192,9 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
 #[test]
 fn a_leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
-    let last: Change = |seen| seen.other_peers = OtherPeers::LeftButRun;
-    let alone: Change = |seen| seen.other_peers = OtherPeers::LeftAndStopped;
-    let follows: Change = |seen| seen.leader = Leader::Another;
+    let last: Change = |observed| observed.other_peers = OtherPeers::LeftButRun;
+    let alone: Change = |observed| observed.other_peers = OtherPeers::LeftAndStopped;
+    let follows: Change = |observed| observed.leader = Leader::Another;
     let cases: &[(_, &[_], _, _)] = &[
         (
             "a lower number takes over",
@@ -221,13 +219,13 @@ fn a_leader_without_the_lock_leaves_last() {
 fn leadership_is_offered_once_each_time_that_it_comes() {
     let mut facts = LeaveFacts::new(in_pod(), Duration::ZERO);
     for (leader, expected) in [
-        (Leader::This, OfferLeadership(NextLeader::Lower)),
+        (Leader::This, OfferLeadership(NextLeader::LowerOrdinal)),
         (Leader::This, Wait),
         (Leader::Another, Wait),
-        (Leader::This, OfferLeadership(NextLeader::Lower)),
+        (Leader::This, OfferLeadership(NextLeader::LowerOrdinal)),
     ] {
         facts.note(
-            Seen {
+            Observation {
                 leader,
                 ..healthy()
             },
@@ -241,13 +239,13 @@ fn leadership_is_offered_once_each_time_that_it_comes() {
 }
 
 #[test]
-fn a_server_leaves_for_voters_elsewhere_only_if_they_go_on() {
+fn a_server_leaves_for_external_voters_only_if_they_go_on() {
     let replaced = LeaveRequest {
         may_stay: false,
-        elsewhere: at(&[0, 1]),
+        external_voters: at(&[0, 1]),
         ..in_pod()
     };
-    let stays = Stay(WhyStay::VotersElsewhereStop);
+    let stays = Stay(WhyStay::ExternalVotersStop);
     let cases: &[(_, &[_], _, _)] = &[
         ("they go on", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTE)], stays, 3),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How long a server that was ready may fail its check.
-const PATIENCE: Duration = Duration::from_secs(30);
+const UNREADY_AFTER: Duration = Duration::from_secs(30);
 /// The least time between the two checks that find a server cut off. One check is not enough, since
 /// a new leader reaches one server before the other.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
@@ -35,25 +35,26 @@ pub enum CheckResult {
     NotReady,
 }
 
-/// What the checks have found so far.
+/// Whether `/serving` succeeds, by the checks so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Patience {
-    /// The server has not been ready yet, or not since the patience ended.
+pub enum Serving {
+    /// The server has not been ready yet, or its checks have failed for too long.
     #[default]
-    Ended,
+    No,
     Ready,
+    /// The server was ready, and still serves although its checks fail.
     Failing {
         since: Instant,
         cut_off_since: Option<Instant>,
     },
 }
 
-impl Patience {
+impl Serving {
     /// Takes the result of one check.
     pub fn note(&mut self, result: CheckResult, now: Instant) {
         let (since, cut_off_since) = match *self {
             _ if result == CheckResult::Ready => return *self = Self::Ready,
-            Self::Ended => return,
+            Self::No => return,
             Self::Ready => (now, None),
             Self::Failing {
                 since,
@@ -62,8 +63,8 @@ impl Patience {
         };
         let is_confirmed = result == CheckResult::CutOff
             && cut_off_since.is_some_and(|first| now - first >= CONFIRM_AFTER);
-        if is_confirmed || now - since >= PATIENCE {
-            *self = Self::Ended;
+        if is_confirmed || now - since >= UNREADY_AFTER {
+            *self = Self::No;
             return;
         }
         *self = Self::Failing {
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_patience_ends_after_30_s_or_when_the_server_is_cut_off_twice() {
+    fn a_server_stops_serving_after_30_s_or_when_it_is_cut_off_twice() {
         // Each check has its time in tenths of a second, and whether the server then serves.
         type Check = (u32, CheckResult, bool);
         let cases: [(&str, &[Check]); 8] = [
@@ -194,7 +195,7 @@ mod tests {
                 ],
             ),
             (
-                "only a ready server gets new patience",
+                "only a ready server serves again",
                 &[
                     (0, Ready, true),
                     (10, CutOff, true),
@@ -205,10 +206,10 @@ mod tests {
             ),
         ];
         for (case, checks) in cases {
-            let (mut patience, begun) = (Patience::default(), Instant::now());
+            let (mut serving, begun) = (Serving::default(), Instant::now());
             for (tenths, result, serves) in checks {
-                patience.note(*result, begun + Duration::from_millis(100) * *tenths);
-                assert_eq!(patience != Patience::Ended, *serves, "{case}: {tenths}");
+                serving.note(*result, begun + Duration::from_millis(100) * *tenths);
+                assert_eq!(serving != Serving::No, *serves, "{case}: {tenths}");
             }
         }
     }
