@@ -15,7 +15,7 @@ use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
 use convene_kubernetes::Kube;
-use convene_kubernetes::events::Events;
+use convene_kubernetes::events::{EventType, Events};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use std::path::Path;
@@ -130,6 +130,8 @@ async fn publish(config: Config, message: String) {
     };
     if let Ok(kube) = Kube::new(Some(namespace), true).await {
         let events = Events::new(&kube, &config.pod_name);
-        events.publish(Reason::ConfigurationUnclear, &message).await;
+        events
+            .publish(EventType::Warning, Reason::ConfigurationUnclear, &message)
+            .await;
     }
 }

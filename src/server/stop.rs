@@ -19,6 +19,7 @@ use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
 use cause::{Cause, Plan, how_to_leave, plan, why_stay};
 use convene_consul::{AgentClient, Error, RaftServer};
+use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use leave::HasLeft;
@@ -182,10 +183,14 @@ pub async fn shut_down(
             Err(failure) => (failure.reason, Err(failure)),
         },
     };
-    if let Err(failure) = &result {
-        shutdown.steps.push(failure.message.clone());
-    }
-    shutdown.report(trigger, reason).await;
+    let type_ = match &result {
+        Ok(()) => EventType::Normal,
+        Err(failure) => {
+            shutdown.steps.push(failure.message.clone());
+            EventType::Warning
+        }
+    };
+    shutdown.report(trigger, type_, reason).await;
     // A person who types `convene leave` expects a leave.
     if trigger == Trigger::PreStop && (plan != Plan::Leave || reason == Reason::Restarting) {
         let fix = how_to_leave(stop.leave_override);
@@ -272,7 +277,7 @@ impl Shutdown<'_> {
     }
 
     /// Writes one Event and one log line about all steps.
-    async fn report(&self, trigger: Trigger, reason: Reason) {
+    async fn report(&self, trigger: Trigger, type_: EventType, reason: Reason) {
         // The container may restart, but a person may just as well have typed `convene leave`.
         let may_keep_running =
             trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
@@ -286,7 +291,7 @@ impl Shutdown<'_> {
         };
         let message = format!("{}: {steps}", self.cause);
         info!(%reason, took_ms = self.begun.elapsed().as_millis() as u64, "{message}");
-        self.context.events.publish(reason, &message).await;
+        self.context.events.publish(type_, reason, &message).await;
     }
 
     fn remember(&self, change: impl FnOnce(&mut State)) {

@@ -12,7 +12,7 @@ use changes::{Change, Refusal, Refused, Sent, changes};
 use convene_consul::access::Secret;
 use convene_consul::{AgentClient, Error, Health, Registered, Service};
 use convene_kubernetes::Kube;
-use convene_kubernetes::events::Events;
+use convene_kubernetes::events::{EventType, Events};
 use convene_report::log::Limit;
 use convene_report::{Reason, chain};
 use futures_util::future::join_all;
@@ -319,7 +319,7 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                 message.to_owned(),
             );
             // Write the Event in the background, so that the next round does not wait for it.
-            tokio::spawn(async move { events.publish(reason, &message).await });
+            tokio::spawn(async move { events.publish(EventType::Warning, reason, &message).await });
         }
     }
 

@@ -1,7 +1,7 @@
 //! Writes Events about a Pod. `kubectl describe pod` shows them.
 
 use crate::{Kube, TIMEOUT};
-use convene_report::{Code, Reason};
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -12,6 +12,13 @@ use tracing::{debug, info, warn};
 
 /// The longest message that the API server accepts, in bytes.
 const MAX_MESSAGE: usize = 1024;
+
+/// The field `type` of an Event.
+#[derive(Debug, Clone, Copy)]
+pub enum EventType {
+    Normal,
+    Warning,
+}
 
 /// Writes Events about one Pod. Does nothing without access to the Kubernetes API.
 #[derive(Clone, Default)]
@@ -52,17 +59,17 @@ impl Events {
     /// Logs a warning, and writes it as an Event.
     pub async fn warn(&self, reason: Reason, message: &str) {
         warn!(%reason, "{message}");
-        self.publish(reason, message).await;
+        self.publish(EventType::Warning, reason, message).await;
     }
 
     /// Logs what convene has done, and writes it as an Event.
     pub async fn info(&self, reason: Reason, message: &str) {
         info!(%reason, "{message}");
-        self.publish(reason, message).await;
+        self.publish(EventType::Normal, reason, message).await;
     }
 
     /// Writes one Event. A failure is only logged.
-    pub async fn publish(&self, reason: Reason, message: &str) {
+    pub async fn publish(&self, type_: EventType, reason: Reason, message: &str) {
         let Some((kube, pod)) = self.pod().await else {
             return;
         };
@@ -81,14 +88,7 @@ impl Events {
             involved_object: pod.clone(),
             reason: Some(reason.to_string()),
             message: Some(message.get(..end).unwrap_or_default().to_owned()),
-            type_: Some(
-                if reason.exit_code() == Code::Done {
-                    "Normal"
-                } else {
-                    "Warning"
-                }
-                .to_owned(),
-            ),
+            type_: Some(format!("{type_:?}")),
             source: Some(EventSource {
                 component: Some("convene".to_owned()),
                 host: None,

@@ -3,6 +3,7 @@
 use crate::server::context::Context;
 use crate::settings::Container;
 use crate::volume::START_NOW;
+use convene_kubernetes::events::EventType;
 use convene_report::log::Limit;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
@@ -100,7 +101,10 @@ impl<'a> Progress<'a> {
         }
         if now >= self.next_event {
             self.next_event = now + EVENT_INTERVAL;
-            self.context.events.publish(reason, &message).await;
+            self.context
+                .events
+                .publish(EventType::Warning, reason, &message)
+                .await;
         }
     }
 }

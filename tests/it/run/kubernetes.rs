@@ -4,6 +4,7 @@
 use super::cluster::until_voters;
 use super::{ALONE, agent, fake};
 use crate::check::{healthy, serve_agent};
+use crate::support::http::request;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, descendants, new_ip};
@@ -26,6 +27,14 @@ fn start(server: &mut Server, consul: &Path) {
 /// Whether the cluster marker says that a cluster exists.
 fn has_formed(kubernetes: &Kubernetes) -> bool {
     kubernetes.get(MARKER)["data"]["formed"] == "true"
+}
+
+/// Returns the type of the first Event with this reason, which must exist.
+fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
+    let (_, list) = request(kubernetes.address, "GET", "/api/v1/events", "").unwrap();
+    let list: Value = serde_json::from_str(&list).unwrap();
+    let mut events = list["items"].as_array().unwrap().iter();
+    events.find(|event| event["reason"] == reason).unwrap()["type"].clone()
 }
 
 /// Deletes a server's Pod, and waits until the server has stopped.
@@ -107,7 +116,7 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
         (holder(), reachable(&second.name)),
         (json!(second.name), json!("false"))
     );
-    assert!(kubernetes.events().contains(&"Restarting".to_owned()));
+    assert_eq!(event_type(&kubernetes, "Restarting"), "Normal");
     assert_eq!(first.voters().len(), 3);
     kubernetes.pod(&second.name, second.ip);
     start(second, &consul);
@@ -125,7 +134,7 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     );
     delete(&kubernetes, last);
     until_voters(first, 1);
-    assert!(kubernetes.events().contains(&"Left".to_owned()));
+    assert_eq!(event_type(&kubernetes, "Left"), "Normal");
     assert_eq!(holder(), Value::Null);
 }
 
@@ -638,7 +647,7 @@ fn a_person_ends_a_wait_for_one_start() {
     assert!(!told.exists());
     // The server only joins a cluster.
     assert_eq!(server.rendered()["bootstrap_expect"], 0);
-    assert!(kubernetes.events().contains(&"WaitOverridden".to_owned()));
+    assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");
     server.run(&[], &agent(&server));
     server.until("the next wait", || {
         (server.count("ClusterMarkerExists") == 2).then_some(())
