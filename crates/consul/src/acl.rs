@@ -74,7 +74,6 @@ impl Acl {
             .tls_certs_only(roots.map_err(|error| Error::Tls {
                 reason: error.to_string(),
             })?)
-            .tls_danger_accept_invalid_certs(false)
             .resolve_to_addrs(name, &addresses);
         if let Ok(identity) = Identity::from_pem(identity.0.as_bytes()) {
             builder = builder.identity(identity);

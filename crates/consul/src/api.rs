@@ -30,16 +30,25 @@ impl Api {
         }
     }
 
-    /// Uses a local port that leads into a Pod. The API server has authenticated the other end, so
-    /// the agent's certificate is not verified. `identity` has a certificate and its key, as PEM.
+    /// Uses plain HTTP without a token.
+    pub fn plain(address: SocketAddr) -> Result<Self, Error> {
+        let client = client::build(client::builder(None)?)?;
+        Ok(Self::new(client, format!("http://{address}")))
+    }
+
+    /// Uses a local port that leads into a Pod, and so accepts any certificate. `identity` has a
+    /// certificate and its key, as PEM.
     pub fn tunnel(
         address: SocketAddr,
         is_tls: bool,
         identity: Option<&Secret>,
         token: Option<&Secret>,
     ) -> Result<Self, Error> {
-        // A new connection can cost a new `kubectl`.
-        let mut builder = client::builder(None)?.pool_max_idle_per_host(usize::MAX);
+        let mut builder = client::builder(None)?
+            // Kubernetes' API server has authenticated the other end of the tunnel.
+            .tls_danger_accept_invalid_certs(true)
+            // A new connection can cost a new `kubectl`.
+            .pool_max_idle_per_host(usize::MAX);
         if let Some(Ok(identity)) = identity.map(|pem| Identity::from_pem(pem.0.as_bytes())) {
             builder = builder.identity(identity);
         }

@@ -32,10 +32,8 @@ impl Resolve for Resolver {
     }
 }
 
-/// Builds a client that follows no redirect and uses no proxy. `tls` has convene's own certificate,
-/// for an agent that demands one from its clients. The agent's certificate is not verified: the
-/// agent is in the same Pod, and with auto-encryption only Consul knows the certificate authority.
-/// For an agent on another host, use [`verify_authority`] too.
+/// Builds a client that follows no redirect, uses no proxy, and trusts no certificate until the
+/// caller adds authorities. `tls` has convene's own certificate, for an agent that demands one.
 pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
     convene_network::tls::choose_provider();
     let builder = Client::builder()
@@ -45,8 +43,7 @@ pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
         .dns_resolver(Arc::new(Resolver))
         // Otherwise reqwest would load the system's root certificates, even for http. That fails in
         // an image without such files.
-        .tls_certs_only([])
-        .tls_danger_accept_invalid_certs(true);
+        .tls_certs_only([]);
     let Some((cert, pem)) = tls.map(identity).transpose()?.flatten() else {
         return Ok(builder);
     };
@@ -75,6 +72,8 @@ pub(super) fn shared(tls: &Tls) -> Result<Client, Error> {
         return Ok(client.clone());
     }
     let builder = builder(Some(tls))?
+        // The agent is in the same Pod. With auto-encryption, only Consul knows its authority.
+        .tls_danger_accept_invalid_certs(true)
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT);
     let client = build(builder)?;
@@ -84,23 +83,21 @@ pub(super) fn shared(tls: &Tls) -> Result<Client, Error> {
     Ok(client)
 }
 
-/// Accepts only certificates of the authorities that the user set, if there are any. The name in
-/// the certificate does not matter, since an agent's certificate does not contain its node's
-/// address.
-pub(super) fn verify_authority(builder: ClientBuilder, tls: &Tls) -> Result<ClientBuilder, Error> {
+/// Returns the client for calls to an agent on another host over TLS.
+pub(super) fn remote(tls: &Tls) -> Result<Client, Error> {
     let mut roots = Vec::new();
     for file in authorities(tls)? {
         let found = Certificate::from_pem_bundle(&read(&file)?);
         roots.extend(found.map_err(|error| file_error(&file, innermost(&error)))?);
     }
-    Ok(if roots.is_empty() || tls.unverified {
-        builder
-    } else {
-        builder
-            .tls_certs_only(roots)
-            .tls_danger_accept_invalid_certs(false)
-            .tls_danger_accept_invalid_hostnames(true)
-    })
+    let builder = builder(Some(tls))?;
+    if roots.is_empty() || tls.unverified {
+        // The user has set no authority, or has turned the verification off.
+        return build(builder.tls_danger_accept_invalid_certs(true));
+    }
+    // An agent's certificate does not contain its node's address.
+    let builder = builder.tls_danger_accept_invalid_hostnames(true);
+    build(builder.tls_certs_only(roots))
 }
 
 pub(super) fn build(builder: ClientBuilder) -> Result<Client, Error> {
@@ -210,6 +207,31 @@ fn innermost(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustls::ServerConfig;
+    use rustls::pki_types::PrivateKeyDer;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    #[tokio::test]
+    async fn a_new_client_refuses_an_unknown_certificate() {
+        let client = build(builder(None).unwrap()).unwrap();
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let config = ServerConfig::builder_with_provider(convene_network::tls::provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key);
+        let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        tokio::spawn(
+            async move { drop(acceptor.accept(listener.accept().await.unwrap().0).await) },
+        );
+        let error = client.get(&url).send().await.unwrap_err();
+        let error = failed(url, Duration::ZERO, &error);
+        assert!(error.is_about_certificate(), "{error}");
+    }
 
     #[test]
     fn authorities_are_those_that_consul_trusts() {

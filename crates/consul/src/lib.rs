@@ -404,10 +404,7 @@ impl AgentClient {
                 None => client::build(client::builder(None)?)
                     .map(|client| PLAIN.get_or_init(|| client).clone()),
             },
-            Endpoint::Tcp { .. } if self.is_remote => {
-                let builder = client::builder(Some(&self.tls))?;
-                client::build(client::verify_authority(builder, &self.tls)?)
-            }
+            Endpoint::Tcp { .. } if self.is_remote => client::remote(&self.tls),
             Endpoint::Tcp { .. } => client::shared(&self.tls),
         }
     }

@@ -74,7 +74,7 @@ pub(super) async fn majority_stores(context: &Context, port: u16, own: &[SocketA
 }
 
 async fn ask(address: SocketAddr) -> Option<Witness> {
-    let api = Api::tunnel(address, false, None, None).ok()?;
+    let api = Api::plain(address).ok()?;
     let path = format!("/{PATH}");
     let body = api.send(Method::GET, &path, Vec::new(), ANSWER_TIMEOUT);
     serde_json::from_slice(&body.await.ok()?).ok()
