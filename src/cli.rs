@@ -284,7 +284,8 @@ fn program(arguments: &[OsString]) -> &'static str {
     }
 }
 
-/// Returns the command line with all subcommands. Empty variables are treated as not set.
+/// Returns the command line with all subcommands. Empty variables are treated as not set, and
+/// values such as `never` count in any letter case.
 pub fn command() -> clap::Command {
     let prepare = |argument: clap::Arg| {
         let empty = argument
@@ -295,6 +296,9 @@ pub fn command() -> clap::Command {
         if matches!(argument.get_action(), ArgAction::SetTrue) {
             // Its variable may also be 1, yes or on.
             argument = argument.value_parser(BoolishValueParser::new());
+        }
+        if argument.get_action().takes_values() {
+            argument = argument.ignore_case(true);
         }
         if empty {
             argument.env(Resettable::Reset)

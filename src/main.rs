@@ -88,8 +88,9 @@ fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) ->
             let mistake = Mistake::new(error, arguments);
             let failure = Failure::new(Reason::InvalidConfiguration, mistake.one_line());
             // If the log has a fixed format, its readers expect one line for each message.
-            match std::env::var("CONVENE_LOG_FORMAT").as_deref() {
-                Ok("json" | "plain") => print_error(&failure),
+            let format = std::env::var("CONVENE_LOG_FORMAT").unwrap_or_default();
+            match format.to_ascii_lowercase().as_str() {
+                "json" | "plain" => print_error(&failure),
                 _ => anstream::eprintln!("{}", mistake.text()),
             }
             ended(&failure, audience)

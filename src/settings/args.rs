@@ -92,7 +92,7 @@ pub enum Leave {
 fn expect(text: &str) -> Result<Option<u32>, String> {
     match text.trim().parse() {
         Ok(servers @ 1..=99) => Ok(Some(servers)),
-        Err(_) if text.trim() == "auto" => Ok(None),
+        Err(_) if text.trim().eq_ignore_ascii_case("auto") => Ok(None),
         _ => Err("allowed are auto and 1 to 99".to_owned()),
     }
 }

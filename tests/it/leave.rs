@@ -4,7 +4,7 @@ mod together;
 
 use crate::check::healthy;
 use crate::init::init;
-use crate::run::fake;
+use crate::run::{ALONE, agent, fake};
 use crate::support::http::serve;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::{serve_peer, serve_peer_while};
@@ -218,6 +218,23 @@ fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
         assert_eq!(found, Some(plan), "{value:?}");
         assert_eq!(server.count("AnnotationInvalid"), warnings, "{value:?}");
     }
+}
+
+#[test]
+fn flags_and_variables_count_in_any_letter_case() {
+    let mut server = fake("exit 7");
+    server
+        .set("CONVENE_LEAVE", "Never")
+        .set("CONVENE_LOG_FORMAT", "JSON");
+    let options = [ALONE[1], "--expect=Auto", "--adopt-volume=Fresh"];
+    assert_eq!(server.run_to_end(&options, &agent(&server)), 7);
+    server.spawn(server.convene(["leave"]));
+    server.end();
+    let log = server.log();
+    assert_eq!(
+        log.iter().find_map(|line| line["plan"].as_str()),
+        Some("Restart")
+    );
 }
 
 #[test]
