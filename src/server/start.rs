@@ -8,7 +8,8 @@
 //! 3. `decide` has the rules. If the server must wait, step 2 follows again.
 //! 4. `commit` records the start, before the agent can act on it.
 //! 5. `old_address` makes the others' gossip accept a new address.
-//! 6. `render` writes the agent's configuration.
+//! 6. `delete_spent_files` deletes two files that count for one start or run only.
+//! 7. `render` writes the agent's configuration.
 //!
 //! A second run in the same situation writes the same files.
 
@@ -37,13 +38,16 @@ use convene_report::{Failure, Reason};
 use decide::{Decision, Rule, Start, decide, servers_with_data, start_now};
 use observation::{Observation, VolumeAndMarker, observe, read_volume_and_marker};
 use progress::Progress;
-use render::write_start_files;
+use render::write_config;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{self, File};
 use std::net::IpAddr;
 use tokio::time::Instant;
 use tracing::warn;
+
+/// The file in which Consul saves when the server last ran.
+const LAST_SEEN: &str = "server_metadata.json";
 
 #[derive(Debug)]
 pub struct Prepared {
@@ -107,7 +111,8 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
         let node_id = observed.volume.node_id.as_deref().filter(|_| keeps_data);
         old_address::announce(context, &observed, node_id, advertise, &own).await;
     }
-    write_start_files(context, start, &address, &observed.discovery)
+    delete_spent_files(context)?;
+    write_config(context, start, &address, &observed.discovery)
 }
 
 /// Observes and decides, until the rules allow a start and that start is recorded. `own` has this
@@ -287,11 +292,28 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         bootstrap_expect: None,
         archive: false,
     };
-    let config_argument = write_start_files(context, start, &address, &discovery)?;
+    delete_spent_files(context)?;
+    let config_argument = write_config(context, start, &address, &discovery)?;
     Ok(Prepared {
         config_argument,
         lock,
     })
+}
+
+/// Deletes [`START_NOW`], which counts for one start, and [`LAST_SEEN`].
+///
+/// Consul refuses to start if [`LAST_SEEN`] is damaged, or older than a week. So a cluster that was
+/// off for a week would never return. The deletion gives up Consul's guard against old servers,
+/// which only a cluster marker replaces. A user who sets `server_rejoin_age_max` keeps the guard.
+fn delete_spent_files(context: &Context) -> Result<(), Failure> {
+    let Context { config, data, .. } = context;
+    if let Err(error) = data.delete_file(START_NOW) {
+        not_writable(context, error)?;
+    }
+    if config.agent.get("server_rejoin_age_max").is_none() {
+        let _ = fs::remove_file(data.path.join(LAST_SEEN));
+    }
+    Ok(())
 }
 
 /// Handles a volume that is full or read-only: a client or a server with data starts anyway, and a

@@ -1,5 +1,5 @@
-//! Writes the settings that convene adds to the agent's configuration, as one JSON object. The object
-//! contains no secret, and is always the same for the same input.
+//! Writes the settings that convene adds to the agent's configuration, as one JSON object. The
+//! object contains no secret, and is always the same for the same input.
 //!
 //! The agent gets the object as its last flag, `-hcl=…`, so it overrides the user's flags and
 //! files. `docs/reference/agent.md` lists them.
@@ -11,13 +11,12 @@ use super::overrides::warn_of_overrides;
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::settings::{Config, Role};
-use crate::volume::{RENDERED_CONFIG, START_NOW};
+use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
 use convene_report::{Failure, Reason};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs;
 use tracing::{info, warn};
 
 /// How often the agent tries to join a cluster. With Consul's default of 30 s, new clusters form
@@ -26,27 +25,14 @@ const RETRY_INTERVAL: &str = "1s";
 /// How long Consul's catalog keeps a client that has disappeared. Consul's default is 72 h.
 const RECONNECT_TIMEOUT: &str = "1h";
 
-/// The file in which Consul saves when the server last ran.
-const LAST_SEEN: &str = "server_metadata.json";
-
 /// Writes the agent's configuration. Returns the last argument for the agent's command.
-pub(super) fn write_start_files(
+pub(super) fn write_config(
     context: &Context,
     start: Start,
     address: &Advertised,
     discovery: &Discovery,
 ) -> Result<OsString, Failure> {
     let Context { config, data, .. } = context;
-    // The file counts for one start.
-    data.delete_file(START_NOW)
-        .map(drop)
-        .or_else(|error| not_writable(context, error))?;
-    // Delete the file in which Consul saved when the server last ran. Consul refuses to start if
-    // that was more than a week ago, or if the file is damaged. convene does not need this check:
-    // the cluster marker shows whether the data is old.
-    if config.agent.get("server_rejoin_age_max").is_none() {
-        let _ = fs::remove_file(data.path.join(LAST_SEEN));
-    }
     if start.rule == Rule::Bootstrap && start.bootstrap_expect.is_none() {
         warn!(
             reason = %Reason::ExpectUnknown,

@@ -146,6 +146,19 @@ fn attempts_and_intervals_of_the_users_are_kept() {
 }
 
 #[test]
+fn consuls_guard_against_old_servers_stays_only_if_the_user_sets_it() {
+    for setting in [None, Some(r#"-hcl=server_rejoin_age_max = "24h""#)] {
+        let mut server = fake("exit 7");
+        let file = server.data.join("server_metadata.json");
+        fs::write(&file, r#"{"last_seen_unix": 1}"#).unwrap();
+        let mut command = agent(&server);
+        command.extend(setting.map(str::to_owned));
+        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(file.exists(), setting.is_some());
+    }
+}
+
+#[test]
 fn a_server_whose_cluster_only_consul_can_find_joins_it() {
     for (flags, expect) in [(&[][..], 0), (&["-bootstrap-expect=3"], 3)] {
         let mut server = fake("exit 7");
