@@ -39,7 +39,7 @@ use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 pub use vote::servers_with_data;
 
@@ -139,6 +139,13 @@ pub struct StartObstacle {
 
     /// The leader's address, if the leader can now safely remove this server's old Raft peer.
     pub remove_predecessor_at: Option<IpAddr>,
+}
+
+impl StartFacts<'_> {
+    /// Whether a Raft peer has one of this server's addresses.
+    fn is_own(&self, peer: &SocketAddr) -> bool {
+        self.own_addresses.contains(&peer.ip())
+    }
 }
 
 impl StartObstacle {

@@ -13,8 +13,8 @@ use std::net::SocketAddr;
 /// more. Otherwise, this server could help to elect a leader that lacks acknowledged writes.
 ///
 /// That is certain when each Raft peer has removed this server. It is certain too when a majority
-/// of the voters has, and sees the same leader: every other majority overlaps with it. No time makes
-/// it certain.
+/// of the voters has, and sees the same leader: every other majority overlaps with it. No timeout
+/// makes it certain.
 pub fn join(facts: &StartFacts<'_>) -> Decision {
     if has_each_peer_removed_this(facts) {
         return Decision::Start(Rule::Join.start());
@@ -36,15 +36,11 @@ fn lists_this(facts: &StartFacts<'_>, view: &View) -> bool {
         node_id, has_data, ..
     } = facts.volume;
     let node_id = node_id.as_ref().filter(|_| !has_data);
-    view.raft_peers.iter().any(|peer| is_this(facts, peer))
+    view.raft_peers.iter().any(|peer| facts.is_own(peer))
         || view
             .servers()
             .iter()
             .any(|server| server.node == facts.node_name || Some(&server.id) == node_id)
-}
-
-pub(super) fn is_this(facts: &StartFacts<'_>, server: &SocketAddr) -> bool {
-    facts.own_addresses.contains(&server.ip())
 }
 
 fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
@@ -85,7 +81,7 @@ fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View, leader: Socket
 
 /// Whether another voter has removed this server and sees this leader.
 fn agrees(facts: &StartFacts<'_>, voter: &SocketAddr, leader: SocketAddr) -> bool {
-    !is_this(facts, voter)
+    !facts.is_own(voter)
         && facts.discovery.in_cluster().any(|(peer, view)| {
             peer.is_at(voter.ip()) && !lists_this(facts, view) && view.leader == Some(leader)
         })
@@ -124,7 +120,7 @@ fn wait_for_removal(
     };
     let missing = voters
         .iter()
-        .find(|voter| !is_this(facts, voter) && !agrees(facts, voter, leader))
+        .find(|voter| !facts.is_own(voter) && !agrees(facts, voter, leader))
         .map_or_else(String::new, ToString::to_string);
     wait(
         reason,

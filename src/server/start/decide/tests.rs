@@ -9,7 +9,6 @@ use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
 use convene_consul::agent_command::AgentCommand;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use std::net::SocketAddr;
 
 const THIS: &str = "consul-server-2";
 

@@ -2,7 +2,6 @@
 //! few servers have kept their data to elect a leader, and no other data can return. Writes that
 //! only the lost servers had are lost with them.
 
-use super::join::is_this;
 use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::server::peers::{Discovery, Peer, Status, View};
@@ -63,14 +62,14 @@ fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String
         return Err(format!("{} is not in the cluster marker", with_data.name));
     }
     let voters = view.possible_voters();
-    if !voters.iter().any(|voter| is_this(facts, voter)) {
+    if !voters.iter().any(|voter| facts.is_own(voter)) {
         return Err(format!(
             "{} does not list this server as a voter",
             with_data.name
         ));
     }
     for voter in voters.iter().filter(|voter| !with_data.is_at(voter.ip())) {
-        if is_this(facts, voter) {
+        if facts.is_own(voter) {
             check_loss(marker, facts.pod_name)?;
         } else {
             check_other_voter(facts, marker, voter)?;
@@ -151,7 +150,7 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         .position(|voter| voter.name == Some(facts.node_name))
         .or_else(|| {
             let mut voters = voters.iter();
-            voters.position(|voter| voter.name.is_none() && is_this(facts, &voter.address))
+            voters.position(|voter| voter.name.is_none() && facts.is_own(&voter.address))
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(this);

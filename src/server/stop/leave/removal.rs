@@ -1,6 +1,6 @@
 //! Makes the agent leave, and waits until the cluster has removed this server.
 
-use super::rules::WhyStay;
+use super::rules::{REMOVED_AFTER, WhyStay};
 use crate::server::gossip;
 use crate::server::stop::leadership::{NextLeader, transfer};
 use crate::server::stop::other_voters::OtherVoters;
@@ -16,10 +16,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
-
-/// How long the others may take to remove a server that leaves. They do so as soon as gossip tells
-/// them, which takes half a second, or 5.4 s if the agent also leaves the WAN.
-pub(super) const REMOVED_AFTER: Duration = Duration::from_secs(6);
 
 /// Whether a server has left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -30,7 +30,6 @@
 //! to any server, also to one that is leaving. So the leader first offers leadership to a lower
 //! number, which a scale-down keeps. If that fails, it leaves last.
 
-use super::removal::REMOVED_AFTER;
 use crate::server::stop::leadership::NextLeader;
 use crate::server::stop::other_voters::OtherVoters;
 pub use crate::server::stop::steps::Lock;
@@ -40,6 +39,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// How long the others may take to remove a server that leaves. They do so as soon as gossip tells
+/// them, which takes half a second, or 5.4 s if the agent also leaves the WAN.
+pub(super) const REMOVED_AFTER: Duration = Duration::from_secs(6);
 /// How long kube-proxy may take until no Service sends requests to a Pod that was deleted.
 const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
