@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `Client` | is that of a client | join the servers (in [`super`]) |
 //! | `OtherVolume` | belongs to another server | refuse, unless a person adopted the volume |
-//! | | has a damaged state file, so it may belong to another server | the same |
+//! | | has a damaged state file, so it may belong to another server | refuse, unless a person adopted the volume |
 //! | | is empty or may be old, since the marker cannot be read | wait |
 //! | `OldData` | has data, but the cluster went on without it | wait for a leader, then join as an empty server |
 //! | `Data` | has any other data | start |
@@ -44,12 +44,12 @@ use std::time::Duration;
 pub use vote::servers_with_data;
 
 /// How long an empty server waits for servers that do not answer, if nothing shows that a cluster
-/// exists.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long servers outside of Kubernetes wait before they form a new cluster without the silent
-/// ones. In Kubernetes, network policies and DNS can delay a new Pod's first connections for
-/// longer.
-const SHORT_PATIENCE: Duration = Duration::from_secs(2);
+/// exists. Network policies and DNS can delay a new Pod's first connections for that long.
+const SILENT_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long that wait lasts outside of Kubernetes.
+const SILENT_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
+/// How long an empty server without a marker waits for a server that is starting with data.
+const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an empty server without a marker waits for Pods that do not listen yet. They start at
 /// about the same time after all servers have stopped.
 const START_SKEW: Duration = Duration::from_secs(15);
@@ -57,10 +57,12 @@ const START_SKEW: Duration = Duration::from_secs(15);
 /// How long a server with data waits for the cluster marker if another server sees a leader: then
 /// the marker may say that the data is old. The Kubernetes API can fail for that long while it
 /// starts.
-const MARKER_TIMEOUT: Duration = Duration::from_secs(30);
+const MARKER_TIMEOUT_WITH_LEADER: Duration = Duration::from_secs(30);
 /// How long a server with data waits for the cluster marker if no other server sees a leader. Then
 /// the cluster may need this server.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(5);
+const MARKER_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(5);
+/// How long a new cluster waits for the cluster marker, although all of its servers are empty.
+const MARKER_TIMEOUT_IF_ALL_EMPTY: Duration = Duration::from_secs(60);
 
 /// The situation of a server that wants to start.
 #[derive(Debug, Clone)]
@@ -263,10 +265,12 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
         });
     }
     let then = match (facts.volume.has_data, facts.user_expect) {
-        (true, _) => {
-            "The server has data, so it waits up to 30 s, and only 5 s if no other server sees a \
-             leader"
-        }
+        (true, _) => &format!(
+            "The server has data, so it waits up to {} s, and only {} s if no other server sees a \
+             leader",
+            MARKER_TIMEOUT_WITH_LEADER.as_secs(),
+            MARKER_TIMEOUT_WITHOUT_LEADER.as_secs()
+        ),
         (false, None) => {
             "If this is a new cluster, set bootstrap_expect in Consul's configuration: the \
              servers then need no Kubernetes API. Or let the Pods reach the API, which a \
@@ -283,10 +287,11 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
                 .map(|failure| format!(" ({failure})"))
                 .collect::<String>()
         ),
-        (false, Some(_)) => {
-            "A new cluster forms without the Kubernetes API after 60 s, if all servers answer and \
-             are empty"
-        }
+        (false, Some(_)) => &format!(
+            "A new cluster forms without the Kubernetes API after {} s, if all servers answer and \
+             are empty",
+            MARKER_TIMEOUT_IF_ALL_EMPTY.as_secs()
+        ),
     };
     wait(
         Reason::ClusterMarkerUnreadable,
@@ -301,12 +306,12 @@ fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
         .discovery
         .in_cluster()
         .any(|(_, view)| view.leader.is_some());
-    let patience = if has_leader {
-        MARKER_TIMEOUT
+    let timeout = if has_leader {
+        MARKER_TIMEOUT_WITH_LEADER
     } else {
-        LEADERLESS_TIMEOUT
+        MARKER_TIMEOUT_WITHOUT_LEADER
     };
-    facts.volume.has_data && facts.waited >= patience
+    facts.volume.has_data && facts.waited >= timeout
 }
 
 /// `StartNow`: returns how the server starts if a person ends this wait. An empty server does not
@@ -331,9 +336,9 @@ pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -
 
 /// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no
 /// cluster. But that number may be older than the other servers, and volumes may be mounted late.
-/// So wait for the marker as long as for a silent server.
+/// So wait for the marker first.
 fn all_are_empty(facts: &StartFacts<'_>) -> bool {
-    facts.waited >= PATIENCE
+    facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && finds_all(facts)
         && facts
             .discovery
@@ -502,8 +507,8 @@ fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
 }
 
 /// Without a marker, only a running agent shows that a cluster exists. If this server's agent
-/// started before the others, they could ask it for the vote of whoever had its address. So it
-/// gives them time to start.
+/// started before the others, they could ask it for the vote of the server that had its address.
+/// So this server gives them time to start.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     if *facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
         return None;
@@ -515,7 +520,9 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
         .filter(|peer| matches!(peer.status, Status::Empty | Status::Uninitialized));
     let are_most_empty = is_majority(1 + empty.count(), facts.expect.servers()? as usize);
     let problem = match starting {
-        Some(peer) if facts.waited < PATIENCE => format!("{} starts with data", peer.name),
+        Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
+            format!("{} starts with data", peer.name)
+        }
         _ if facts.waited < START_SKEW && !are_most_empty => {
             "most servers have not answered yet".to_owned()
         }
@@ -533,16 +540,16 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     let Discovery {
         peers, failures, ..
     } = facts.discovery;
-    let patience = if facts.identity.namespace.is_some() {
-        PATIENCE
+    let timeout = if facts.identity.namespace.is_some() {
+        SILENT_PEER_TIMEOUT
     } else {
-        SHORT_PATIENCE
+        SILENT_PEER_TIMEOUT_WITHOUT_POD
     };
     if is_later_pod_of_one(facts) {
         if !peers.is_empty() {
             return Decision::Start(Rule::Bootstrap.start());
         }
-        if facts.waited < patience {
+        if facts.waited < timeout {
             return wait(
                 Reason::PeerUnknown,
                 "waiting for the first server of this StatefulSet, since bootstrap_expect is 1, and \
@@ -551,7 +558,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         }
     }
     let must_know = match facts.expect {
-        Expect::Servers(_) => facts.waited < patience,
+        Expect::Servers(_) => facts.waited < timeout,
         // A server that only joins others needs to know nothing about them.
         Expect::ToJoin => false,
         Expect::Unknown => true,

@@ -67,7 +67,8 @@ impl<'a> Progress<'a> {
             ),
         };
         format!(
-            ". This starts the agent without what is missing, but forms no new cluster: {command}"
+            ". To end this wait and start the agent now, which can lose writes but forms no new \
+             cluster, run: {command}"
         )
     }
 

@@ -103,8 +103,8 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Waits until `enough` accepts the state of the other servers. After 10 s without a
-    /// leader, the quorum is lost anyway.
+    /// Waits until `enough` accepts the state of the other servers. Gives up after
+    /// [`LEADERLESS_TIMEOUT`] without a leader, since the quorum is lost anyway then.
     pub(super) async fn wait_for_others(
         &mut self,
         until: Instant,

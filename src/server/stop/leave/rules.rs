@@ -47,8 +47,10 @@ const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
 /// at once.
 const STOP_SKEW: Duration = Duration::from_secs(3);
-/// How long a server watches the external voters before it leaves for them.
+/// How long a server watches the external voters before it leaves the cluster to them.
 const WATCH_EXTERNAL: Duration = Duration::from_secs(1);
+/// How long a server waits until most external voters see a leader. Then it keeps its vote.
+const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// With fewer voters, a restart costs the quorum, so even the first ordinal leaves.
 const VOTERS_FOR_RESTART: usize = 3;
 
@@ -367,7 +369,7 @@ fn by_external_voters(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> 
         return None;
     }
     let have_left = !external_voters.is_subset(&others.voters);
-    if have_left || facts.is_late() || facts.since(begun) >= LEADERLESS_TIMEOUT {
+    if have_left || facts.is_late() || facts.since(begun) >= EXTERNAL_TIMEOUT {
         return Some(LeaveStep::Stay(WhyStay::ExternalVotersStop));
     }
     Some(LeaveStep::Wait)
