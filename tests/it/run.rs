@@ -110,6 +110,7 @@ fn an_agent_behind_dumb_init_is_killed_too() {
         server.output().contains("up\n").then_some(())
     });
     let processes = descendants(server.pid());
+    assert!(processes.len() > 2, "{processes:?}");
     assert_eq!(server.stop(), 0);
     server.until("the end of all processes", || {
         processes.iter().all(|pid| has_ended(*pid)).then_some(())
@@ -356,6 +357,7 @@ fn an_agent_does_not_outlive_a_killed_convene() {
         server.output().contains("up\n").then_some(())
     });
     let all = descendants(server.pid());
+    assert!(all.len() > 1, "{all:?}");
     kill(server.pid(), Signal::SIGKILL).unwrap();
     server.until("the end of all processes", || {
         all.iter().all(|pid| has_ended(*pid)).then_some(())

@@ -67,6 +67,15 @@ pub fn until_ready(server: &Server) {
     });
 }
 
+/// The reasons for which an empty server without a marker can wait.
+const WAITS: [&str; 5] = [
+    "PeerUnknown",
+    "DiscoveryFailed",
+    "NoLeader",
+    "LeadersDiffer",
+    "PredecessorListed",
+];
+
 #[test]
 fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
     let Some(consul) =
@@ -98,16 +107,20 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
             ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
         assert!(id(server) == *before || knew_it != [0, 0]);
     }
-    // At its second start, each of them saw that the other one has no data either. Otherwise it would
-    // have waited for a minute, and logged that every 10 s.
+    // At its second start, each of them saw that the other one has no data either. Otherwise it
+    // would have waited for a minute.
     for server in lost {
         let log = server.log();
-        let second = log.iter().skip_while(|line| line["reason"] != "Ready");
-        let mut before = second.take_while(|line| line["rule"].is_null());
-        assert!(
-            before.all(|line| line["waited_s"].as_u64() < Some(40)),
-            "{log:?}"
-        );
+        let second = log.iter().position(|line| line["reason"] == "Ready");
+        let log = &log[second.unwrap()..];
+        let decided = log.iter().position(|line| line["rule"].is_string());
+        let waits = log[..decided.unwrap()].iter().filter(|line| {
+            let reason = line["reason"].as_str().unwrap_or_default();
+            line["level"] == "WARN" && WAITS.contains(&reason)
+        });
+        for line in waits {
+            assert!(line["waited_s"].as_u64().unwrap() < 40, "{log:?}");
+        }
     }
 }
 

@@ -388,7 +388,7 @@ fn a_stop_does_not_wait_for_a_silent_api() {
     assert_eq!(server.stop(), 0);
     let log = server.log();
     let stopped = log.iter().find(|line| line["took_ms"].is_u64()).unwrap();
-    assert!(stopped["took_ms"].as_u64() < Some(15_000), "{stopped}");
+    assert!(stopped["took_ms"].as_u64().unwrap() < 15_000, "{stopped}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests real servers that start empty or with old data while other servers are down.
 
 use super::cluster::{certificates, three, until_voters};
+use super::unknown::owners;
 use crate::support::http::request;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::server::{Server, new_ip};
@@ -308,14 +309,9 @@ fn a_volume_of_an_earlier_cluster_is_archived() {
     for server in [&mut first, &mut second] {
         server.kill();
         server.wipe();
-        let owners = kubernetes.get(MARKER)["metadata"]["ownerReferences"].clone();
-        assert!(
-            owners
-                .as_array()
-                .unwrap()
-                .iter()
-                .all(|owner| owner["name"] != "data-consul-server-2"),
-            "{owners}"
+        assert_eq!(
+            owners(&kubernetes),
+            ["data-consul-server-0", "data-consul-server-1"]
         );
         kubernetes.claim(&server.name, &server.data);
     }
@@ -735,6 +731,7 @@ fn opens_whole(consul: &Path, format: &str) {
         "another server restarts"
     );
     for field in ["node_name", "claim_uid", "in_cluster"] {
+        assert!(!old[field].is_null(), "{field}");
         assert_eq!(
             server.json("convene/state.json")[field],
             old[field],

@@ -5,17 +5,22 @@ use super::cluster::{start, three, until_voters};
 use crate::support::kubernetes::Kubernetes;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::needs_consul;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::process::Command;
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 
-/// Returns the names of the claims that keep the cluster marker.
-fn owners(kubernetes: &Kubernetes) -> Vec<Value> {
+/// Returns the names of the claims that keep the cluster marker, sorted.
+pub fn owners(kubernetes: &Kubernetes) -> Vec<String> {
     let marker = kubernetes.get(MARKER);
     let owners = marker["metadata"]["ownerReferences"].as_array().unwrap();
-    owners.iter().map(|owner| owner["name"].clone()).collect()
+    let mut names: Vec<String> = owners
+        .iter()
+        .map(|owner| owner["name"].as_str().unwrap().to_owned())
+        .collect();
+    names.sort();
+    names
 }
 
 /// Server 0 is lost with its disk. Then somebody scales to 1, so that both servers with data stop.
@@ -57,10 +62,7 @@ fn servers_that_could_not_leave_keep_the_marker() {
     }
     let owners = owners(&kubernetes);
     for server in ["consul-server-1", "consul-server-2"] {
-        assert!(
-            owners.contains(&json!(format!("data-{server}"))),
-            "{owners:?}"
-        );
+        assert!(owners.contains(&format!("data-{server}")), "{owners:?}");
     }
 }
 

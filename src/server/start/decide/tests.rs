@@ -189,9 +189,15 @@ impl World {
     #[track_caller]
     fn waits(self, reason: Reason) -> Option<IpAddr> {
         match self.decide() {
-            Decision::Wait(obstacle) | Decision::Refuse(obstacle) if obstacle.reason == reason => {
-                obstacle.remove_predecessor_at
-            }
+            Decision::Wait(obstacle) if obstacle.reason == reason => obstacle.remove_predecessor_at,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn refuses(self, reason: Reason) {
+        match self.decide() {
+            Decision::Refuse(obstacle) => assert_eq!(obstacle.reason, reason),
             other => panic!("{other:?}"),
         }
     }
@@ -266,7 +272,7 @@ fn another_servers_volume_is_refused_or_archived() {
         has_data: true,
         ..World::default()
     };
-    of_other().waits(Reason::VolumeOfAnotherServer);
+    of_other().refuses(Reason::VolumeOfAnotherServer);
     // The node's name changes with each Pod, or this server was in a Deployment before.
     for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
         let renamed = State {
@@ -288,18 +294,14 @@ fn another_servers_volume_is_refused_or_archived() {
         state: Some(namespace),
         ..World::default()
     }
-    .waits(Reason::VolumeOfAnotherServer);
+    .refuses(Reason::VolumeOfAnotherServer);
     let fresh = || World {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..of_other()
     };
     fresh().waits(Reason::NoLeader);
-    let cluster = vec![
-        in_cluster(0, Some(0), &[0, 1]),
-        in_cluster(1, Some(0), &[0, 1]),
-    ];
     World {
-        peers: cluster,
+        peers: two_with(&[0, 1]),
         ..fresh()
     }
     .starts_anew(Rule::Join);
@@ -317,7 +319,7 @@ fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
         ..World::default()
     };
     adopted(true).starts(Rule::OtherVolume, None);
-    adopted(false).waits(Reason::VolumeOfAnotherServer);
+    adopted(false).refuses(Reason::VolumeOfAnotherServer);
 }
 
 #[test]
@@ -487,16 +489,8 @@ fn an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
         marker: marker(true),
         ..World::default()
     };
-    join(vec![
-        in_cluster(0, Some(0), &[0, 1]),
-        in_cluster(1, Some(0), &[0, 1]),
-    ])
-    .starts(Rule::Join, None);
-    let listed = join(vec![
-        in_cluster(0, Some(0), &[0, 1, 2]),
-        in_cluster(1, Some(0), &[0, 1, 2]),
-    ])
-    .waits(Reason::PredecessorListed);
+    join(two_with(&[0, 1])).starts(Rule::Join, None);
+    let listed = join(two_with(&[0, 1, 2])).waits(Reason::PredecessorListed);
     assert_eq!(listed, Some(ip(0)));
     // The leader's list no longer has this server, but that removal may not be committed yet.
     let one_lists = join(vec![
@@ -832,7 +826,7 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
         ..forced()
     };
     for world in [joins, has_more_replicas, is_not_the_first, archives] {
-        assert_eq!(world.decide().obstacle().reason, Reason::BootstrapForced);
+        world.waits(Reason::BootstrapForced);
     }
     // Not even a person may start it.
     let waits = World {
@@ -875,10 +869,7 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
     }
     .starts(Rule::Bootstrap, None);
     // DNS may not have the others yet. But a StatefulSet's numbers can also begin with 2.
-    assert_eq!(
-        third(Vec::new(), 0).decide().obstacle().reason,
-        Reason::PeerUnknown
-    );
+    third(Vec::new(), 0).waits(Reason::PeerUnknown);
     third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
 }
 
@@ -887,21 +878,16 @@ fn a_volume_with_a_damaged_state_file_starts_only_anew() {
     let damaged = || World {
         has_data: true,
         damage: Some("empty"),
-        peers: vec![
-            in_cluster(0, Some(0), &[0, 1]),
-            in_cluster(1, Some(0), &[0, 1]),
-        ],
+        peers: two_with(&[0, 1]),
         ..World::default()
     };
-    assert!(
-        matches!(damaged().decide(), Decision::Refuse(refusal) if refusal.reason == Reason::StateFileDamaged)
-    );
+    damaged().refuses(Reason::StateFileDamaged);
     let silent = World {
         marker: MarkerStatus::Unreadable("silent".to_owned()),
         waited: 3600,
         ..damaged()
     };
-    assert!(matches!(silent.decide(), Decision::Wait(_)));
+    silent.waits(Reason::StateFileDamaged);
     World {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..damaged()
