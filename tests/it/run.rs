@@ -20,7 +20,7 @@ mod unknown;
 
 use crate::check::healthy;
 use crate::support::http::serve;
-use crate::support::server::{Server, descendants, has_ended};
+use crate::support::server::{Server, descendants, has_ended, new_ip};
 use crate::support::skip::{needs_consul, needs_dumb_init, needs_unshare};
 use nix::sys::signal::{Signal, kill, killpg};
 use serde_json::{Value, json};
@@ -422,5 +422,26 @@ fn search_domains_do_not_make_a_machine_a_pod() {
         server.spawn(command);
         assert_eq!(server.end(), 7, "{}", server.output());
         assert_eq!(server.json("convene/state.json")["namespace"], namespace);
+    }
+}
+
+#[test]
+fn an_address_that_does_not_answer_holds_up_no_join() {
+    let mut server = fake("exec sleep 600");
+    let (silent, other) = (new_ip(), new_ip());
+    let _silence = failover::silence(silent, 8301);
+    let (sender, joins) = mpsc::channel();
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {
+            let _ = sender.send(address.to_owned());
+        }
+        // The agent knows no leader.
+        Some((200, json!("")))
+    });
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    server.run(&[&format!("--discover=static:{silent},{other}")], &command);
+    for _ in 0..2 {
+        let joined = server.until("a join", || joins.try_recv().ok());
+        assert_eq!(joined, format!("{other}:8301"));
     }
 }

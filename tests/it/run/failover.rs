@@ -43,10 +43,10 @@ fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
     (server, ips)
 }
 
-/// Makes the server port of an address silent until the result is dropped. Linux ignores new
+/// Makes a port silent until the result is dropped. Linux ignores new
 /// connections while the queue of a listener is full.
-fn silence(ip: IpAddr) -> impl Sized {
-    let address = SocketAddr::new(ip, SERVER_PORT);
+pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
+    let address = SocketAddr::new(ip, port);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()
@@ -107,10 +107,10 @@ fn only_a_leader_with_the_right_marks_a_silent_server() {
     let others =
         [(&following, 1), (&not_allowed, 0), (&forbidden, 0)].map(|(kubernetes, leader)| {
             let (server, ips) = running(kubernetes, leader);
-            (kubernetes, server, silence(ips[2]))
+            (kubernetes, server, silence(ips[2], SERVER_PORT))
         });
 
-    let silent = silence(ips[2]);
+    let silent = silence(ips[2], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 1).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "True", "False"]);
@@ -119,7 +119,7 @@ fn only_a_leader_with_the_right_marks_a_silent_server() {
     drop(silent);
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     allowed.apply("pods/consul-server-2", ready);
-    let _silent = silence(ips[1]);
+    let _silent = silence(ips[1], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 2).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);

@@ -9,11 +9,14 @@ use crate::server::run::restart_cause::RestartCause;
 use crate::settings::Role;
 use crate::volume::State;
 use convene_consul::quorum::bootstrap_expect;
+use convene_consul::rpc::connect;
 use convene_kubernetes::stateful_set::ordinals;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
+use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -114,7 +117,7 @@ impl Search {
     /// Joins all addresses and not only the first: an address may be a Service that leads back to
     /// this server.
     async fn join(&mut self, context: &Context, addresses: Vec<String>) -> Option<RestartCause> {
-        for address in addresses {
+        for address in without_silent(addresses).await {
             match context.config.agent_client.join(&address).await {
                 Ok(()) => {
                     info!(address, "joined a server");
@@ -142,6 +145,21 @@ impl Search {
         }
         None
     }
+}
+
+/// Drops the addresses at which a connection hangs, as at that of a deleted Pod. The agent makes
+/// one join at a time, and each of these would hold up the next for 10 s.
+async fn without_silent(addresses: Vec<String>) -> Vec<String> {
+    let checked = addresses.into_iter().map(async |address| {
+        if let Ok(socket) = address.parse()
+            && let Err(ErrorKind::TimedOut) = connect(socket).await
+        {
+            info!(address, "did not join a server, since it does not answer");
+            return None;
+        }
+        Some(address)
+    });
+    join_all(checked).await.into_iter().flatten().collect()
 }
 
 /// Whether this server is the only one of its cluster.
