@@ -2,7 +2,7 @@
 
 mod together;
 
-use crate::check::healthy;
+use crate::check::{healthy, serve_agent};
 use crate::init::init;
 use crate::run::{ALONE, agent, fake};
 use crate::support::http::serve;
@@ -93,6 +93,29 @@ fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
     assert_eq!(server.end(), 0, "{}", server.output());
     server.until_logged("Stopping");
     assert!(rounds.load(SeqCst) > ROUNDS);
+}
+
+/// The first request can meet an election, for example if the leader has lost its lease.
+#[test]
+fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
+    let mut server = Server::new("consul-server-0");
+    let other = new_ip();
+    let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
+    let mut answers = healthy(&server);
+    answers["/v1/status/leader"] = json!(others);
+    answers["/v1/status/peers"] = json!([own, others]);
+    answers["/v1/operator/raft/configuration"] = Value::Null;
+    // The other server refuses each removal.
+    serve_peer(other, answers.clone());
+    let address = SocketAddr::new(server.ip, 8500);
+    serve_agent(address, answers);
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
+    server.until("a second request", || {
+        let log = server.log();
+        let refused = log.iter().filter(|line| line["peer"] == others).count();
+        (refused > 1).then_some(())
+    });
 }
 
 /// Stops the leader of three servers. `data` has the last change in the data of each server. The first

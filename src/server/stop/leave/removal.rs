@@ -53,11 +53,11 @@ enum RemovalStatus {
     Unknown,
 }
 
-/// Whether convene itself has made the leader remove this server's Raft peer.
-enum ByForce {
-    /// Not yet. That needs the server's node ID.
-    Possible(Option<String>),
-    Done,
+/// convene's own requests that the leader remove this server's Raft peer.
+struct ForcedRemoval {
+    /// This server's node ID. Without it, no request is possible.
+    id: Option<String>,
+    requests: u32,
 }
 
 impl Shutdown<'_> {
@@ -135,10 +135,13 @@ impl Shutdown<'_> {
         let Ok(described) = timeout_at(until, self.agent.describe()).await else {
             return HasLeft::Unknown;
         };
-        let mut by_force = ByForce::Possible(described.ok().map(|agent| agent.config.node_id));
+        let mut forced = ForcedRemoval {
+            id: described.ok().map(|agent| agent.config.node_id),
+            requests: 0,
+        };
         let mut left = HasLeft::Unknown;
         while Instant::now() < until {
-            match timeout_at(until, self.check_removal(others, begun, &mut by_force)).await {
+            match timeout_at(until, self.check_removal(others, begun, &mut forced)).await {
                 Ok(RemovalStatus::Gone) => return HasLeft::Yes,
                 Ok(RemovalStatus::Alone) => return HasLeft::No,
                 Ok(RemovalStatus::BrokenOff) if left == HasLeft::Unknown => {
@@ -163,30 +166,32 @@ impl Shutdown<'_> {
     }
 
     /// Asks the other servers and then this server's agent whether they list this server. If the
-    /// others take too long, makes the leader remove its Raft peer, once.
+    /// others take too long, asks the leader to remove this server's Raft peer.
     async fn check_removal(
         &self,
         others: &OtherVoters,
         begun: Instant,
-        by_force: &mut ByForce,
+        forced: &mut ForcedRemoval,
     ) -> RemovalStatus {
         let answers = raft_peers_of(&self.agent, &others.know_leader).await;
         let is_removed = answers.iter().any(|peers| self.is_missing_in(peers));
         // Gossip can lose the message that this server leaves. If it was one of two voters, the
-        // other one would have no quorum as soon as the agent ends.
+        // other one would have no quorum as soon as the agent ends. A request fails during an
+        // election, so it is repeated.
         if !is_removed
             && !answers.is_empty()
-            && begun.elapsed() >= REMOVED_AFTER
-            && let ByForce::Possible(Some(id)) = by_force
+            && begun.elapsed() >= REMOVED_AFTER * (forced.requests + 1)
+            && let Some(id) = &forced.id
         {
             remove_from(&self.agent, &others.know_leader, id).await;
-            *by_force = ByForce::Done;
+            forced.requests += 1;
         }
         match self.agent.raft_peers().await {
             Ok(peers) if is_removed && self.is_missing_in(&peers) => {
-                // If gossip does not tell: the leader removes by itself only a server that has left.
+                // If no server's gossip answers, a removal that convene did not request is proof
+                // enough: the leader removes a server by itself only after gossip has told it.
                 let knows = self.has_left_gossip(others).await;
-                if knows.unwrap_or(!matches!(by_force, ByForce::Done)) {
+                if knows.unwrap_or(forced.requests == 0) {
                     RemovalStatus::Gone
                 } else {
                     RemovalStatus::Removed
@@ -251,7 +256,7 @@ async fn remove_from(agent: &AgentClient, others: &BTreeSet<SocketAddr>, id: &st
         match removed.await {
             Ok(()) => return,
             Err(error) => {
-                info!(%error, "could not remove this server's Raft peer, although it leaves");
+                info!(peer = %other, %error, "could not remove this server's Raft peer, although it leaves");
             }
         }
     }
