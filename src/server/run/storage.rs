@@ -96,7 +96,7 @@ impl Storage {
             context,
             storage: self,
             volume_thread: Threads::new(1),
-            history: History::new(Instant::now()),
+            history: History::new(Instant::now(), earliest),
             is_hang_told: false,
         };
         let mut observed = Instant::now();
@@ -108,7 +108,7 @@ impl Storage {
                 continue;
             }
             observed = Instant::now();
-            if let Some(restart) = watch.observe_and_act(earliest).await {
+            if let Some(restart) = watch.observe_and_act().await {
                 return restart;
             }
         }
@@ -147,7 +147,7 @@ impl Watch<'_> {
         Some(snapshot_bytes)
     }
 
-    async fn observe_and_act(&mut self, earliest: Instant) -> Option<RestartCause> {
+    async fn observe_and_act(&mut self) -> Option<RestartCause> {
         let (agent, disk) = (&self.context.config.agent_client, &self.storage.disk);
         let snapshot_bytes = self.read_files().await;
         let own = self.storage.own();
@@ -169,9 +169,9 @@ impl Watch<'_> {
                 let waited_s = disk.waited().as_secs();
                 return Some(RestartCause::DiskHangs { waited_s });
             }
-            Action::Restart if now >= earliest => return Some(RestartCause::VolumeHasSpace),
+            Action::Restart => return Some(RestartCause::VolumeHasSpace),
             Action::Withdraw { leader, still } => self.withdraw(leader, &own, still).await,
-            Action::EndLeader | Action::Restart | Action::Nothing => {}
+            Action::EndLeader | Action::Nothing => {}
         }
         self.report_hang().await;
         None

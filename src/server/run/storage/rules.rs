@@ -38,7 +38,7 @@ pub enum Position {
 #[derive(Debug, Clone, Copy)]
 pub struct Observation {
     pub log_end: Option<LogEnd>,
-    /// The size of all snapshots, also of one that is being written.
+    /// The size of all snapshots, including a snapshot that Consul is writing.
     pub snapshot_bytes: Option<u64>,
     pub position: Position,
 }
@@ -83,10 +83,12 @@ pub struct History {
     /// Since when the log stands still, behind the leader's or without a leader.
     failing: Option<Instant>,
     volume: Volume,
+    /// The agent is not restarted before this time.
+    earliest_restart: Instant,
 }
 
 impl History {
-    pub fn new(now: Instant) -> Self {
+    pub fn new(now: Instant, earliest_restart: Instant) -> Self {
         Self {
             last: Observation {
                 log_end: None,
@@ -99,6 +101,7 @@ impl History {
             behind: None,
             failing: None,
             volume: Volume::Harmless,
+            earliest_restart,
         }
     }
 
@@ -173,6 +176,7 @@ impl History {
             && now - since.max(failing) >= SEALED_AFTER
             && position != Position::Unknown
             && disk_waited < SLOW_WRITE
+            && now >= self.earliest_restart
         {
             return Action::Restart;
         }
@@ -186,7 +190,7 @@ impl History {
     }
 }
 
-/// Remembers a value that is known, and returns whether another one was known before.
+/// Stores `seen` in `known` unless it is `None`. Returns whether it replaces a different value.
 fn changes<T: Copy + PartialEq>(known: &mut Option<T>, seen: Option<T>) -> bool {
     seen.is_some_and(|seen| known.replace(seen).is_some_and(|before| before != seen))
 }

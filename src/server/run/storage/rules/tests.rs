@@ -53,7 +53,7 @@ impl Second {
 /// Returns the first second of five minutes in which the rules choose a `wanted` action.
 fn first(case: Case, timeout: Option<Duration>, wanted: fn(Action) -> bool) -> Option<u64> {
     let begun = Instant::now();
-    let mut history = History::new(begun);
+    let mut history = History::new(begun, begun);
     (0..300).find(|second| {
         let (server, now) = (case(*second), begun + Duration::from_secs(*second));
         history.note_space(server.is_full, now);
@@ -229,4 +229,25 @@ fn a_follower_is_withdrawn_only_if_it_stands_still_behind_the_leader() {
         let withdraws = |action| matches!(action, Action::Withdraw { .. });
         assert_eq!(first(case, TIMEOUT, withdraws), expected, "{name}");
     }
+}
+
+#[test]
+fn a_server_that_must_not_restart_yet_becomes_unready_meanwhile() {
+    let begun = Instant::now();
+    let earliest_restart = begun + STALLED_AFTER * 2;
+    let mut history = History::new(begun, earliest_restart);
+    history.note_space(true, begun);
+    history.note_space(false, begun);
+    let behind = Observation {
+        log_end: Some((1, 1)),
+        snapshot_bytes: Some(0),
+        position: BEHIND,
+    };
+    history.note(behind, begun);
+    let action = |now| history.decide(Duration::ZERO, TIMEOUT, now);
+    assert!(matches!(
+        action(begun + STALLED_AFTER),
+        Action::Withdraw { .. }
+    ));
+    assert_eq!(action(earliest_restart), Action::Restart);
 }
