@@ -62,8 +62,8 @@ pub async fn recover(
     if !tell_all(&answers, &tell) {
         return Ok(false);
     }
-    let space = Space::of(&context.data.path);
-    if let Some(warning) = space.and_then(Space::warning) {
+    let space = Space::of(&context.data);
+    if let Some(warning) = space.as_ref().and_then(Space::warning) {
         tell(warning);
     }
     let protection = Protection::of(context, context.data.state()?.as_ref());

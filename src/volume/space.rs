@@ -1,48 +1,49 @@
 //! Whether the volume has room for a recovery. A server that cannot write its snapshot crashes at
 //! each start.
 
-use convene_consul::survivors::space_for_recovery;
+use super::DataDir;
+use convene_consul::survivors::{has_room_for_copy, space_for_recovery};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Both numbers are bytes.
-#[derive(Debug, Clone, Copy)]
+/// All numbers are bytes.
+#[derive(Debug)]
 pub struct Space {
     free: u64,
-    /// The most that the next start can need.
-    needed: u64,
+    /// The size of the directory `raft`, including its snapshots.
+    raft: u64,
+    snapshots: Vec<u64>,
 }
 
 impl Space {
     /// Returns `None` if the free space is unknown.
-    pub fn of(data: &Path) -> Option<Self> {
-        let disk = nix::sys::statvfs::statvfs(data).ok()?;
-        // The types of both numbers differ between systems.
-        let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
-        let snapshots: Vec<_> = entries(&data.join("raft/snapshots"))
-            .map(|snapshot| size(&snapshot))
-            .collect();
+    pub fn of(data: &DataDir) -> Option<Self> {
+        let raft = data.path.join("raft");
         Some(Self {
-            free: free.try_into().ok()?,
-            needed: space_for_recovery(size(&data.join("raft")), &snapshots),
+            free: data.capacity()?.free,
+            raft: size(&raft),
+            snapshots: entries(&raft.join("snapshots"))
+                .map(|snapshot| size(&snapshot))
+                .collect(),
         })
     }
 
     /// The need is only an upper limit, so it forbids nothing.
-    pub fn warning(self) -> Option<String> {
-        (self.free < self.needed).then(|| {
+    pub fn warning(&self) -> Option<String> {
+        let needed = space_for_recovery(self.raft, &self.snapshots);
+        (self.free < needed).then(|| {
             format!(
                 "LittleSpace: this volume has {} MB of free space, but the server may need up to \
                  {} MB for a snapshot of all data. Without enough space, it crashes at each start",
                 self.free / 1_000_000,
-                self.needed.div_ceil(1_000_000)
+                needed.div_ceil(1_000_000)
             )
         })
     }
 
     /// Whether another copy of the data leaves enough space.
-    pub fn has_room_for_copy(self) -> bool {
-        self.free / 2 >= self.needed
+    pub fn has_room_for_copy(&self) -> bool {
+        has_room_for_copy(self.free, self.raft, &self.snapshots)
     }
 }
 
@@ -76,14 +77,15 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, vec![0; length]).unwrap();
         }
-        let needed = Space::of(data.path()).unwrap().needed;
-        assert_eq!(needed, 27 + SEGMENT);
+        let mut space = Space::of(&DataDir::open(data.path()).unwrap()).unwrap();
+        let needed = 27 + SEGMENT;
         for (free, expected) in [
             (needed - 1, (true, false)),
             (needed, (false, false)),
-            (2 * needed, (false, true)),
+            (needed + 36, (false, false)),
+            (needed + 37, (false, true)),
         ] {
-            let space = Space { free, needed };
+            space.free = free;
             assert_eq!(
                 (space.warning().is_some(), space.has_room_for_copy()),
                 expected

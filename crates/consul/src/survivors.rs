@@ -115,6 +115,11 @@ pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
     log + snapshots.iter().max().unwrap_or(&0) + SEGMENT
 }
 
+/// Whether `free` bytes are enough for a copy of the directory `raft`, and then for a recovery.
+pub fn has_room_for_copy(free: u64, raft: u64, snapshots: &[u64]) -> bool {
+    free >= raft + space_for_recovery(raft, snapshots)
+}
+
 /// Whether this version of Consul drops entries when it applies its log for a `peers.json`. An
 /// unknown version may.
 ///

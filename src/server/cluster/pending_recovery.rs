@@ -71,7 +71,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     if !peers_json::exists(data)? || peers_json::has_snapshot(data)? {
         return Ok(());
     }
-    let copy = if Space::of(&data.path).is_some_and(|space| !space.has_room_for_copy()) {
+    let copy = if Space::of(data).is_some_and(|space| !space.has_room_for_copy()) {
         "The volume has no space for a copy of the log".to_owned()
     } else {
         match data.archive_copy() {

@@ -12,7 +12,7 @@ use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::{OldVolume, recovery_drops_entries, space_for_recovery};
+use convene_consul::survivors::{self, OldVolume, recovery_drops_entries, space_for_recovery};
 
 /// The snapshot that keeps a forced leader from dropping entries of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,8 +137,11 @@ fn log_snapshot(situation: &Situation, chosen: &Server) -> LogSnapshot {
 /// Whether a copy of the Raft data fits onto the disk, and can be recovered there.
 fn has_room_for_copy(server: &Server) -> Option<bool> {
     let disk = server.disk.get()?;
-    let size = disk.raft_size?;
-    Some(disk.free? >= size + space_for_recovery(size, &disk.snapshot_sizes))
+    Some(survivors::has_room_for_copy(
+        disk.free?,
+        disk.raft_size?,
+        &disk.snapshot_sizes,
+    ))
 }
 
 /// A forced leader that cannot write its snapshot crashes at each start.
