@@ -30,6 +30,12 @@ pub async fn log_end(agent: &AgentClient, server: SocketAddr) -> Option<LogEnd> 
     known_end(timeout(ANSWER_TIMEOUT, asked).await.ok()?.ok()?)
 }
 
+/// Whether a server answers in time, and names a leader.
+pub async fn sees_leader(agent: &AgentClient, server: SocketAddr) -> bool {
+    let leader = async { Connection::connect(agent, server).await?.leader().await };
+    matches!(timeout(ANSWER_TIMEOUT, leader).await, Ok(Ok(Some(_))))
+}
+
 /// Compares `servers` with the leader. Waits until `enough` of them keep up, but no longer than
 /// `limit`.
 pub async fn compare(

@@ -9,6 +9,7 @@ use super::if_allowed;
 use super::marker::Marker;
 use super::record::record;
 use crate::server::context::Context;
+use crate::server::keep_up::sees_leader;
 use convene_consul::quorum::needed;
 use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
@@ -22,8 +23,6 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
-/// How long a server that was scaled down may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may take to remove a server.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -253,8 +252,7 @@ async fn answers(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
-    let leader = async { Connection::connect(agent, address).await?.leader().await };
-    matches!(timeout(ANSWER_TIMEOUT, leader).await, Ok(Ok(Some(_))))
+    sees_leader(agent, address).await
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@
 //! saw this leader, and it succeeds only once for each start of the agent. `convene check ready` is
 //! a new process each time, so this is remembered on the volume.
 
+use crate::server::keep_up;
 use crate::settings::Config;
 use crate::volume::{DataDir, LOG_APPLIED};
-use convene_consul::rpc::{Connection, LogEnd, known_end};
+use convene_consul::rpc::Connection;
 use convene_consul::sockets::names_at;
-use convene_consul::{AgentClient, AgentSelf, Error};
+use convene_consul::{AgentClient, AgentSelf};
 use convene_report::{Failure, Reason};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -110,7 +111,7 @@ pub async fn check_applied(
         None => CatchUp {
             agent: this,
             leader: Some(leader),
-            log_end: log_end(agent, described, leader).await,
+            log_end: leaders_index(agent, described, leader).await,
             is_applied: false,
         },
     };
@@ -159,24 +160,19 @@ pub async fn check_received(
 
 /// The index of the last entry in a server's log. `None` if the server does not tell in time.
 async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> {
-    let answer = timeout(ANSWER_TIMEOUT, ask_log_end(agent, server)).await;
-    let (_, index) = known_end(answer.ok()?.ok()?)?;
-    Some(index)
+    let end = timeout(ANSWER_TIMEOUT, keep_up::log_end(agent, server)).await;
+    end.ok()?.map(|(_, index)| index)
 }
 
 /// The index of the last entry in the leader's log. If the leader does not tell, this is the last
 /// entry that this server knows to be committed.
-async fn log_end(agent: &AgentClient, described: &AgentSelf, leader: SocketAddr) -> u64 {
+async fn leaders_index(agent: &AgentClient, described: &AgentSelf, leader: SocketAddr) -> u64 {
     let committed = described.raft("commit_index").unwrap_or_default();
     if described.leads() {
         return described.raft("last_log_index").unwrap_or(committed);
     }
-    let end = ask_log_end(agent, leader).await;
-    end.map_or(committed, |(_, index)| index)
-}
-
-async fn ask_log_end(agent: &AgentClient, server: SocketAddr) -> Result<LogEnd, Error> {
-    Connection::connect(agent, server).await?.log_end().await
+    let end = async { Connection::connect(agent, leader).await?.log_end().await };
+    end.await.map_or(committed, |(_, index)| index)
 }
 
 #[cfg(test)]

@@ -2,19 +2,15 @@
 //! directly, which needs no token. If the token of convene has `operator:read`, only voters count.
 //! Otherwise all servers count as voters.
 
-use crate::server::keep_up::compare;
+use crate::server::keep_up::{compare, sees_leader};
 use convene_consul::quorum::{is_majority, needed};
-use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, voters};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::timeout;
 
-/// How long one server may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a server may take to store what the leader's log has.
 const KEEP_UP_TIME: Duration = Duration::from_secs(2);
 
@@ -63,11 +59,6 @@ pub async fn storing_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> 
         others.behind = found.behind;
     }
     others
-}
-
-async fn sees_leader(agent: &AgentClient, server: SocketAddr) -> bool {
-    let leader = async { Connection::connect(agent, server).await?.leader().await };
-    matches!(timeout(TIMEOUT, leader).await, Ok(Ok(Some(_))))
 }
 
 impl OtherVoters {
