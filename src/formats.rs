@@ -1,5 +1,5 @@
-//! Converts what earlier versions of convene have stored, and what they must be able to read after a
-//! rollback. No other module knows that there were earlier formats.
+//! Converts what earlier versions of convene have stored, and what they must be able to read after
+//! a rollback. No other module knows that there were earlier formats.
 //!
 //! | format | state file | cluster marker |
 //! |---|---|---|

@@ -52,7 +52,8 @@ fn main() -> ExitCode {
         Ok(runtime) => {
             let has_threads = matches!(cli.command, Command::Run(_));
             let ended_with = runtime.block_on(commands::dispatch(cli.command));
-            // The threads of `run` may wait for a disk, and need the runtime until the process ends.
+            // The threads of `run` may wait for a disk, and need the runtime until the process
+            // ends.
             if has_threads {
                 std::mem::forget(runtime);
             }

@@ -169,7 +169,8 @@ impl DataDir {
         })
     }
 
-    /// Writes one byte, and waits until the disk has it. This needs no new space after the first time.
+    /// Writes one byte, and waits until the disk has it. This needs no new space after the first
+    /// time.
     pub fn check_disk(&self) -> io::Result<()> {
         let path = self.path.join(DISK_CHECK);
         let is_new = !path.exists();
@@ -185,7 +186,7 @@ impl DataDir {
         file.sync_data()
     }
 
-    /// The size of Consul's snapshots, also of one that it is writing or receiving.
+    /// The size of Consul's snapshots, including a snapshot that it is writing or receiving.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshots()
             .filter_map(|file| fs::metadata(file).ok())

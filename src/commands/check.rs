@@ -2,9 +2,9 @@
 //! line. Exit code 0 for yes, 1 for no.
 //!
 //! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock,
-//! and records that the server is ready (`server::cluster::confirm`). It does that after each start,
-//! and then every five minutes. If a server sees no leader, `check ready` makes it join the others
-//! (`server::rejoin`).
+//! and records that the server is ready (`server::cluster::confirm`). It does that after each
+//! start, and then every five minutes. If a server sees no leader, `check ready` makes it join the
+//! others (`server::rejoin`).
 
 use super::started;
 use crate::cli::CheckArgs;

@@ -49,7 +49,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     let (described, runs) = match describe(&config.agent_client).await {
         Ok(described) => (Some(described), true),
         Err(error) if error.is_refused() => (None, false),
-        // Without a token, the data says the same.
+        // The agent runs. Without a token, convene reads its facts from the volume.
         Err(error) if error.is_denied() => (None, true),
         Err(error) => return Err(Failure::from_error(Reason::AgentUnavailable, &error)),
     };

@@ -6,8 +6,8 @@
 //!
 //! [`ledger`] has each event that changes the marker or what a volume says about its data, and
 //! [`record`] writes both. The other modules find out what has happened: whether a server is ready
-//! ([`confirm`]), was removed ([`remove`]) or has lost its claim ([`claims`]), and whether a recovery
-//! is still needed ([`pending_recovery`]).
+//! ([`confirm`]), was removed ([`remove`]) or has lost its claim ([`claims`]), and whether a
+//! recovery is still needed ([`pending_recovery`]).
 
 pub mod claims;
 pub mod ledger;

@@ -50,8 +50,8 @@ const MIN_RUN: Duration = Duration::from_secs(60);
 const MAX_MIN_RUN: Duration = Duration::from_secs(3600);
 /// How long a client that convene restarts may take to stop. It first leaves, which takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
-/// The pause before a leader whose disk has hung starts again. There is none the first time. Then it
-/// doubles, but stays short, since the cluster lacks a voter meanwhile.
+/// The pause before a leader whose disk has hung starts again. There is none the first time. Then
+/// it doubles, but stays short, since the cluster lacks a voter meanwhile.
 const MIN_DISK_PAUSE: Duration = Duration::from_secs(5);
 const MAX_DISK_PAUSE: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,7 +85,7 @@ enum Next {
 /// How the preparation of a start has ended.
 pub enum Preparation {
     Done(Prepared),
-    /// The same, and a recovery is complete. The server has no log to apply then.
+    /// The start is prepared, and a recovery is complete. The server has no log to apply then.
     Recovered(Prepared),
     /// A signal has stopped convene, or the agent of a recovery has failed.
     Exit(ExitCode),
@@ -238,7 +238,7 @@ async fn run_once(
         End::Exited(code) => return Ok(Next::Exit(code)),
         End::Stopped(signal) => {
             agent
-                .shut_down_for_good(context, args, signal, &words)
+                .shut_down_on_signal(context, args, signal, &words)
                 .await?;
             return Ok(Next::Exit(ExitCode::SUCCESS));
         }
@@ -246,8 +246,8 @@ async fn run_once(
     let message = restart.to_string();
     match restart {
         RestartCause::DiskHangs { .. } => {
-            // The agent's threads end, and with them its heartbeats. But one that waits for the disk
-            // remains, and keeps the ports open.
+            // This ends the agent's heartbeats. But a thread that waits for the disk remains, and
+            // keeps the ports open.
             agent.process.kill();
             storage.set_failure(Some(Failure::new(Reason::DiskHangs, message.clone())));
             context.events.warn(restart.reason(), &message).await;
@@ -302,8 +302,8 @@ async fn monitor(
     }
 }
 
-/// Gives up the steps of a shutdown, which may wait for the disk for ever. A server whose disk hangs
-/// does not count for a majority anyway.
+/// Gives up the steps of a shutdown, which may wait for the disk for ever. A server whose disk
+/// hangs does not count for a majority anyway.
 fn without_steps() -> Outcome {
     warn!(reason = %Reason::DiskHangs, "stopping the agent at once, since its disk hangs");
     Outcome {
@@ -357,9 +357,9 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shuts the agent down after a signal. If its leave breaks off, starts the command `words` again
-    /// to complete it: the other servers may have no quorum without this one.
-    async fn shut_down_for_good(
+    /// Shuts the agent down after a signal. If its leave breaks off, starts the command `words`
+    /// again to complete it: the other servers may have no quorum without this one.
+    async fn shut_down_on_signal(
         &mut self,
         context: &Arc<Context>,
         args: &ShutdownArgs,

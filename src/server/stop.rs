@@ -1,5 +1,14 @@
 //! Shuts a server down: finds out why it stops, does the steps before its agent stops, and writes
 //! one Event about these steps.
+//!
+//! A server that **leaves** is removed from the Raft peers, so the quorum gets smaller. A server
+//! that **stays** keeps its vote while it is away. Two decisions say which of the two happens:
+//!
+//! 1. [`cause::plan`] chooses a plan by the cause of the stop. Its module has the table.
+//! 2. If the plan is to leave, [`leave::rules`] watches the other servers. The server stays after
+//!    all if the leave would harm the cluster.
+//!
+//! Clients need neither decision: see `by_itself`.
 
 mod by_itself;
 pub mod cause;
@@ -80,7 +89,8 @@ pub struct Outcome {
     pub kill_after: Duration,
     /// An error if the server had to leave the cluster, but could not.
     pub result: Result<(), Failure>,
-    /// Set if the leave broke off. A new agent can complete it, if that answers before this time.
+    /// Set if the agent exited in the middle of its leave. A new agent can complete the leave if it
+    /// answers before this time.
     pub complete_before: Option<Instant>,
 }
 
@@ -89,8 +99,9 @@ struct Shutdown<'a> {
     cause: Cause,
     agent: AgentClient,
     state: State,
+    /// The addresses of this server's server port.
     own: BTreeSet<SocketAddr>,
-    /// The external voters for which this server leaves, since its whole StatefulSet stops.
+    /// With [`Cause::Replaced`], the voters outside of this StatefulSet. Otherwise empty.
     external_voters: BTreeSet<SocketAddr>,
     begun: Instant,
     grace_period: Duration,
@@ -135,7 +146,7 @@ pub async fn shut_down(
     let agent = context.agent_client().await;
     let state = context.state();
     let own = context.config.own_server_ports(state.advertise);
-    let external_voters = voters_that_go_on(context, &agent, &own, stop.cause, &state).await;
+    let external_voters = healthy_external_voters(context, &agent, &own, stop.cause, &state).await;
     if !external_voters.is_empty() {
         stop.cause = Cause::Replaced;
     }
@@ -165,13 +176,14 @@ pub async fn shut_down(
     };
     let (reason, result) = match plan {
         Plan::Stop => {
-            // The container may restart because its node shuts down, and a person may stop one
-            // server by deleting the StatefulSet first. So use a short time to transfer leadership.
+            // The other servers may keep running, for example if only this node shuts down. So a
+            // transfer of leadership is worth a short wait.
             shutdown.transfer_leadership_quickly().await;
             (Reason::Stopping, Ok(()))
         }
         Plan::Restart => {
-            // In a new cluster, the last try may have come before the token existed.
+            // Autopilot must not remove this server while it is away. In a new cluster, convene may
+            // have lacked the token to turn that cleanup off so far.
             if shutdown.state.keeps_dead_servers {
                 let _ = timeout(POLL_INTERVAL * 2, keep_votes(&shutdown.agent)).await;
             }
@@ -210,9 +222,9 @@ pub async fn shut_down(
     }
 }
 
-/// Returns the external voters that continue the cluster, if this whole StatefulSet stops. Empty
-/// if there are none, or if they do not need its servers to leave.
-async fn voters_that_go_on(
+/// If this whole StatefulSet stops, returns the voters outside of it that continue the cluster.
+/// Empty if there are none, if they see no leader, or if they need no server to leave.
+async fn healthy_external_voters(
     context: &Context,
     agent: &AgentClient,
     own: &BTreeSet<SocketAddr>,
@@ -225,7 +237,7 @@ async fn voters_that_go_on(
     if cause != Cause::TornDown && !role_was_deleted {
         return BTreeSet::new();
     }
-    let until_led = async {
+    let until_healthy = async {
         let voters = external_voters(context, agent).await;
         let voters: BTreeSet<SocketAddr> = voters.iter().filter_map(RaftServer::socket).collect();
         while !voters.is_empty() && !other_voters(agent, own).await.go_on(&voters) {
@@ -233,12 +245,13 @@ async fn voters_that_go_on(
         }
         voters
     };
-    timeout(QUICK_TIMEOUT, until_led).await.unwrap_or_default()
+    timeout(QUICK_TIMEOUT, until_healthy)
+        .await
+        .unwrap_or_default()
 }
 
 impl Shutdown<'_> {
-    /// Repeats a query until this server's agent answers. Without a leader, an answer can take
-    /// long.
+    /// Repeats a query until this server's agent answers. Without a leader, that can take long.
     async fn ask_agent<T>(
         &self,
         until: Instant,

@@ -36,8 +36,8 @@ impl Config {
         state: Option<&State>,
         data_dir: &Path,
     ) -> Self {
-        // `convene init` does not see the agent's container, so a command that is fully known counts
-        // more.
+        // `convene init` does not see the agent's container, so a command that is fully known
+        // counts more.
         let is_command_known = running
             .as_ref()
             .is_some_and(|running| running.is_in_force && running.unclear.is_empty());

@@ -85,7 +85,7 @@ fn is_passed_on(words: &[&str], name: &str, value: Value) -> bool {
         || matches!(value, Value::Is(text) if parts(&text).all(|part| words.contains(&part)))
 }
 
-/// Does the same as [`ignored`] for a container of a manifest. `inherited` has the names of the
+/// Works like [`ignored`] for a container of a manifest. `inherited` has the names of the
 /// variables that its `envFrom` sets.
 pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static str> {
     // Without a command, Kubernetes runs the image's entrypoint.

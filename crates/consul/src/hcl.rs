@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
         Ok(json!({ label: self.nested(Self::after_key)? }))
     }
 
-    /// Skips the same. No value in it can be wrong.
+    /// Skips what [`Self::after_key`] would read. Checks only the syntax, and converts no value.
     fn skip_after_key(&mut self) -> Read<()> {
         let mut depth = 0;
         let mut has_value = false;

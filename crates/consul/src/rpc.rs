@@ -238,7 +238,8 @@ impl Connection {
         }
     }
 
-    /// Returns the Raft peers of the server at the other end, like [`super::AgentClient::raft_peers`].
+    /// Returns the Raft peers of the server at the other end, like
+    /// [`super::AgentClient::raft_peers`].
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Option<Vec<String>> = self.call("Status.Peers", &Arguments::default()).await?;
         peers

@@ -54,7 +54,8 @@ impl Kube {
             .map(drop)
     }
 
-    /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was read.
+    /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was
+    /// read.
     pub async fn set_not_ready(&self, pod: &Pod, reason: &str) -> Result<(), Error> {
         let change = json!({
             "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},

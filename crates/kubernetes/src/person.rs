@@ -70,7 +70,8 @@ impl Kube {
     /// Sends all calls to a proxy at a Unix socket. `proxy` is dropped with the last copy of the
     /// result.
     pub fn through(proxy: impl AsRef<Path> + Send + 'static, destination: Destination) -> Self {
-        // `kubectl proxy` leaves out the path of the server's URL. Rancher names its clusters by it.
+        // `kubectl proxy` leaves out the path of the server's URL. Rancher names its clusters by
+        // it.
         let url = destination.server.parse::<Uri>().unwrap_or_default();
         let prefix = url.path().trim_end_matches('/').to_owned();
         let service =

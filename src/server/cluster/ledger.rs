@@ -143,8 +143,8 @@ impl Ledger<'_> {
     }
 
     /// Gives up the earlier data. With a new node ID, every earlier volume of this server is old. A
-    /// server that starts to vote keeps its ID, since the voters list that ID. This is safe too: the
-    /// claim of its data was deleted, so an earlier volume on a new claim counts as a copy.
+    /// server that starts to vote keeps its ID, since the voters list that ID. This is safe too:
+    /// the claim of its data was deleted, so an earlier volume on a new claim counts as a copy.
     fn begin_anew(&mut self, starting: &AgentStart) {
         let votes = starting.votes;
         let node_id = match (&starting.node_id, &self.marker) {

@@ -54,8 +54,8 @@ pub struct ClaimId {
 pub struct Marker {
     /// Whether a cluster has formed. If false, the servers are still bootstrapping it.
     pub formed: bool,
-    /// The cluster's ID, which `convene recover` changes. Two servers may each have written one, and
-    /// a volume must have one of these.
+    /// The cluster's ID, which `convene recover` changes. Two servers may each have written one,
+    /// and a volume must have one of these.
     pub ids: BTreeSet<String>,
     /// For each server's name, the node ID on the volume with the server's latest data.
     pub node_ids: BTreeMap<String, String>,

@@ -59,7 +59,8 @@ pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
         .map(|(_, name)| format!("{SNAPSHOTS}/{name}")))
 }
 
-/// Whether `convene recover` has put the whole log into a snapshot, so that Consul applies no entry.
+/// Whether `convene recover` has put the whole log into a snapshot, so that Consul applies no
+/// entry.
 pub fn has_snapshot(data: &DataDir) -> Result<bool, Error> {
     Ok(last_snapshot(data)?.is_some_and(|snapshot| is_marked(data, &snapshot)))
 }

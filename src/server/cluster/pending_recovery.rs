@@ -39,9 +39,8 @@ pub fn why_void(
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
 
-/// Cancels a recovery while the agent runs: one that was prepared, but not completed by a restart,
-/// is void as soon as the agent sees a leader. Otherwise the recovery would still count at a much
-/// later start, and undo what the cluster has written since.
+/// Cancels a prepared recovery if the agent sees a leader before its restart. Otherwise the
+/// recovery would still count at a much later start, and undo what the cluster has written since.
 pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
     // An adopted copy never starts without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {

@@ -2,8 +2,8 @@
 //! do not count on it.
 //!
 //! A server that lags and moves stays ready. So does a server without which no majority keeps up:
-//! after `consul snapshot restore`, the logs of all followers stand still, and Kubernetes 1.37 would
-//! replace all of their Pods at once in a rollout.
+//! after `consul snapshot restore`, the logs of all followers stand still, and Kubernetes 1.37
+//! would replace all of their Pods at once in a rollout.
 
 use crate::server::keep_up::{log_end, majority_keeps_up};
 use crate::settings::Config;
@@ -40,7 +40,7 @@ pub async fn own_log_end(agent: &AgentClient, own: &[SocketAddr]) -> Option<LogE
 }
 
 /// Fails if a majority keeps up without this server, whose log has stood still for `still`.
-pub async fn check_needed(
+pub async fn fail_unless_needed(
     agent: &AgentClient,
     leader: SocketAddr,
     own: &[SocketAddr],
@@ -80,7 +80,7 @@ pub async fn check_by_files(config: &Config, advertise: Option<IpAddr>) -> Resul
     // An idle cluster may have got a write just now.
     sleep(REPLICATION_TIME).await;
     match still() {
-        Some(still) => check_needed(agent, leader, &own, still).await,
+        Some(still) => fail_unless_needed(agent, leader, &own, still).await,
         None => Ok(()),
     }
 }

@@ -146,8 +146,8 @@ fn address_of(pod: &Pod) -> Option<IpAddr> {
 }
 
 impl ServerPods {
-    /// Returns the Pod to mark as not ready, and its address. A ready Pod counts as a voter: convene's
-    /// readiness probe demands that, if its token may read the votes.
+    /// Returns the Pod to mark as not ready, and its address. A ready Pod counts as a voter:
+    /// convene's readiness probe demands that, if its token may read the votes.
     fn to_mark(&self, silent: &SilentAddresses) -> Option<(&Pod, IpAddr)> {
         let (not_answering, staying): (Vec<_>, Vec<_>) = self
             .pods

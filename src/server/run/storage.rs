@@ -11,7 +11,7 @@ use super::disk::Disk;
 use super::restart_cause::RestartCause;
 use super::threads::Threads;
 use crate::server::context::Context;
-use crate::server::ready::stall::{check_needed, own_log_end, own_ports};
+use crate::server::ready::stall::{fail_unless_needed, own_log_end, own_ports};
 use crate::settings::Role;
 use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::SEGMENT;
@@ -190,7 +190,7 @@ impl Watch<'_> {
     async fn withdraw(&self, leader: SocketAddr, own: &[SocketAddr], still: Duration) {
         let Context { config, events, .. } = &**self.context;
         if self.storage.failure().is_none()
-            && let Err(failure) = check_needed(&config.agent_client, leader, own, still).await
+            && let Err(failure) = fail_unless_needed(&config.agent_client, leader, own, still).await
         {
             self.storage.set_failure(Some(failure.clone()));
             events.warn(failure.reason, &failure.message).await;
@@ -228,7 +228,8 @@ async fn position(agent: &AgentClient, own: &[SocketAddr], own_end: Option<LogEn
     };
     match own_end {
         Some(own_end) if own_end < leaders_end => Position::Behind(leader),
-        // A server that cannot store resigns as soon as it is elected, but the others still name it.
+        // A server that cannot store resigns as soon as it is elected, but the others still name
+        // it.
         _ if named != Some(leader) => Position::NoLeader,
         Some(_) => Position::Level,
         None => Position::Unknown,

@@ -48,8 +48,8 @@ async fn is_stuck(context: &Context) -> bool {
             .has_quorum()
 }
 
-/// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new agent
-/// would miss the leader too, and would not even answer stale reads.
+/// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new
+/// agent would miss the leader too, and would not even answer stale reads.
 async fn is_leader_alive(agent: &AgentClient) -> bool {
     let (Ok(Some(leader)), Ok(servers)) = tokio::join!(agent.leader(), agent.servers()) else {
         return false;

@@ -21,8 +21,8 @@ impl Threads {
         Self(Arc::new(Semaphore::new(count)))
     }
 
-    /// Waits for a free thread, and runs `work` there. If the caller stops waiting, the work ends at
-    /// its next `await`, as any future does.
+    /// Waits for a free thread, and runs `work` there. If the caller stops waiting, the work ends
+    /// at its next `await`, as any future does.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl AsyncFnOnce() -> T + Send + 'static,

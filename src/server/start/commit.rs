@@ -69,8 +69,8 @@ async fn try_record_start(
     Ok(decision)
 }
 
-/// A server with data starts even if the marker cannot be written, and so does one that a person
-/// starts.
+/// Whether the start must wait until the marker is written. A server with data does not wait, and
+/// neither does a server whose wait a person has ended.
 fn needs_marker(start: Start, observed: &Observation) -> bool {
     (start.archive || !observed.volume.has_data) && start.rule != Rule::StartNow
 }

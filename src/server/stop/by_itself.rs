@@ -1,4 +1,5 @@
-//! An agent that leaves the cluster by itself when it gets its signal, as each client does.
+//! An agent that leaves the cluster by itself when it gets its signal, as each client does. A
+//! server does so only if the user's settings say so, such as `leave_on_terminate`.
 
 use crate::server::context::Context;
 use crate::server::ready::check_name;
@@ -44,8 +45,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
     let limit = until.min(Instant::now() + API_TIMEOUT);
     let described = loop {
         match agent.describe().await {
-            // With ACLs, the agent first asks a server, and its connection may lead to one that has
-            // restarted.
+            // With ACLs, the agent first asks a server, which may have restarted.
             Err(Error::Timeout { .. }) if Instant::now() < limit => {}
             answer => break answer,
         }

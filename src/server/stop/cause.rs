@@ -1,4 +1,20 @@
 //! Finds out why this server stops, and decides what the server does before it stops.
+//!
+//! With the default `--leave=auto`, the [`Cause`] decides the [`Plan`]:
+//!
+//! | cause | plan |
+//! |---|---|
+//! | A scale-down removes this server. | Leave |
+//! | The whole StatefulSet stops, and voters outside of it continue the cluster. | Leave |
+//! | The whole StatefulSet stops, and with it the cluster. | Stop |
+//! | The Pod is deleted, and the server's address is that of the Pod. | Leave |
+//! | The Pod is deleted, and the server keeps its address, as that of its own Service. | Restart |
+//! | Only the container restarts. | Stop |
+//! | The server's own Service has a new address. | Restart |
+//! | The Kubernetes API does not answer. | Restart |
+//!
+//! If convene may not read its Pod, it assumes that the Pod is deleted. `--leave=always` makes the
+//! plan Leave, except for a new address of the Service. With `--leave=never`, no plan is Leave.
 
 use crate::server::context::Context;
 use crate::settings::args::Leave;
@@ -23,13 +39,13 @@ pub enum Cause {
     /// The StatefulSet or its namespace is being deleted, or has no replicas. Or the server's
     /// ServiceAccount was deleted: `kubectl delete -k` deletes it before the StatefulSet.
     TornDown,
-    /// The StatefulSet is torn down, but the cluster goes on with servers outside of it: the
-    /// servers were moved.
+    /// As `TornDown`, but voters outside of this StatefulSet continue the cluster, for example
+    /// after a migration to another StatefulSet. These are the external voters.
     Replaced,
     /// The Pod was not deleted: its container restarts, its node shuts down, or a person has typed
     /// `convene leave`.
     ContainerRestarted,
-    /// The server's own Service has another address than the one that the server advertises.
+    /// The server's own Service no longer has the address that the server advertises.
     AddressChanged,
     /// The Kubernetes API does not answer.
     Unknown,
@@ -46,10 +62,10 @@ impl Cause {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plan {
-    /// Transfer leadership if that is quick, and stop.
+    /// Keep the vote, and stop without waiting for the other servers. Transfer leadership only if
+    /// that is quick.
     Stop,
-    /// Stay in the cluster and return later. First make sure that the other servers have a quorum
-    /// meanwhile.
+    /// Keep the vote, and stop as soon as the other servers have a quorum without this server.
     Restart,
     /// Try to leave the cluster. The rules of `leave` can still make the server keep its vote.
     Leave,
@@ -141,7 +157,7 @@ async fn ask_for_cause(context: &Context) -> StopRequest {
     let seconds = |seconds: i64| seconds.try_into().ok().map(Duration::from_secs);
     let grace_period = pod.metadata.deletion_grace_period_seconds.and_then(seconds);
     let cause = if pod::is_terminating(&pod) {
-        of_deletion(context, kube).await
+        cause_of_deletion(context, kube).await
     } else {
         Cause::ContainerRestarted
     };
@@ -169,7 +185,7 @@ async fn leave_override(context: &Context, pod: &Pod) -> Option<Leave> {
     (leave != Leave::Auto).then_some(leave)
 }
 
-async fn of_deletion(context: &Context, kube: &Kube) -> Cause {
+async fn cause_of_deletion(context: &Context, kube: &Kube) -> Cause {
     let Some(ordinal) = &context.config.ordinal else {
         return Cause::PodDeleted;
     };
@@ -221,11 +237,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_an_order_and_the_address_decide_what_a_server_does() {
+    fn the_cause_the_flag_and_the_address_decide_the_plan() {
         use Cause::{
             ContainerRestarted, NoAccess, PodDeleted, Replaced, ScaledDown, TornDown, Unknown,
         };
-        for (reason, order, outlives_pod, expected) in [
+        for (cause, leave, outlives_pod, expected) in [
             (ScaledDown, Leave::Auto, true, Plan::Leave),
             (ScaledDown, Leave::Never, true, Plan::Restart),
             (PodDeleted, Leave::Auto, true, Plan::Restart),
@@ -242,9 +258,9 @@ mod tests {
             (Unknown, Leave::Auto, false, Plan::Restart),
         ] {
             assert_eq!(
-                plan(reason, order, outlives_pod),
+                plan(cause, leave, outlives_pod),
                 expected,
-                "{reason:?} {order:?} {outlives_pod}"
+                "{cause:?} {leave:?} {outlives_pod}"
             );
         }
     }

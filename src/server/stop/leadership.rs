@@ -35,7 +35,7 @@ const POD_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Followers {
     /// The voters that see the leader.
     pub healthy: BTreeSet<SocketAddr>,
-    /// While a server receives the end of the log or applies it, nobody can write.
+    /// The voters that still receive or apply the log. As the leader, they would accept no write.
     pub behind: BTreeSet<SocketAddr>,
     /// Connections to the Services of these servers can still hang.
     pub just_returned: BTreeSet<SocketAddr>,
@@ -44,15 +44,15 @@ pub struct Followers {
 /// Which server takes over leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextLeader {
-    /// The one that will not restart soon. A rollout restarts the server with the highest number
-    /// first. So the servers with higher numbers than the leader have already restarted, the highest
-    /// one longest ago. The others will still restart, the lowest one last. In this order, a rollout
-    /// moves leadership once, or twice if the first server leads.
+    /// The server whose next restart is furthest away. A rollout restarts the Pods from the highest
+    /// ordinal down. So prefer the highest ordinal above the leader's, which has already restarted.
+    /// Otherwise prefer the first ordinal, which restarts last. A rollout then moves leadership
+    /// once, or twice if the highest ordinal leads.
     RestartsLast,
-    /// The one with the first ordinal, which a scale-down keeps.
+    /// The server with the lowest ordinal, which a scale-down keeps.
     FirstOrdinal,
-    /// The same, but only if its number is lower than the leader's. So servers that stop together
-    /// never give leadership back to each other.
+    /// As `FirstOrdinal`, but only a server whose ordinal is below the leader's. So servers that
+    /// stop together never give leadership back to each other.
     LowerOrdinal,
 }
 
@@ -87,7 +87,7 @@ pub fn next_leaders<'a>(
     next_leaders
 }
 
-/// Orders servers by the numbers of their Pods. Several StatefulSets have the same numbers, and
+/// Orders servers by the ordinals of their Pods. Several StatefulSets have the same ordinals, and
 /// other servers have none, so the name counts too.
 fn rank(server: &RaftServer) -> (Option<u32>, &str) {
     let number = Ordinal::of_pod(&server.node).map(|ordinal| ordinal.number);

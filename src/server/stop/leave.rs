@@ -1,5 +1,5 @@
-//! Leaves the cluster before the server stops: looks at the cluster (`observer`), asks the
-//! [`rules`] for the next step, and does it. `removal` has the last step.
+//! Leaves the cluster before the server stops: observes the cluster (`observer`), asks the
+//! [`rules`] for the next step, and does that step. `removal` has the leave itself.
 
 mod observer;
 mod removal;
@@ -74,7 +74,7 @@ impl Shutdown<'_> {
                     facts.note_others_first();
                     sleep(POLL_INTERVAL).await;
                 }
-                LeaveStep::Leave => return self.leave_at_last(&facts).await,
+                LeaveStep::Leave => return self.record_and_leave(&facts).await,
                 LeaveStep::Restart(why) => return self.restart_instead(why).await,
                 LeaveStep::Stay(why) => return Ok(self.stay(why).await),
                 LeaveStep::GiveUp => return Err(no_quorum(&facts.observed.others)),
@@ -82,14 +82,15 @@ impl Shutdown<'_> {
         }
     }
 
-    async fn leave_at_last(&mut self, facts: &LeaveFacts) -> Result<Reason, Failure> {
+    /// Gives up leadership, records the leave, and leaves.
+    async fn record_and_leave(&mut self, facts: &LeaveFacts) -> Result<Reason, Failure> {
         if let Some(since) = facts.others_first() {
             let text = "let other servers leave first";
             self.step("others", text, self.begun + since);
         }
         self.transfer_leadership(NextLeader::FirstOrdinal).await;
         self.record_leave().await;
-        self.leave_now(&facts.observed.others).await
+        self.leave_and_wait(&facts.observed.others).await
     }
 
     /// Keeps this server's vote, and stops as in a restart.
@@ -133,8 +134,8 @@ impl Shutdown<'_> {
         Reason::Stopping
     }
 
-    /// Records that this server may have left from now on. Ignores a failure, which matters only if
-    /// nobody learns whether the server has left.
+    /// Records that this server is about to leave, so that its data counts as possibly old. Ignores
+    /// a failure, since the result of the leave is recorded too.
     async fn record_leave(&self) {
         let raft_peers = self
             .agent
@@ -158,8 +159,8 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Records that this server has left, if it knows that, and releases the restart lock if it
-    /// does not return.
+    /// Records a leave that is known to be complete. Releases the restart lock if this server does
+    /// not return.
     async fn record_stop(&self) -> Result<(), Failure> {
         let returns = !self.cause.is_final();
         if self.left == HasLeft::Yes {

@@ -22,7 +22,7 @@ pub struct OtherVoters {
     pub includes_this: bool,
     /// The other voters that see a leader.
     pub know_leader: BTreeSet<SocketAddr>,
-    /// Those of them whose logs do not reach the end of the leader's. They count for no majority.
+    /// The voters in `know_leader` whose logs lag behind the leader's. They count for no majority.
     pub behind: BTreeSet<SocketAddr>,
     /// Whether another server has just joined, and does not vote yet.
     pub joining: bool,
@@ -82,8 +82,8 @@ impl OtherVoters {
         self.includes_this && is_majority(self.storing(), remaining)
     }
 
-    /// Whether these voters can continue the cluster by themselves: all of them still vote, and
-    /// most of them see a leader.
+    /// Whether the external `voters` can continue the cluster by themselves: all of them still
+    /// vote, and most of them see a leader.
     pub fn go_on(&self, voters: &BTreeSet<SocketAddr>) -> bool {
         let know_leader = self.know_leader.intersection(voters).count();
         voters.is_subset(&self.voters) && is_majority(know_leader, voters.len())

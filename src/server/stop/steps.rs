@@ -25,7 +25,7 @@ pub enum Lock {
 /// Another server that has the restart lock.
 struct Holder {
     server: String,
-    /// When this server first saw it there.
+    /// When this server first saw that holder.
     since: Instant,
 }
 
@@ -126,8 +126,8 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Looks for a leader once. `last_leader` is when the wait began, or last saw one. An agent
-    /// that is too slow to answer may well have a leader.
+    /// Asks the agent for its leader, and returns whether it has had none for too long. Updates
+    /// `last_leader` if the agent names a leader, or is too slow to answer.
     async fn is_leaderless_too_long(&self, last_leader: &mut Instant) -> bool {
         if let Ok(Some(_)) | Err(Error::Timeout { .. }) = self.agent.leader().await {
             *last_leader = Instant::now();

@@ -1,4 +1,4 @@
-//! Looks at the cluster for the rules of a leave. Nothing here writes.
+//! Observes the cluster for the rules of a leave. Nothing here writes.
 
 use super::removal::raft_peers_of;
 use super::rules::{Leader, LeaveRequest, Leaving, Observation, OtherPeers, Siblings};
@@ -23,16 +23,16 @@ const SERF_WAN_PORT: u16 = 8302;
 pub(super) struct Observer {
     /// The other Raft peers at the beginning.
     others: BTreeSet<SocketAddr>,
-    sign: AllStopSign,
+    check: SiblingCheck,
 }
 
-/// What shows whether all servers stop.
-enum AllStopSign {
-    /// Nothing does, or it does not matter.
+/// How this server finds out whether the other servers of its StatefulSet stop too.
+enum SiblingCheck {
+    /// It cannot find that out, or must leave anyway.
     None,
-    /// The Pods of the StatefulSet's other servers.
+    /// It asks the Kubernetes API whether these Pods are being deleted.
     Pods(Vec<String>),
-    /// The Raft peer with the first ordinal.
+    /// It may not read the StatefulSet, so it watches this Raft peer, which has the first ordinal.
     FirstOrdinal(SocketAddr),
 }
 
@@ -46,10 +46,10 @@ impl Observer {
         let others = peers.iter().filter(|peer| !stop.own.contains(peer));
         Self {
             others: others.copied().collect(),
-            sign: if request.may_stay {
-                find_sign(stop, peers).await
+            check: if request.may_stay {
+                choose_check(stop, peers).await
             } else {
-                AllStopSign::None
+                SiblingCheck::None
             },
         }
     }
@@ -97,38 +97,40 @@ impl Observer {
     }
 
     async fn siblings(&self, stop: &Shutdown<'_>) -> Siblings {
-        match &self.sign {
-            AllStopSign::Pods(names) if do_all_stop(stop.context, names).await => Siblings::AllStop,
-            AllStopSign::Pods(_) | AllStopSign::None => Siblings::MayRun,
-            AllStopSign::FirstOrdinal(first) if stop.own.contains(first) => Siblings::FirstIsThis,
-            AllStopSign::FirstOrdinal(first) if runs(&stop.agent, *first).await => {
+        match &self.check {
+            SiblingCheck::Pods(names) if do_all_stop(stop.context, names).await => {
+                Siblings::AllStop
+            }
+            SiblingCheck::Pods(_) | SiblingCheck::None => Siblings::MayRun,
+            SiblingCheck::FirstOrdinal(first) if stop.own.contains(first) => Siblings::FirstIsThis,
+            SiblingCheck::FirstOrdinal(first) if runs(&stop.agent, *first).await => {
                 Siblings::FirstAnswers
             }
-            AllStopSign::FirstOrdinal(_) => Siblings::FirstIsSilent,
+            SiblingCheck::FirstOrdinal(_) => Siblings::FirstIsSilent,
         }
     }
 }
 
-async fn find_sign(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> AllStopSign {
+async fn choose_check(stop: &Shutdown<'_>, peers: &[SocketAddr]) -> SiblingCheck {
     let Context { config, kube, .. } = stop.context;
     let Some(ordinal) = &config.ordinal else {
-        return AllStopSign::None;
+        return SiblingCheck::None;
     };
     if let Some(kube) = kube {
         match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
             Ok(Some(found)) => {
                 let mut names = pod_names(&ordinal.stateful_set, &found);
                 names.retain(|name| *name != config.pod_name);
-                return AllStopSign::Pods(names);
+                return SiblingCheck::Pods(names);
             }
             Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
-            Ok(None) | Err(_) => return AllStopSign::None,
+            Ok(None) | Err(_) => return SiblingCheck::None,
         }
     }
     let names = names(stop).await;
     let own = stop.own.iter().find_map(|own| names.get(&own.ip()));
-    first(ordinal, own.unwrap_or(&config.node_name), peers, &names)
-        .map_or(AllStopSign::None, AllStopSign::FirstOrdinal)
+    first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
+        .map_or(SiblingCheck::None, SiblingCheck::FirstOrdinal)
 }
 
 /// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
@@ -155,11 +157,11 @@ async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
         .collect()
 }
 
-/// Returns the Raft peer with the first ordinal. `None` if a peer may be outside of the StatefulSet.
+/// Returns the Raft peer with the first ordinal. `None` if a peer may be outside the StatefulSet.
 ///
-/// The names in Consul must have the same text around the Pod's name as `own_name` has. A number
-/// alone proves nothing: the name of a node can have it by chance.
-fn first(
+/// Each name in Consul must be a Pod's name with the same prefix and suffix as `own_name`, as with
+/// `-node=POD.NAMESPACE`. A number at the end is not enough: names of Kubernetes nodes have one.
+fn first_ordinal(
     own: &Ordinal,
     own_name: &str,
     peers: &[SocketAddr],
@@ -175,7 +177,7 @@ fn first(
     numbered.into_iter().min().map(|(_, peer)| peer)
 }
 
-/// Whether an agent runs at this server port. One that is only slow still accepts connections.
+/// Whether an agent runs at this server port. A slow agent still accepts connections.
 async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
     let answer = async { Connection::connect(agent, server).await?.leader().await };
     connect(server).await.is_ok() && matches!(answer.await, Ok(_) | Err(Error::Timeout { .. }))
@@ -214,8 +216,8 @@ fn leaving(servers: &BTreeSet<SocketAddr>, members: &[Member]) -> Leaving {
     }
 }
 
-/// Returns what these servers' gossip in the WAN says about themselves. The other servers learn of
-/// a leave half a second later.
+/// Asks each of these servers for its own entry in the WAN's gossip. That entry shows a leave half
+/// a second earlier than the other servers' gossip.
 async fn wan_by_gossip(context: &Context, servers: &BTreeSet<SocketAddr>) -> Vec<GossipMember> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
@@ -323,7 +325,7 @@ mod tests {
             let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
             let own = Ordinal::of_pod("consul-2").unwrap();
             let own_name = names.iter().find(|name| name.contains('2')).unwrap();
-            let found = first(&own, own_name, &[0, 1, 2].map(at), &named.collect());
+            let found = first_ordinal(&own, own_name, &[0, 1, 2].map(at), &named.collect());
             assert_eq!(found, expected, "{names:?}");
         }
     }

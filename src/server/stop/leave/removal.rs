@@ -36,7 +36,7 @@ enum RemovalStatus {
     /// Its own agent or the other servers still list it.
     Listed,
     /// Its own agent lists no other server. Nobody can remove the last server of a cluster. But
-    /// others still run, and must learn from this one that they have left.
+    /// others still run, and must learn from this server that they have left.
     Last,
     /// It is the last server, and the others have stopped.
     Alone,
@@ -61,10 +61,10 @@ struct ForcedRemoval {
 }
 
 impl Shutdown<'_> {
-    /// Returns as soon as another server no longer lists this server, in Raft and in gossip, and this
-    /// server's own log says so too: then its data stays usable. The agent's own answer would take
-    /// several seconds longer.
-    pub(super) async fn leave_now(&mut self, others: &OtherVoters) -> Result<Reason, Failure> {
+    /// Asks the agent to leave, and waits until Raft and gossip no longer list this server. This
+    /// server's own log must have the removal too, so that its data stays usable. The agent's own
+    /// answer would take several seconds longer.
+    pub(super) async fn leave_and_wait(&mut self, others: &OtherVoters) -> Result<Reason, Failure> {
         let begun = Instant::now();
         let until = self.last_moment(STOP_RESERVE).max(begun);
         self.left = tokio::select! {
@@ -88,8 +88,8 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Asks the agent to leave: by Consul's API, or by a signal if the API denies that. Returns only
-    /// if neither is possible. Other errors say nothing: an agent that has left the cluster may exit
+    /// Asks the agent to leave: by Consul's API, or by a signal if the API denies that. Returns
+    /// only if neither is possible. Ignores other errors, since an agent that has left may exit
     /// before it answers.
     async fn ask_to_leave(&self, limit: Duration) -> Failure {
         if let Err(denied) = self.agent.leave(limit).await
@@ -153,8 +153,8 @@ impl Shutdown<'_> {
                 Ok(RemovalStatus::Unknown) => {}
                 Ok(RemovalStatus::AgentExited | RemovalStatus::BrokenOff) | Err(_) => break,
             }
-            // A leader that began to stop later may have chosen this server. But a leader cannot
-            // remove itself.
+            // A leader that stops too may have made this server its successor. But a leader cannot
+            // remove itself, so pass leadership on.
             let _ = timeout_at(
                 until,
                 transfer(None, &self.agent, &self.own, NextLeader::FirstOrdinal),

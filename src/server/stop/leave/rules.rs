@@ -1,34 +1,43 @@
-//! Decides what a server does next on its way out of the cluster. This code only computes: it reads
-//! and writes nothing. [`next_step`] tests these rules in this order:
+//! Decides whether a server that is meant to leave really leaves, and when. This code only
+//! computes: it reads and writes nothing. [`next_step`] tests these rules in this order:
 //!
-//! | situation | step |
+//! | | situation | step |
+//! |---|---|---|
+//! | | All other servers have left. | Wait until they have stopped, and stay. |
+//! | * | convene may not read the StatefulSet. | See "The first ordinal" below. |
+//! | | This server leads. | Offer leadership to a lower ordinal. |
+//! | | Services may still send requests to this Pod. | Wait. |
+//! | * | The Pods of all other servers are being deleted too. | Stay. |
+//! | | This server has not asked for the restart lock. | Ask for the lock. |
+//! | * | Another server keeps the restart lock. | Restart. |
+//! | | The external voters stop too. | Stay. |
+//! | | The other voters would have no quorum. | Wait, and in the end give up. |
+//! | | Another server has joined, and does not vote yet. | Wait while there is time. |
+//! | | This server still leads, and has no lock. | Let the others leave first. |
+//! | | None of these applies. | Leave. |
+//!
+//! The rules with * apply only to a server that may stay: see [`LeaveRequest::may_stay`]. The
+//! server keeps its vote after each of stay, restart and give up.
+//!
+//! # The first ordinal
+//!
+//! When all servers stop at once, all must keep their votes. If they left, one disk would be the
+//! whole cluster. But in a scale-down, the servers that stop must leave. A server that may not read
+//! its StatefulSet tells the two apart by the first ordinal, usually Pod 0, which no scale-down
+//! stops. With three voters or more:
+//!
+//! | this server | step |
 //! |---|---|
-//! | No other server is left. | Wait until the others have stopped, and stay. |
-//! | It may stay, the StatefulSet cannot be read, and this server has the first ordinal. | Hand leadership over, and restart. |
-//! | The same, but another server has the first ordinal, and was silent. | Stay. |
-//! | The same, but that server answers. | Offer it leadership, and watch it for some seconds. |
-//! | This server leads. | Offer leadership to a lower number. |
-//! | It may stay, and the Pods of all servers are being deleted. | Stay. |
-//! | This server has not asked for the restart lock. | Ask for it. |
-//! | It may stay, and another server keeps the restart lock. | Restart. |
-//! | The external voters, for which this server leaves, stop too. | Stay. |
-//! | The others would have no quorum, or one of them votes soon. | Wait, and at last give up. |
-//! | This server still leads, and has no lock. | Let the others leave first. |
-//! | | Leave. |
+//! | has the first ordinal | Keep the vote: transfer leadership, and restart. |
+//! | sees the first ordinal stop | Stay. Do not wait for it, or autopilot would remove it. |
+//! | sees the first ordinal run for some seconds | Go on with the rules above, and so leave. |
 //!
-//! A server may stay (`may_stay`) unless it is known not to return, or a person demands the leave.
+//! # Several servers leave at once
 //!
-//! **When all servers stop at once, all keep their votes.** If they left, one disk would be the
-//! whole cluster. But without the right to read the StatefulSet, that stop looks like a scale-down,
-//! in which they must leave. The difference is the first ordinal, which a scale-down never stops. So
-//! that server always keeps its vote, and its silence tells the others to keep theirs. They then
-//! stop at once: if they waited for its return, autopilot would remove it. Until they stop, they
-//! could acknowledge writes that the first ordinal lacks. So it keeps leadership that they offer it.
-//!
-//! **Without the restart lock, servers can leave at the same time.** That is safe as long as the
-//! leader stays, since only the leader can remove a server. But a leader that leaves gives leadership
-//! to any server, also to one that is leaving. So the leader first offers leadership to a lower
-//! number, which a scale-down keeps. If that fails, it leaves last.
+//! Without the restart lock, servers can leave at the same time. That is safe as long as the leader
+//! stays, since only the leader can remove a server. But Consul lets a leader that leaves choose
+//! any successor, even a server that is leaving too. So the leader first offers leadership to a
+//! lower ordinal, which a scale-down keeps. If that fails, the leader leaves last.
 
 use crate::server::stop::leadership::NextLeader;
 use crate::server::stop::other_voters::OtherVoters;
@@ -58,14 +67,16 @@ const VOTERS_FOR_RESTART: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub struct LeaveRequest {
     pub grace_period: Duration,
+    /// Only a Pod gets requests from Services.
     pub is_in_pod: bool,
-    /// Whether the server may return, and nobody has ordered it to leave.
+    /// False if the server is known not to return, as in a scale-down, or with `--leave=always`.
     pub may_stay: bool,
-    /// The external voters for which this server leaves, since its whole StatefulSet stops.
+    /// The voters outside of this StatefulSet, if the whole StatefulSet stops and they continue the
+    /// cluster. Otherwise empty.
     pub external_voters: BTreeSet<SocketAddr>,
 }
 
-/// What one look at the cluster has shown.
+/// The state of the cluster at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct Observation {
     pub others: OtherVoters,
@@ -123,19 +134,21 @@ pub enum Leaving {
     Somebody,
 }
 
-/// The situation of a server that is meant to leave. All times count from the beginning of its stop.
+/// The situation of a server that is meant to leave. Times count from the beginning of its stop.
 #[derive(Debug, Clone, Default)]
 pub struct LeaveFacts {
     pub request: LeaveRequest,
+    /// The latest observation.
     pub observed: Observation,
     now: Duration,
-    /// Whether the first ordinal was silent at any look. It may have returned since.
+    /// Whether the first ordinal was silent in any observation. It may have returned since.
     first_was_silent: bool,
-    /// When this server last saw a leader, or else began to look.
+    /// When this server last saw a leader, or else began to observe.
     last_leader: Duration,
-    /// When this server last saw a reason for which the first ordinal would delay its restart.
-    last_unsettled: Option<Duration>,
-    /// Whether another server has led at any look.
+    /// When the cluster last could not spare a voter, or had a server that did not vote yet. The
+    /// first ordinal delays its own stop for that long.
+    last_degraded: Option<Duration>,
+    /// Whether another server has led at any time during this stop.
     has_followed: bool,
     /// Whether this server has offered leadership since it became the leader.
     has_offered: bool,
@@ -164,17 +177,24 @@ pub enum LeaveStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhyRestart {
+    /// This server has the first ordinal, and may not read its StatefulSet.
     FirstOrdinal,
+    /// Another server has not released the restart lock in time.
     LockHeld,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhyStay {
+    /// All other servers have left.
     Last,
-    /// This server has the first ordinal, and the leader has passed leadership to it.
+    /// This server has the first ordinal, and a leader that stops too has transferred leadership to
+    /// this server.
     LeaderStops,
+    /// The server with the first ordinal does not run, so all servers may be stopping.
     FirstStops,
+    /// The Pods of all servers are being deleted.
     AllStop,
+    /// The voters outside of this StatefulSet stop too.
     ExternalVotersStop,
 }
 
@@ -188,7 +208,7 @@ impl LeaveFacts {
         }
     }
 
-    /// Takes the result of one look.
+    /// Takes a new observation.
     pub fn note(&mut self, observed: Observation, now: Duration) {
         self.now = now;
         self.first_was_silent |= observed.siblings == Siblings::FirstIsSilent;
@@ -198,13 +218,13 @@ impl LeaveFacts {
             self.last_leader = now;
         }
         if observed.others.joining || !observed.others.allow_restart() {
-            self.last_unsettled = Some(now);
+            self.last_degraded = Some(now);
         }
         self.observed = observed;
     }
 
-    /// [`LeaveStep::OfferLeadership`] was done. If another server has taken over, this one may lead again
-    /// before its next look.
+    /// [`LeaveStep::OfferLeadership`] was done. An accepted offer counts as another leader, since
+    /// leadership may return before the next observation.
     pub fn note_offer(&mut self, is_accepted: bool) {
         self.has_offered = true;
         self.has_followed |= is_accepted;
@@ -230,32 +250,33 @@ impl LeaveFacts {
     }
 
     /// Whether no more than `reserve` is left of the grace period.
-    fn has_only(&self, reserve: Duration) -> bool {
+    fn has_at_most(&self, reserve: Duration) -> bool {
         self.now + reserve >= self.request.grace_period
     }
 
-    /// Whether the server must leave now, if it is to leave at all.
-    fn is_late(&self) -> bool {
-        self.has_only(LEAVE_RESERVE + STOP_RESERVE)
+    /// Whether the rest of the grace period is needed for the leave itself.
+    fn must_leave_now(&self) -> bool {
+        self.has_at_most(LEAVE_RESERVE + STOP_RESERVE)
     }
 
-    /// Whether a wait for the other servers can still succeed.
-    fn has_hope(&self) -> bool {
+    /// False if the servers are being uninstalled, or have had no leader for long.
+    fn can_others_recover(&self) -> bool {
         !self.observed.is_uninstalled && self.since(self.last_leader) < LEADERLESS_TIMEOUT
     }
 
-    /// Whether there is still time and hope for a wait for the other servers.
+    /// Whether a wait for the other servers can succeed, and there is time for it.
     fn may_wait(&self) -> bool {
-        !self.is_late() && self.has_hope()
+        !self.must_leave_now() && self.can_others_recover()
     }
 
+    /// Whether this server leads, and has not tried to transfer leadership yet.
     fn must_offer(&self) -> bool {
         self.observed.leader == Leader::This && !self.has_offered
     }
 
-    /// Applications use a Service, which still sends them to this Pod for a moment.
+    /// Whether a Service may still send requests to this Pod.
     fn still_serves(&self) -> bool {
-        self.request.is_in_pod && self.now < SERVICE_DELAY && !self.is_late()
+        self.request.is_in_pod && self.now < SERVICE_DELAY && !self.must_leave_now()
     }
 }
 
@@ -297,7 +318,8 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
         && may_let_others_leave(facts)
         && !do_all_stay(facts);
     match by_quorum(facts) {
-        // Servers that leave are out of reach for a moment before they are removed.
+        // A server that leaves stops answering before it is removed. So the quorum seems to be lost
+        // for a moment, which must not end the leader's wait.
         _ if leaves_last && facts.others_first.is_some() => LeaveStep::LetOthersLeave,
         Some(step) => step,
         None if leaves_last => LeaveStep::LetOthersLeave,
@@ -305,7 +327,8 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
     }
 }
 
-/// Tells a stop of all servers from a scale-down, without the StatefulSet.
+/// Tells a stop of all servers from a scale-down, without reading the StatefulSet. `None` if the
+/// other rules decide.
 fn by_first_ordinal(facts: &LeaveFacts) -> Option<LeaveStep> {
     let observed = &facts.observed;
     if !facts.request.may_stay || observed.others.voters.len() < VOTERS_FOR_RESTART {
@@ -322,23 +345,27 @@ fn by_first_ordinal(facts: &LeaveFacts) -> Option<LeaveStep> {
     }
 }
 
-/// Whether the first ordinal may still run although it stops together with this server.
+/// Whether the first ordinal may be stopping too, although it still answers. Its stop can begin
+/// later than this server's, and it then waits for its Services and for a healthy cluster.
 fn may_first_still_stop(facts: &LeaveFacts) -> bool {
     let may_serve =
-        facts.now < SERVICE_DELAY + STOP_SKEW && !facts.has_only(REMOVED_AFTER + STOP_RESERVE);
+        facts.now < SERVICE_DELAY + STOP_SKEW && !facts.has_at_most(REMOVED_AFTER + STOP_RESERVE);
     let may_have_waited = facts
-        .last_unsettled
+        .last_degraded
         .is_some_and(|time| facts.since(time) < STOP_SKEW);
     may_serve || may_have_waited && facts.may_wait()
 }
 
+/// Returns the next step of the server that has the first ordinal. That server never leaves.
 fn as_first_ordinal(facts: &LeaveFacts) -> LeaveStep {
     let observed = &facts.observed;
-    // Servers that have begun to leave need this one's vote for that.
-    if observed.leaving == Leaving::Somebody && !facts.is_late() {
+    // Servers that have begun to leave need this server's vote for their removal.
+    if observed.leaving == Leaving::Somebody && !facts.must_leave_now() {
         return LeaveStep::Wait;
     }
-    // Only a server that stops gives leadership away. Without two servers, the quorum may be gone.
+    // If this server became the leader during its stop, the former leader stops too. If the rest
+    // has no majority without the two, a restart would wait in vain. Also, a new leader could
+    // acknowledge writes that this server lacks. So this server keeps leadership, and stops now.
     let voters = observed.others.voters.len();
     let keeps_leadership =
         observed.leader == Leader::This && facts.has_followed && !is_majority(voters - 2, voters);
@@ -354,22 +381,23 @@ fn as_first_ordinal(facts: &LeaveFacts) -> LeaveStep {
 }
 
 /// If all StatefulSets of the cluster stop at the same time, all servers must keep their votes for
-/// their return. So this server watches the external voters for a moment. If two StatefulSets
-/// watch each other, the one with the first address decides first, and the others stay when they
-/// see that a server has left.
+/// their return. So this server watches the external voters for a moment before it leaves.
+///
+/// Two StatefulSets may watch each other. The StatefulSet with the lowest address watches for a
+/// shorter time, and leaves first. The other StatefulSet sees that leave, and stays.
 fn by_external_voters(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> {
     let (others, external_voters) = (&facts.observed.others, &facts.request.external_voters);
     if external_voters.is_empty() {
         return None;
     }
-    let is_first = others.voters.first() < external_voters.first();
-    let watch = WATCH_EXTERNAL * if is_first { 1 } else { 2 };
+    let has_lowest_address = others.voters.first() < external_voters.first();
+    let watch = WATCH_EXTERNAL * if has_lowest_address { 1 } else { 2 };
     let go_on = others.go_on(external_voters);
     if go_on && facts.since(begun) >= watch {
         return None;
     }
     let have_left = !external_voters.is_subset(&others.voters);
-    if have_left || facts.is_late() || facts.since(begun) >= EXTERNAL_TIMEOUT {
+    if have_left || facts.must_leave_now() || facts.since(begun) >= EXTERNAL_TIMEOUT {
         return Some(LeaveStep::Stay(WhyStay::ExternalVotersStop));
     }
     Some(LeaveStep::Wait)
@@ -380,20 +408,21 @@ fn by_external_voters(facts: &LeaveFacts, begun: Duration) -> Option<LeaveStep> 
 fn by_quorum(facts: &LeaveFacts) -> Option<LeaveStep> {
     let others = &facts.observed.others;
     let keeps_quorum = others.keep_quorum_after_leave();
-    // Without their votes, this server cannot leave, so it needs no time for that.
+    // If the quorum needs a server that does not vote yet, no leave is possible before it votes. So
+    // this wait may also use the time that is reserved for the leave.
     let needs_votes = others.joining && !keeps_quorum;
     if facts.may_wait() && (!keeps_quorum || others.joining)
-        || needs_votes && facts.has_hope() && !facts.has_only(STOP_RESERVE)
+        || needs_votes && facts.can_others_recover() && !facts.has_at_most(STOP_RESERVE)
     {
         return Some(LeaveStep::Wait);
     }
     (!keeps_quorum).then_some(LeaveStep::GiveUp)
 }
 
-/// Whether a server that stops at the same time may still need this one to remove it.
+/// Whether a server that stops at the same time may still need this server to remove it.
 fn may_let_others_leave(facts: &LeaveFacts) -> bool {
     let waited = facts.since(facts.others_first.unwrap_or(facts.now));
-    waited < STOP_SKEW + REMOVED_AFTER && !facts.has_only(REMOVED_AFTER + STOP_RESERVE)
+    waited < STOP_SKEW + REMOVED_AFTER && !facts.has_at_most(REMOVED_AFTER + STOP_RESERVE)
 }
 
 /// Whether each server that stops at the same time would have begun to leave by now, and none has.

@@ -36,8 +36,8 @@ fn in_pod() -> LeaveRequest {
     }
 }
 
-/// Looks once a second, and does the steps. Each change counts from its second on. Returns the last
-/// step and its second.
+/// Observes once a second, and does the steps. Each change counts from its second on. Returns the
+/// last step and its second.
 fn end(request: LeaveRequest, lock: Lock, changes: &[(u64, Change)]) -> (LeaveStep, u64) {
     let (mut facts, mut observed) = (LeaveFacts::new(request, Duration::ZERO), healthy());
     for second in 0..60 {
@@ -70,29 +70,28 @@ fn assert_ends(request: &LeaveRequest, lock: Lock, cases: &[Case]) {
     }
 }
 
-const LEADS: Change = |observed| observed.leader = Leader::This;
-const ONE_IS_DOWN: Change = |observed| observed.others.know_leader = at(&[0]);
-const JOINS: Change = |observed| observed.others.joining = true;
-const VOTES: Change = |observed| observed.others.joining = false;
-const IS_FIRST: Change = |observed| observed.siblings = FirstIsThis;
-const FIRST_ANSWERS: Change = |observed| observed.siblings = FirstAnswers;
-const FIRST_IS_SILENT: Change = |observed| observed.siblings = FirstIsSilent;
-const ONE_LEAVES: Change = |observed| observed.leaving = Leaving::Somebody;
-const NOBODY_LEAVES: Change = |observed| observed.leaving = Leaving::Nobody;
-const FIVE_VOTE: Change = |observed| observed.others.voters = at(&[0, 1, 2, 3, 4]);
-const TWO_VOTE: Change = |observed| observed.others.voters = at(&[0, 2]);
+const LEADS: Change = |it| it.leader = Leader::This;
+const ONE_IS_DOWN: Change = |it| it.others.know_leader = at(&[0]);
+const JOINS: Change = |it| it.others.joining = true;
+const VOTES: Change = |it| it.others.joining = false;
+const IS_FIRST: Change = |it| it.siblings = FirstIsThis;
+const FIRST_ANSWERS: Change = |it| it.siblings = FirstAnswers;
+const FIRST_IS_SILENT: Change = |it| it.siblings = FirstIsSilent;
+const ONE_LEAVES: Change = |it| it.leaving = Leaving::Somebody;
+const NOBODY_LEAVES: Change = |it| it.leaving = Leaving::Nobody;
+const FIVE_VOTE: Change = |it| it.others.voters = at(&[0, 1, 2, 3, 4]);
+const TWO_VOTE: Change = |it| it.others.voters = at(&[0, 2]);
 
 #[test]
 fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
-    let no_leader: Change =
-        |observed| (observed.leader, observed.others.know_leader) = (Leader::None, at(&[]));
-    let uninstalled: Change = |observed| observed.is_uninstalled = true;
-    let last: Change = |observed| {
-        (observed.others.voters, observed.others.know_leader) = (at(&[2]), at(&[]));
-        observed.others.joining = true;
+    let no_leader: Change = |it| (it.leader, it.others.know_leader) = (Leader::None, at(&[]));
+    let uninstalled: Change = |it| it.is_uninstalled = true;
+    let last: Change = |it| {
+        (it.others.voters, it.others.know_leader) = (at(&[2]), at(&[]));
+        it.others.joining = true;
     };
-    let returns: Change = |observed| *observed = healthy();
-    let all_stop: Change = |observed| observed.siblings = AllStop;
+    let returns: Change = |it| *it = healthy();
+    let all_stop: Change = |it| it.siblings = AllStop;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
         ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
@@ -126,23 +125,28 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
     let (restarts, stays) = (Restart(WhyRestart::FirstOrdinal), Stay(WhyStay::FirstStops));
     let (first, answers) = ((0, IS_FIRST), (0, FIRST_ANSWERS));
     let cases: &[(_, &[_], _, _)] = &[
-        ("the first", &[first], restarts, 2),
-        ("the first leads", &[first, (0, LEADS)], restarts, 2),
+        ("the first ordinal", &[first], restarts, 2),
+        ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
         (
-            "leadership comes to the first",
+            "leadership comes to the first ordinal",
             &[first, (1, LEADS)],
             Stay(WhyStay::LeaderStops),
             2,
         ),
         (
-            "the same, but three of five go on",
+            "leadership comes to it, and three of five go on",
             &[first, (0, FIVE_VOTE), (1, LEADS)],
             restarts,
             2,
         ),
-        ("the first of two", &[first, (0, TWO_VOTE)], Leave, 2),
         (
-            "the first, while another leaves",
+            "the first ordinal of two",
+            &[first, (0, TWO_VOTE)],
+            Leave,
+            2,
+        ),
+        (
+            "the first ordinal, while another leaves",
             &[first, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
             restarts,
             6,
@@ -152,7 +156,7 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
         ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
         ("all stop", &[answers, (4, FIRST_IS_SILENT)], stays, 4),
         (
-            "the first has returned",
+            "the first ordinal has returned",
             &[(0, FIRST_IS_SILENT), (1, FIRST_ANSWERS)],
             stays,
             2,
@@ -182,7 +186,7 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
         may_stay: false,
         ..in_pod()
     };
-    let all_stop: Change = |observed| observed.siblings = AllStop;
+    let all_stop: Change = |it| it.siblings = AllStop;
     for change in [IS_FIRST, FIRST_IS_SILENT, all_stop] {
         let found = end(must_leave.clone(), Lock::HeldByAnother, &[(0, change)]);
         assert_eq!(found, (Leave, 2));
@@ -192,9 +196,9 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
 #[test]
 fn a_leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
-    let last: Change = |observed| observed.other_peers = OtherPeers::LeftButRun;
-    let alone: Change = |observed| observed.other_peers = OtherPeers::LeftAndStopped;
-    let follows: Change = |observed| observed.leader = Leader::Another;
+    let last: Change = |it| it.other_peers = OtherPeers::LeftButRun;
+    let alone: Change = |it| it.other_peers = OtherPeers::LeftAndStopped;
+    let follows: Change = |it| it.leader = Leader::Another;
     let cases: &[(_, &[_], _, _)] = &[
         (
             "a lower number takes over",
