@@ -4,9 +4,9 @@ mod together;
 
 use crate::check::{healthy, serve_agent};
 use crate::init::init;
-use crate::run::{ALONE, agent, fake};
+use crate::run::setup::{api, one};
+use crate::run::{ALONE, agent, fake, write_file};
 use crate::support::http::serve;
-use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::{serve_peer, serve_peer_while};
 use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
@@ -14,12 +14,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
-#[test]
-fn another_servers_agent_is_not_told_to_leave() {
-    let mut server = Server::new("consul-server-0");
-    let address = SocketAddr::new(server.ip, 8500);
-    let mut answers = healthy(&server);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+/// Simulates an agent, and returns the paths of all requests to it that are not GET.
+fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>>> {
     let changes = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&changes);
     serve(address, move |request| {
@@ -28,6 +24,16 @@ fn another_servers_agent_is_not_told_to_leave() {
         }
         Some((200, answers[&request.path].clone()))
     });
+    changes
+}
+
+#[test]
+fn another_servers_agent_is_not_told_to_leave() {
+    let mut server = Server::new("consul-server-0");
+    let address = SocketAddr::new(server.ip, 8500);
+    let mut answers = healthy(&server);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+    let changes = serve_recording(address, answers);
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always"]));
     assert_eq!(server.end(), 64, "{}", server.output());
@@ -48,14 +54,7 @@ fn a_client_leaves_in_its_hook() {
     let mut answers = healthy(&client);
     answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
     answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
-    let changes = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&changes);
-    serve(SocketAddr::new(client.ip, 8500), move |request| {
-        if request.method != "GET" {
-            seen.lock().unwrap().push(request.path.clone());
-        }
-        Some((200, answers[&request.path].clone()))
-    });
+    let changes = serve_recording(SocketAddr::new(client.ip, 8500), answers);
     client.spawn(client.convene(["leave"]));
     assert_eq!(client.end(), 0, "{}", client.output());
     assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
@@ -118,8 +117,9 @@ fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
     });
 }
 
-/// Stops the leader of three servers. `data` has the last change in the data of each server. The first
-/// `losers` that shall take over lose their election. Returns the IDs of the servers that were asked.
+/// Stops the leader of three servers. `data` has the last change in the data of each server. The
+/// first `losers` that shall take over lose their election. Returns the IDs of the servers that
+/// were asked.
 fn successors(data: [u64; 3], losers: usize) -> Vec<String> {
     successors_of(Server::new("consul-server-0"), data, losers)
 }
@@ -179,7 +179,7 @@ fn leadership_goes_to_a_server_that_has_applied_its_log() {
 #[test]
 fn leadership_avoids_a_server_that_has_just_returned() {
     for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
-        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        let kubernetes = api();
         let mut server = Server::new("consul-server-0");
         kubernetes.stateful_set("consul-server", &[server.ip; 3]);
         for (number, year) in [(0, 2000), (1, second), (2, third)] {
@@ -191,9 +191,8 @@ fn leadership_avoids_a_server_that_has_just_returned() {
             );
         }
         kubernetes.terminate(&server.name);
-        std::fs::create_dir(server.data.join("convene")).unwrap();
         let state = json!({"server": true, "outlives_pod": true}).to_string();
-        std::fs::write(server.data.join("convene/state.json"), state).unwrap();
+        write_file(&server, "convene/state.json", state);
         server.in_kubernetes(&kubernetes);
         assert_eq!(successors_of(server, [9, 9, 9], 0), [expected]);
     }
@@ -201,15 +200,11 @@ fn leadership_avoids_a_server_that_has_just_returned() {
 
 #[test]
 fn a_person_learns_how_to_make_a_server_leave() {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut server = Server::new("consul-server-0");
-    kubernetes.stateful_set("consul-server", &[server.ip]);
+    let (kubernetes, mut server) = one();
     let address = SocketAddr::new(server.ip, 8500);
     let leader = json!(format!("{}:8300", new_ip()));
     serve(address, move |_| Some((200, leader.clone())));
-    server
-        .in_kubernetes(&kubernetes)
-        .set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave"]));
     assert_eq!(server.end(), 0, "{}", server.output());
     let log = server.log();
@@ -227,13 +222,10 @@ fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
         ("auto", "Leave", 0),
         ("no", "Leave", 1),
     ] {
-        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-        let mut server = Server::new("consul-server-0");
-        kubernetes.stateful_set("consul-server", &[server.ip]);
+        let (kubernetes, mut server) = one();
         let annotations = json!({"metadata": {"annotations": {"convene.dev/leave": value}}});
         kubernetes.apply("pods/consul-server-0", annotations);
         kubernetes.terminate(&server.name);
-        server.in_kubernetes(&kubernetes);
         server.spawn(server.convene(["leave"]));
         server.end();
         let log = server.log();

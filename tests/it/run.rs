@@ -12,6 +12,7 @@ mod manifests;
 mod moved;
 mod old_data;
 pub mod pods;
+pub mod setup;
 mod stand_in;
 mod stateful_sets;
 mod stuck;
@@ -29,6 +30,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -53,6 +55,59 @@ pub fn agent(server: &Server) -> Vec<String> {
     ]
 }
 
+/// A fake agent that runs until it gets SIGTERM.
+const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
+
+/// Returns a server whose fake agent sets these `traps`, prints `up`, and keeps running.
+fn trapping(traps: &str) -> Server {
+    fake(&format!("{traps}; echo up; while :; do sleep 0.05; done"))
+}
+
+/// Returns the command that starts a server's agent, with these flags too.
+fn agent_with(server: &Server, flags: &[&str]) -> Vec<String> {
+    let mut command = agent(server);
+    command.extend(flags.iter().map(ToString::to_string));
+    command
+}
+
+/// Starts a server with a fake agent, and waits until that agent has printed `up`.
+fn run_fake(server: &mut Server, options: &[&str]) {
+    server.run(options, &agent(server));
+    until_up(server);
+}
+
+fn until_up(server: &Server) {
+    until_printed(server, "up\n");
+}
+
+pub fn until_printed(server: &Server, text: &str) {
+    server.until(text, || server.output().contains(text).then_some(()));
+}
+
+/// Starts `unshare WORDS convene run OPTIONS -- AGENT`.
+fn run_unshared(server: &mut Server, words: &[&str], options: &[&str], agent: &[String]) {
+    let run = server.convene([&["run"], options, &["--"]].concat());
+    let variables = run
+        .get_envs()
+        .filter_map(|(name, value)| Some((name, value?)));
+    let mut command = Command::new("unshare");
+    command
+        .args(words)
+        .arg(run.get_program())
+        .args(run.get_args())
+        .args(agent)
+        .env_clear()
+        .envs(variables);
+    server.spawn(command);
+}
+
+/// Writes a file onto a server's volume, and creates its directory.
+pub fn write_file(server: &Server, name: &str, content: impl AsRef<[u8]>) {
+    let path = server.data.join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}
+
 #[test]
 fn the_exit_code_is_the_agents_own() {
     for (script, code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
@@ -63,34 +118,19 @@ fn the_exit_code_is_the_agents_own() {
 
 #[test]
 fn signals_reach_the_agent_and_sigterm_ends_with_0() {
-    let mut server = fake(
-        "trap 'echo hup' HUP; trap 'echo term; exit 1' TERM; echo up; while :; do sleep 0.05; done",
-    );
-    server.run(&ALONE, &agent(&server));
-    for (signal, line) in [
-        (None, "up"),
-        (Some(Signal::SIGHUP), "hup"),
-        (Some(Signal::SIGTERM), "term"),
-    ] {
-        signal.into_iter().for_each(|signal| server.signal(signal));
-        server.until(line, || {
-            server
-                .output()
-                .lines()
-                .any(|printed| printed == line)
-                .then_some(())
-        });
-    }
+    let mut server = trapping("trap 'echo hup' HUP; trap 'echo term; exit 1' TERM");
+    run_fake(&mut server, &ALONE);
+    server.signal(Signal::SIGHUP);
+    until_printed(&server, "\nhup\n");
+    server.signal(Signal::SIGTERM);
+    until_printed(&server, "\nterm\n");
     assert_eq!(server.end(), 0);
 }
 
 #[test]
 fn an_agent_that_ignores_sigterm_is_killed() {
-    let mut server = fake("trap '' TERM; echo up; while :; do sleep 0.05; done");
-    server.run(&ALONE, &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    let mut server = trapping("trap '' TERM");
+    run_fake(&mut server, &ALONE);
     assert_eq!(server.stop(), 0);
     server.until_logged("AgentKilled");
 }
@@ -106,9 +146,7 @@ fn an_agent_behind_dumb_init_is_killed_too() {
         &ALONE,
         &[vec!["dumb-init".to_owned()], agent(&server)].concat(),
     );
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    until_up(&server);
     let processes = descendants(server.pid());
     assert!(processes.len() > 2, "{processes:?}");
     assert_eq!(server.stop(), 0);
@@ -120,17 +158,10 @@ fn an_agent_behind_dumb_init_is_killed_too() {
 /// With a grace period like that of other agents, convene would kill this one after 3 s.
 #[test]
 fn an_agent_that_leaves_by_itself_gets_the_time_for_it() {
-    let mut server =
-        fake("trap 'sleep 4; echo left; exit 0' TERM; echo up; while :; do sleep 0.05; done");
-    let command = [
-        agent(&server),
-        vec!["-hcl=leave_on_terminate = true".to_owned()],
-    ]
-    .concat();
+    let mut server = trapping("trap 'sleep 4; echo left; exit 0' TERM");
+    let command = agent_with(&server, &["-hcl=leave_on_terminate = true"]);
     server.run(&ALONE, &command);
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    until_up(&server);
     assert_eq!(server.stop(), 0);
     assert!(server.output().contains("left\n"));
 }
@@ -138,20 +169,17 @@ fn an_agent_that_leaves_by_itself_gets_the_time_for_it() {
 /// Consul lets a client leave on SIGTERM, but not on SIGINT if `skip_leave_on_interrupt` is set.
 #[test]
 fn a_client_gets_the_signal_that_convene_gets() {
-    let mut client =
-        fake("trap 'echo interrupted; exit 0' INT; echo up; while :; do sleep 0.05; done");
+    let mut client = trapping("trap 'echo interrupted; exit 0' INT");
     let command = format!("-data-dir={}", client.data.display());
     client.run(&[], &["consul", "agent", &command]);
-    client.until("its start", || {
-        client.output().contains("up\n").then_some(())
-    });
+    until_up(&client);
     client.signal(Signal::SIGINT);
     assert_eq!(client.end(), 0);
     assert!(client.output().contains("interrupted\n"));
 }
 
-/// Consul breaks off a leave that began with a signal as soon as another signal arrives, such as the
-/// SIGPIPE of a lost TLS connection.
+/// Consul breaks off a leave that began with a signal as soon as another signal arrives, such as
+/// the SIGPIPE of a lost TLS connection.
 #[test]
 fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
     for (status, settings, signal, expected) in [
@@ -161,8 +189,7 @@ fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
         (200, json!({"SkipLeaveOnInt": false}), Signal::SIGINT, 1),
         (200, json!({"SkipLeaveOnInt": true}), Signal::SIGINT, 0),
     ] {
-        let mut client =
-            fake("trap 'echo signal; exit 0' TERM INT; echo up; while :; do sleep 0.05; done");
+        let mut client = trapping("trap 'echo signal; exit 0' TERM INT");
         let left = Arc::new(AtomicUsize::new(0));
         let mut answers = healthy(&client);
         answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
@@ -180,9 +207,7 @@ fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
         let data = format!("-data-dir={}", client.data.display());
         let api = format!("-client={}", client.ip);
         client.run(&[], &["consul", "agent", &data, &api]);
-        client.until("its start", || {
-            client.output().contains("up\n").then_some(())
-        });
+        until_up(&client);
         client.signal(signal);
         assert_eq!(client.end(), 0);
         assert!(client.output().contains("signal\n"));
@@ -194,9 +219,7 @@ fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
 #[test]
 fn a_second_sigint_ends_an_agent_that_leaves() {
     // Consul begins to leave at the first signal, and ends at the second one.
-    let mut server = fake(
-        "trap 'n=$((n + 1)); [ $n = 1 ] || exit 0' TERM INT; echo up; while :; do sleep 0.05; done",
-    );
+    let mut server = trapping("trap 'n=$((n + 1)); [ $n = 1 ] || exit 0' TERM INT");
     let mut answers = healthy(&server);
     answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
     answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
@@ -208,15 +231,11 @@ fn a_second_sigint_ends_an_agent_that_leaves() {
         }
         Some((200, answers[&request.path].clone()))
     });
-    let more = [
-        "-hcl=leave_on_terminate = true".to_owned(),
-        format!("-client={}", server.ip),
-    ];
+    let client = format!("-client={}", server.ip);
+    let command = agent_with(&server, &["-hcl=leave_on_terminate = true", &client]);
     server.set("CONVENE_GRACE_PERIOD", "600s");
-    server.run(&ALONE, &[agent(&server), more.to_vec()].concat());
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    server.run(&ALONE, &command);
+    until_up(&server);
     server.signal(Signal::SIGTERM);
     leaves.recv().unwrap();
     server.signal(Signal::SIGINT);
@@ -243,25 +262,12 @@ fn a_new_data_directory_has_the_permissions_of_the_one_above() {
 
 #[test]
 fn an_agent_ends_with_convene() {
-    let mut server = fake("echo pid $$; while :; do sleep 0.05; done");
-    server.run(&ALONE, &agent(&server));
-    let pid = server.until("its start", || {
-        Some(
-            server
-                .output()
-                .split_once("pid ")?
-                .1
-                .split_once('\n')?
-                .0
-                .to_owned(),
-        )
-    });
+    let mut server = fake(RUNS);
+    run_fake(&mut server, &ALONE);
+    let agent = descendants(server.pid())[1];
     server.signal(Signal::SIGKILL);
     assert_eq!(server.end(), -9);
-    let status = || fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    server.until("the agent's end", || {
-        (status().is_empty() || status().contains(") Z ")).then_some(())
-    });
+    server.until("the agent's end", || has_ended(agent).then_some(()));
 }
 
 /// systemd accepts this message only from the main process of a service. Consul sends it when it
@@ -295,18 +301,8 @@ fn as_pid_1_it_reaps_orphans() {
     let mut server = fake(
         "orphan=$( (sleep 0.1 >/dev/null & echo $!) ); while [ -e /proc/$orphan ]; do sleep 0.05; done; exit $((9 + PPID))",
     );
-    let run = server.convene(["run"].into_iter().chain(ALONE).chain(["--"]));
-    let mut command = std::process::Command::new("unshare");
-    command
-        .args(["-pf", "--mount-proc"])
-        .arg(run.get_program())
-        .args(run.get_args())
-        .args(agent(&server));
-    command.env_clear().envs(
-        run.get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
-    server.spawn(command);
+    let command = agent(&server);
+    run_unshared(&mut server, &["-pf", "--mount-proc"], &ALONE, &command);
     // The agent exits with 9 plus the ID of its parent process, which is PID 1.
     assert_eq!(server.end(), 10);
 }
@@ -353,9 +349,7 @@ fn an_agent_does_not_outlive_a_killed_convene() {
     ]
     .concat();
     server.run(&ALONE, &command);
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    until_up(&server);
     let all = descendants(server.pid());
     assert!(all.len() > 1, "{all:?}");
     kill(server.pid(), Signal::SIGKILL).unwrap();
@@ -373,9 +367,7 @@ fn a_script_gets_the_signals_of_its_process_group() {
     let mut command = server.convene(["run", "--", "sh", "-c", script]);
     command.process_group(0);
     server.spawn(command);
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    until_up(&server);
     let group = server.pid();
     killpg(group, Signal::SIGINT).unwrap();
     server.end();
@@ -403,23 +395,18 @@ fn search_domains_do_not_make_a_machine_a_pod() {
         .unwrap();
         fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
         server.set(variable, "10.96.0.1");
-        let run = server.convene(["run"].into_iter().chain(ALONE).chain(["--"]));
         let script = format!(
             "mount --bind {} /etc/resolv.conf && mount --bind {} /etc/hosts && exec \"$@\"",
             resolv.display(),
             hosts.display()
         );
-        let mut command = std::process::Command::new("unshare");
-        command
-            .args(["-m", "sh", "-c", &script, "sh"])
-            .arg(run.get_program())
-            .args(run.get_args())
-            .args(agent(&server));
-        command.env_clear().envs(
-            run.get_envs()
-                .filter_map(|(name, value)| Some((name, value?))),
+        let command = agent(&server);
+        run_unshared(
+            &mut server,
+            &["-m", "sh", "-c", &script, "sh"],
+            &ALONE,
+            &command,
         );
-        server.spawn(command);
         assert_eq!(server.end(), 7, "{}", server.output());
         assert_eq!(server.json("convene/state.json")["namespace"], namespace);
     }
@@ -438,7 +425,7 @@ fn an_address_that_does_not_answer_holds_up_no_join() {
         // The agent knows no leader.
         Some((200, json!("")))
     });
-    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    let command = agent_with(&server, &[&format!("-client={}", server.ip)]);
     server.run(&[&format!("--discover=static:{silent},{other}")], &command);
     for _ in 0..2 {
         let joined = server.until("a join", || joins.try_recv().ok());

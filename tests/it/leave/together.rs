@@ -1,8 +1,10 @@
 //! Real servers at their Pods' addresses that stop at the same time, without the restart lock.
 
 use crate::init::{init, start_agent};
-use crate::run::cluster::{start, three, until_ready, until_voters};
+use crate::run::cluster::{start, three, until_all_ready, until_ready, until_voters};
 use crate::run::pods::{Pods, TOKEN, make_leader, status};
+use crate::run::setup::stop_all;
+use crate::run::until_printed;
 use crate::support::server::{Server, descendants};
 use crate::support::skip::needs_consul;
 use nix::sys::signal::{Signal, kill};
@@ -13,16 +15,6 @@ use std::process::{Output, Stdio};
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 /// As by default, the agent first leaves the WAN, which takes 5 s.
 const WAN: &str = "-hcl=ports { serf_wan = 8302 }";
-
-/// Stops servers as one deletion of their Pods does.
-fn stop_all(servers: &mut [Server]) {
-    for server in servers.iter() {
-        server.signal(Signal::SIGTERM);
-    }
-    for server in servers {
-        assert_eq!(server.end(), 0);
-    }
-}
 
 fn raft_peers(server: &Server) -> Value {
     server.get("/v1/status/peers")
@@ -69,9 +61,7 @@ fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
             .set("CONVENE_LEAVE", "always");
         start(server, &consul, &options);
     }
-    for server in &servers {
-        server.until_logged("Ready");
-    }
+    until_all_ready(&servers);
     servers[0].put("key", "value");
     make_leader(&servers[2]);
     stop_all(&mut servers);
@@ -119,9 +109,7 @@ fn run_completes_a_leave_that_breaks_off() {
         server.signal(Signal::SIGTERM);
     }
     let broken = &others[1];
-    broken.until("its leave", || {
-        broken.output().contains("starting leave").then_some(())
-    });
+    until_printed(broken, "starting leave");
     kill(descendants(broken.pid())[1], Signal::SIGPIPE).unwrap();
     for server in others.iter_mut() {
         assert_eq!((server.end(), server.count("Left")), (0, 1));

@@ -1,7 +1,7 @@
 //! Tests that real clients leave the cluster, and return to it.
 
-use super::ALONE;
 use super::cluster::start;
+use super::{ALONE, until_printed};
 use crate::support::server::Server;
 use crate::support::skip::needs_consul;
 use nix::sys::signal::Signal;
@@ -39,9 +39,7 @@ fn a_client_leaves_although_another_signal_arrives() {
         (members.as_array()?.len() == 2).then_some(())
     });
     client.signal(Signal::SIGTERM);
-    client.until("its leave", || {
-        client.output().contains("starting leave").then_some(())
-    });
+    until_printed(&client, "starting leave");
     client.signal_all(Signal::SIGPIPE);
     assert_eq!(client.end(), 0);
     // The server may learn of the leave after the client has ended.
@@ -68,11 +66,7 @@ fn a_client_returns_after_one_that_could_not_leave() {
         client.run(&[], &command);
         client.until("a leader", || client.leader());
     }
-    new.until("the end of its gossip", || {
-        new.output()
-            .contains("minority in name conflict")
-            .then_some(())
-    });
+    until_printed(&new, "minority in name conflict");
     old.kill();
     // convene asks the servers once a minute.
     std::thread::sleep(Duration::from_secs(60));

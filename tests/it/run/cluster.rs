@@ -1,11 +1,11 @@
 //! Tests `convene run` with real agents.
 
+use super::pods::KEEPS_VOTERS;
+use super::setup::{api, stop_all};
 use crate::settings::until_certificate_missed;
 use crate::support::http::request;
-use crate::support::kubernetes::Kubernetes;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::needs_consul;
-use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -27,11 +27,48 @@ pub fn three() -> ([Server; 3], [String; 2]) {
 
 /// Starts a server with a real agent.
 pub fn start(server: &mut Server, consul: &Path, options: &[String]) {
-    let command = server.consul(consul, &["-server"]);
-    server.run(
-        &options.iter().map(String::as_str).collect::<Vec<_>>(),
-        &command,
-    );
+    start_with(server, consul, options, &[]);
+}
+
+/// Starts a server with a real agent that has these flags too.
+pub fn start_with(server: &mut Server, consul: &Path, options: &[String], flags: &[&str]) {
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let command = server.consul(consul, &[&["-server"], flags].concat());
+    server.run(&options, &command);
+}
+
+/// Starts one of three servers without convene.
+pub fn start_plain(server: &mut Server, consul: &Path, flags: &[String]) {
+    let node = format!("-node={}", server.name);
+    let words = server.consul(consul, &["-server", "-bootstrap-expect=3", &node]);
+    let mut command = Command::new(consul);
+    command.args(&words[1..]).args(flags);
+    server.spawn(command);
+}
+
+/// Returns the flags with which an agent joins these servers.
+pub fn retry_joins(servers: &[Server]) -> Vec<String> {
+    let flags = servers.iter().map(|it| format!("-retry-join={}", it.ip));
+    flags.collect()
+}
+
+/// Changes the order of the servers, so that the first one is the leader.
+pub fn sort_leader_first(servers: &mut [Server]) {
+    let leader = servers[0].until("a leader", || servers[0].leader());
+    let at = servers.iter().position(|server| server.ip == leader);
+    servers.rotate_left(at.unwrap());
+}
+
+/// Waits until each server has logged that it is ready.
+pub fn until_all_ready(servers: &[Server]) {
+    for server in servers {
+        server.until_logged("Ready");
+    }
+}
+
+/// Waits until a server is ready for the second time.
+pub fn until_returned(server: &Server) {
+    server.until("its return", || (server.count("Ready") == 2).then_some(()));
 }
 
 /// Forms a cluster of three servers with real agents. Returns the servers, and the flags by which
@@ -41,9 +78,7 @@ pub fn three_formed(consul: &Path) -> ([Server; 3], [String; 2]) {
     servers
         .iter_mut()
         .for_each(|server| start(server, consul, &options));
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    until_all_ready(&servers);
     (servers, options)
 }
 
@@ -56,14 +91,13 @@ pub fn until_voters(server: &Server, voters: usize) {
 
 /// Waits until `convene check ready` succeeds.
 pub fn until_ready(server: &Server) {
-    server.until("a probe that says yes", || {
-        server
-            .convene(["check", "ready"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-            .then_some(())
+    until_probe(server, "ready");
+}
+
+fn until_probe(server: &Server, probe: &str) {
+    server.until(probe, || {
+        let output = server.convene(["check", probe]).output().unwrap();
+        output.status.success().then_some(())
     });
 }
 
@@ -95,13 +129,13 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
         start(server, &consul, &options);
     }
     for server in lost.iter() {
-        server.until("its return", || (server.count("Ready") == 2).then_some(()));
+        until_returned(server);
     }
     until_voters(last, 3);
     last.assert_has(&state);
     lost.iter().for_each(|server| server.assert_has(&state));
-    // With a new ID beside its old Raft peer, a server would wait for a minute until Consul accepts it.
-    // convene removes that peer, or waits until Consul has done so itself.
+    // With a new ID beside its old Raft peer, a server would wait for a minute until Consul accepts
+    // it. convene removes that peer, or waits until Consul has done so itself.
     for (server, before) in lost.iter().zip(&before) {
         let knew_it =
             ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
@@ -132,20 +166,18 @@ fn a_cluster_forms_and_keeps_its_voters_through_a_restart() {
     };
     let (mut servers, options) = three();
     for server in &mut servers {
-        // If a server waited for others that stop too, it would do so for the whole grace period, and
-        // the test would fail.
+        // If a server waited for others that stop too, it would do so for the whole grace period,
+        // and the test would fail.
         server.set("CONVENE_GRACE_PERIOD", "600s");
         start(server, &consul, &options);
     }
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    until_all_ready(&servers);
     let [first, _, last] = &mut servers;
     let node_id = fs::read(last.data.join("node-id")).unwrap();
     assert_eq!(last.stop(), 0);
     assert_eq!(first.voters().len(), 3);
     start(last, &consul, &options);
-    last.until("its return", || (last.count("Ready") == 2).then_some(()));
+    until_returned(last);
     assert_eq!(
         (
             first.voters().len(),
@@ -156,12 +188,7 @@ fn a_cluster_forms_and_keeps_its_voters_through_a_restart() {
     // Stop all servers, as `docker compose stop` does. None of them starts again, so no server may
     // wait until another one has restarted.
     assert_eq!(first.stop(), 0);
-    servers[1..]
-        .iter()
-        .for_each(|server| server.signal(Signal::SIGTERM));
-    servers[1..]
-        .iter_mut()
-        .for_each(|server| assert_eq!(server.end(), 0));
+    stop_all(&mut servers[1..]);
 }
 
 #[test]
@@ -171,16 +198,10 @@ fn a_server_whose_volume_is_lost_joins_the_living_cluster_again() {
         return;
     };
     let (mut servers, options) = three();
-    let options = options.each_ref().map(String::as_str);
     // Otherwise autopilot could be faster than convene.
-    let setting = "-hcl=autopilot { cleanup_dead_servers = false }";
-    let start = |server: &mut Server| {
-        server.run(&options, &server.consul(&consul, &["-server", setting]));
-    };
+    let start = |server: &mut Server| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
     servers.iter_mut().for_each(start);
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    until_all_ready(&servers);
     let [first, _, last] = &mut servers;
     let lost = fs::read(last.data.join("node-id")).unwrap();
     last.kill();
@@ -219,7 +240,7 @@ fn a_client_finds_servers_at_new_addresses() {
     let Some(consul) = needs_consul("a_client_finds_servers_at_new_addresses") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let kubernetes = api();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     kubernetes.pod("consul-server-0", server.ip);
     start(&mut server, &consul, &super::ALONE.map(str::to_owned));
@@ -307,14 +328,10 @@ fn servers_are_asked_whatever_their_http_api_is() {
             // The other servers do not know the address of this server's HTTP API. So they can
             // query the server only at the server port.
             let (client, more) = (format!("-client={}", new_ip()), format!("-hcl={setting}"));
-            let command = server.consul(&consul, &["-server", &client, &more]);
             // If a server could not query the others, its restart would wait until the grace period
             // ends, and the test would fail.
             server.set("CONVENE_GRACE_PERIOD", "600s");
-            server.run(
-                &options.iter().map(String::as_str).collect::<Vec<_>>(),
-                &command,
-            );
+            start_with(server, &consul, &options, &[&client, &more]);
             // Wait until this server has started, so that the next one finds it running.
             server.until("its start", || {
                 server
@@ -324,9 +341,7 @@ fn servers_are_asked_whatever_their_http_api_is() {
                     .then_some(())
             });
         }
-        servers
-            .iter()
-            .for_each(|server| _ = server.until_logged("Ready"));
+        until_all_ready(&servers);
         assert_eq!(servers[0].stop(), 0, "{setting}");
     }
 }
@@ -359,15 +374,7 @@ fn a_client_with_auto_encryption_is_joined() {
         &[&join, &clients, "-http-port=-1", "-https-port=8501"],
     );
     client.run(&[], &command);
-    client.until("a probe that says yes", || {
-        client
-            .convene(["check", "joined"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-            .then_some(())
-    });
+    until_probe(&client, "joined");
 }
 
 #[test]

@@ -2,11 +2,10 @@
 //! them.
 
 use super::cluster::until_voters;
-use super::{ALONE, agent, fake};
+use super::{ALONE, agent, agent_with, fake, run_unshared, trapping, until_printed, until_up};
 use crate::support::server::Server;
 use crate::support::skip::{needs_consul, needs_unshare};
 use std::fs;
-use std::process::Command;
 
 /// Runs an agent with this configuration file and these flags, and returns the exit code. In the
 /// file, `DIR` stands for the server's directory.
@@ -111,13 +110,11 @@ fn what_convene_cannot_read_starts_as_it_is() {
 #[test]
 fn a_command_that_convene_does_not_prepare_gets_all_signals() {
     use nix::sys::signal::Signal;
-    let mut server =
-        fake("trap 'echo hup' HUP; trap 'exit 9' TERM; echo up; while :; do sleep 0.05; done");
+    let mut server = trapping("trap 'echo hup' HUP; trap 'exit 9' TERM");
     server.run(&[], &["consul", "agent", "-dev"]);
-    for (signal, line) in [(None, "up\n"), (Some(Signal::SIGHUP), "hup\n")] {
-        signal.into_iter().for_each(|signal| server.signal(signal));
-        server.until(line, || server.output().contains(line).then_some(()));
-    }
+    until_up(&server);
+    server.signal(Signal::SIGHUP);
+    until_printed(&server, "hup\n");
     assert_eq!(server.stop(), 9);
 }
 
@@ -129,11 +126,7 @@ fn attempts_and_intervals_of_the_users_are_kept() {
         (&["-retry-interval=7s"], ""),
     ] {
         let mut server = fake("exit 7");
-        let command = [
-            agent(&server),
-            flags.iter().map(|flag| (*flag).to_owned()).collect(),
-        ]
-        .concat();
+        let command = agent_with(&server, flags);
         assert_eq!(server.run_to_end(&ALONE, &command), 7);
         assert_eq!(
             server.rendered()["retry_interval"]
@@ -166,9 +159,8 @@ fn a_server_whose_cluster_only_consul_can_find_joins_it() {
             "-retry-join=provider=aws tag_key=consul",
             "-retry-join=127.0.0.250",
         ];
-        let more = join.iter().chain(flags).map(|flag| (*flag).to_owned());
-        let command: Vec<String> = agent(&server).into_iter().chain(more).collect();
-        assert_eq!(server.run_to_end(&[], &command), 7, "{}", server.output());
+        let command = agent_with(&server, &[&join, flags].concat());
+        assert_eq!(server.run_to_end(&[], &command), 7);
         assert_eq!(server.rendered()["bootstrap_expect"], expect);
     }
 }
@@ -182,10 +174,7 @@ fn a_configured_node_id_is_that_of_the_volume() {
         ("-node-id=none".to_owned(), false),
     ] {
         let _ = fs::remove_file(server.data.join("node-id"));
-        assert_eq!(
-            server.run_to_end(&ALONE, &[agent(&server), vec![flag]].concat()),
-            7
-        );
+        assert_eq!(server.run_to_end(&ALONE, &agent_with(&server, &[&flag])), 7);
         let found = fs::read_to_string(server.data.join("node-id")).ok();
         assert_eq!(found, written.then(|| id.to_lowercase()));
     }
@@ -205,25 +194,12 @@ fn a_name_in_the_hosts_file_leads_to_its_cluster() {
         format!("127.0.0.1 localhost\n{} old-consul\n", old.ip),
     )
     .unwrap();
-    let run = new.convene(["run", "--"]);
-    let mut command = Command::new("unshare");
-    command
-        .args([
-            "-m",
-            "sh",
-            "-c",
-            "mount --bind \"$0\" /etc/hosts && exec \"$@\"",
-        ])
-        .arg(new.file("hosts"));
-    command.arg(run.get_program()).args(run.get_args());
-    command.args(new.consul(
-        &consul,
-        &["-server", "-bootstrap-expect=1", "-retry-join=old-consul"],
-    ));
-    command.env_clear().envs(
-        run.get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
+    let script = format!(
+        r#"mount --bind {} /etc/hosts && exec "$@""#,
+        new.file("hosts").display()
     );
-    new.spawn(command);
+    let flags = ["-server", "-bootstrap-expect=1", "-retry-join=old-consul"];
+    let command = new.consul(&consul, &flags);
+    run_unshared(&mut new, &["-m", "sh", "-c", &script, "sh"], &[], &command);
     until_voters(&old, 2);
 }

@@ -1,7 +1,8 @@
 //! Tests that the leader's `convene run` marks a silent server as not ready. The decision has its
 //! table of cases beside it.
 
-use super::{agent, fake};
+use super::setup::api;
+use super::{fake, run_fake};
 use crate::check::{healthy, serve_agent};
 use crate::support::kubernetes::{Kubernetes, NAMESPACE};
 use crate::support::server::{Server, new_ip};
@@ -36,10 +37,7 @@ fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
     server
         .in_kubernetes(kubernetes)
         .set("CONSUL_HTTP_ADDR", &api.to_string());
-    server.run(&[], &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    run_fake(&mut server, &[]);
     (server, ips)
 }
 
@@ -81,10 +79,6 @@ fn warnings(server: &Server) -> Vec<Value> {
         .filter(|line| line.to_string().contains("consul-server-2"))
         .map(|line| line["reason"].clone())
         .collect()
-}
-
-fn api() -> Kubernetes {
-    Kubernetes::start(SocketAddr::new(new_ip(), 6443))
 }
 
 /// Each cluster has a silent server. The one that marks it falls silent last, and twice. So the

@@ -1,28 +1,22 @@
 //! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
 //! finds out why it stops.
 
-use super::cluster::until_voters;
-use super::{ALONE, agent, fake};
+use super::cluster::{until_returned, until_voters};
+use super::setup::{
+    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, one, scale, start,
+};
+use super::{ALONE, RUNS, agent, fake, run_fake, write_file};
 use crate::check::{healthy, serve_agent};
 use crate::support::http::request;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, descendants, new_ip};
+use crate::support::server::{descendants, new_ip};
 use crate::support::skip::needs_consul;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
-
-const MARKER: &str = "configmaps/consul-server-cluster";
-const LOCK: &str = "leases/consul-server-restart";
-
-fn start(server: &mut Server, consul: &Path) {
-    let command = server.consul(consul, &["-server"]);
-    server.run(&[], &command);
-}
 
 /// Whether the cluster marker says that a cluster exists.
 fn has_formed(kubernetes: &Kubernetes) -> bool {
@@ -37,28 +31,13 @@ fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
     events.find(|event| event["reason"] == reason).unwrap()["type"].clone()
 }
 
-/// Deletes a server's Pod, and waits until the server has stopped.
-fn delete(kubernetes: &Kubernetes, server: &mut Server) {
-    kubernetes.terminate(&server.name);
-    assert_eq!(server.stop(), 0);
-}
-
 /// Only the state file and the agent's command say that a server has the address of its Service.
 #[test]
 fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
     let Some(consul) = needs_consul("a_server_whose_state_file_is_damaged_or_deleted") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
-    for server in &mut servers {
-        kubernetes.claim(&server.name, &server.data);
-        start(server.in_kubernetes(&kubernetes), &consul);
-    }
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    let (kubernetes, mut servers) = formed(&consul, "30s");
     let [first, others @ ..] = &mut servers;
     for (server, content) in others.iter_mut().zip([Some("junk"), None]) {
         let file = server.data.join("convene/state.json");
@@ -77,7 +56,7 @@ fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
         assert_eq!(first.voters().len(), 3);
         kubernetes.pod(&server.name, server.ip);
         start(server, &consul);
-        server.until("its return", || (server.count("Ready") == 2).then_some(()));
+        until_returned(server);
     }
 }
 
@@ -86,23 +65,9 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     let Some(consul) = needs_consul("a_deleted_pod_restarts_and_a_scaled_down_one_leaves") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
-    for server in &mut servers {
-        kubernetes.claim(&server.name, &server.data);
-        // The grace period must be long enough for gossip to notice a dead server, even on a busy
-        // machine.
-        start(
-            server
-                .in_kubernetes(&kubernetes)
-                .set("CONVENE_GRACE_PERIOD", "80s"),
-            &consul,
-        );
-    }
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    // The grace period must be long enough for gossip to notice a dead server, even on a busy
+    // machine.
+    let (kubernetes, mut servers) = formed(&consul, "80s");
     assert!(has_formed(&kubernetes));
 
     let [first, second, last] = &mut servers;
@@ -128,10 +93,7 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     // Scale to one server while the second one does not run, and so cannot leave. If it stayed a
     // voter, the remaining server would have no quorum.
     second.kill();
-    kubernetes.apply(
-        "statefulsets/consul-server",
-        json!({"spec": {"replicas": 1}}),
-    );
+    scale(&kubernetes, 1);
     delete(&kubernetes, last);
     until_voters(first, 1);
     assert_eq!(event_type(&kubernetes, "Left"), "Normal");
@@ -143,20 +105,11 @@ fn a_server_whose_agent_is_slow_waits_for_the_lock() {
     let Some(consul) = needs_consul("a_server_whose_agent_is_slow_waits_for_the_lock") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
+    let (kubernetes, mut servers) = installed::<3>("1h");
     for server in &mut servers {
-        kubernetes.claim(&server.name, &server.data);
-        server
-            .in_kubernetes(&kubernetes)
-            .set("CONVENE_GRACE_PERIOD", "1h")
-            .set("CONVENE_LEAVE", "never");
-        start(server, &consul);
+        server.set("CONVENE_LEAVE", "never");
     }
-    for server in &servers {
-        server.until_logged("Ready");
-    }
+    form(&mut servers, &consul, &[]);
     let holder = |name: Value| json!({"spec": {"holderIdentity": name}});
     kubernetes.apply(LOCK, holder(json!(servers[0].name)));
     let slow = &mut servers[2];
@@ -174,27 +127,19 @@ fn a_server_whose_agent_is_slow_waits_for_the_lock() {
 }
 
 #[test]
-fn what_no_cluster_formed_with_follows_the_replicas() {
-    let Some(consul) = needs_consul("what_no_cluster_formed_with_follows_the_replicas") else {
+fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
+    let Some(consul) = needs_consul("bootstrap_expect_follows_the_replicas_until_a_cluster_forms")
+    else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut server = Server::new("consul-server-0");
-    kubernetes.stateful_set("consul-server", &[server.ip]);
-    kubernetes.claim(&server.name, &server.data);
-    kubernetes.apply(
-        "statefulsets/consul-server",
-        json!({"spec": {"replicas": 3}}),
-    );
-    start(server.in_kubernetes(&kubernetes), &consul);
+    let (kubernetes, [mut server]) = installed("30s");
+    scale(&kubernetes, 3);
+    start(&mut server, &consul);
     server.until("its agent", || {
         (server.get("/v1/status/peers") == json!([])).then_some(())
     });
     assert_eq!(server.rendered()["bootstrap_expect"], 3);
-    kubernetes.apply(
-        "statefulsets/consul-server",
-        json!({"spec": {"replicas": 1}}),
-    );
+    scale(&kubernetes, 1);
     assert_eq!(server.end(), 75);
     server.until_logged("ExpectChanged");
     start(&mut server, &consul);
@@ -202,20 +147,9 @@ fn what_no_cluster_formed_with_follows_the_replicas() {
     assert!(has_formed(&kubernetes));
 }
 
-/// Returns a StatefulSet of one server with a fake agent.
-fn one() -> (Kubernetes, Server) {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut server = fake("exit 7");
-    kubernetes.stateful_set("consul-server", &[server.ip]);
-    kubernetes.claim(&server.name, &server.data);
-    server.in_kubernetes(&kubernetes);
-    (kubernetes, server)
-}
-
 #[test]
 fn kubernetes_tells_why_a_server_stops() {
     const POD: &str = "pods/consul-server-0";
-    const SET: &str = "statefulsets/consul-server";
     let deleted = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     for (object, change, cause, plan) in [
         (POD, json!({}), "ContainerRestarted", "Stop"),
@@ -240,10 +174,7 @@ fn kubernetes_tells_why_a_server_stops() {
     ] {
         let (kubernetes, mut server) = one();
         server.set("FAKE_AGENT", RUNS);
-        server.run(&[], &agent(&server));
-        server.until("its start", || {
-            server.output().contains("up\n").then_some(())
-        });
+        run_fake(&mut server, &[]);
         if cause != "ContainerRestarted" {
             kubernetes.terminate(&server.name);
         }
@@ -288,7 +219,8 @@ fn the_marker_is_read_and_written_before_the_agent_starts() {
     }
 }
 
-/// A new Role counts only after some seconds. Without an owner, Kubernetes never deletes the marker.
+/// A new Role counts only after some seconds. Without an owner, Kubernetes never deletes the
+/// marker.
 #[test]
 fn a_right_that_comes_late_counts() {
     let Some(consul) = needs_consul("a_right_that_comes_late_counts") else {
@@ -322,18 +254,12 @@ fn an_empty_volume_waits_while_the_marker_says_that_a_cluster_exists() {
     assert_eq!(server.end(), 7);
 }
 
-/// A fake agent that runs until it gets SIGTERM.
-const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
-
 #[test]
 fn the_label_of_its_service_is_set_as_soon_as_the_api_answers() {
     let (kubernetes, mut server) = one();
     kubernetes.fail("PATCH", "pods", 500);
     server.set("FAKE_AGENT", RUNS);
-    server.run(&[], &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    run_fake(&mut server, &[]);
     kubernetes.recover();
     let label = || {
         kubernetes.get("pods/consul-server-0")["metadata"]["labels"]["convene.dev/reachable"]
@@ -357,7 +283,7 @@ fn a_server_moves_to_the_new_address_of_its_service() {
     );
     server.until_logged("AddressChanged");
     // This address leads nowhere in the test, so the server keeps that of its Pod.
-    server.until("its return", || (server.count("Ready") == 2).then_some(()));
+    until_returned(&server);
     assert_eq!(
         server.json("convene/state.json")["advertise"],
         old.to_string()
@@ -367,9 +293,8 @@ fn a_server_moves_to_the_new_address_of_its_service() {
 #[test]
 fn a_server_keeps_its_load_balancers_address_while_the_api_fails() {
     let (kubernetes, mut server) = one();
-    fs::create_dir_all(server.data.join("convene")).unwrap();
     let state = json!({"node_name": server.name, "advertise": "192.0.2.7", "outlives_pod": true});
-    fs::write(server.data.join("convene/state.json"), state.to_string()).unwrap();
+    write_file(&server, "convene/state.json", state.to_string());
     kubernetes.fail("GET", "services", 500);
     assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
     assert_eq!(server.json("convene/state.json")["advertise"], "192.0.2.7");
@@ -379,10 +304,7 @@ fn a_server_keeps_its_load_balancers_address_while_the_api_fails() {
 fn a_stop_does_not_wait_for_a_silent_api() {
     let (kubernetes, mut server) = one();
     server.set("FAKE_AGENT", RUNS);
-    server.run(&[], &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    run_fake(&mut server, &[]);
     kubernetes.terminate(&server.name);
     kubernetes.fail("GET", "", 500);
     assert_eq!(server.stop(), 0);
@@ -408,7 +330,7 @@ fn a_volume_whose_log_was_deleted_counts_as_empty() {
 }
 
 #[test]
-fn a_damaged_state_file_is_no_free_pass() {
+fn a_damaged_state_file_keeps_a_server_with_data_from_starting() {
     for text in [
         "{",
         "",
@@ -416,10 +338,8 @@ fn a_damaged_state_file_is_no_free_pass() {
     ] {
         let mut server = fake("exit 7");
         server.in_namespace("demo");
-        for (file, text) in [("raft/raft.db", "data"), ("convene/state.json", text)] {
-            fs::create_dir_all(server.data.join(file).parent().unwrap()).unwrap();
-            fs::write(server.data.join(file), text).unwrap();
-        }
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "convene/state.json", text);
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 78, "{text}");
         server.until_logged("StateFileDamaged");
         // The repair that the message names.
@@ -439,9 +359,8 @@ fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
         let mut server = fake("exit 7");
         server.in_namespace("demo");
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
-        fs::create_dir(server.data.join("raft")).unwrap();
-        fs::write(server.data.join("raft/raft.db"), "data").unwrap();
-        fs::write(server.data.join("convene/state.json"), damaged).unwrap();
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "convene/state.json", damaged);
         server.set("POD_NAME", pod);
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{pod}");
         server.until_logged("StateFileDamaged");
@@ -462,14 +381,9 @@ fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_
     for (listed, code) in [("own", 7), ("other", 78)] {
         let (kubernetes, mut server) = one();
         assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
-        fs::create_dir(server.data.join("raft")).unwrap();
-        for (file, text) in [
-            ("raft/raft.db", "data"),
-            ("node-id", "own"),
-            ("convene/state.json", ""),
-        ] {
-            fs::write(server.data.join(file), text).unwrap();
-        }
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "node-id", "own");
+        write_file(&server, "convene/state.json", "");
         let peer = new_ip();
         let leader = format!("{peer}:8300");
         let this = json!({"ID": listed, "Node": server.name, "Address": leader, "Leader": false, "Voter": true});
@@ -496,21 +410,12 @@ fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_
 /// exist any more. Only one of the three may take over the lock.
 #[test]
 fn one_server_takes_the_lock_of_one_that_is_gone() {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    kubernetes.stateful_set("consul-server", &servers.each_ref().map(|server| server.ip));
+    // A server can take over the lock after half of the grace period, and until 5 s before its end.
+    let (kubernetes, mut servers) = installed::<3>("30s");
     for server in &mut servers {
         let address = format!("{}:8500", server.ip);
-        server
-            .in_kubernetes(&kubernetes)
-            .fake_agent(RUNS)
-            .set("CONSUL_HTTP_ADDR", &address);
-        // A server can take over the lock after half of this time, and until 5 s before its end.
-        server.set("CONVENE_GRACE_PERIOD", "30s");
-        server.run(&[], &agent(server));
-        server.until("its start", || {
-            server.output().contains("up\n").then_some(())
-        });
+        server.fake_agent(RUNS).set("CONSUL_HTTP_ADDR", &address);
+        run_fake(server, &[]);
     }
     let peers: Vec<String> = servers
         .iter()
@@ -522,13 +427,7 @@ fn one_server_takes_the_lock_of_one_that_is_gone() {
         serve_agent(SocketAddr::new(server.ip, 8500), answers);
     }
     kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-3"}}));
-    for server in &servers {
-        kubernetes.terminate(&server.name);
-        server.signal(Signal::SIGTERM);
-    }
-    servers
-        .iter_mut()
-        .for_each(|server| assert_eq!(server.end(), 0));
+    delete_all(&kubernetes, &mut servers);
     assert_eq!(
         kubernetes.get(LOCK)["spec"]["leaseTransitions"],
         1,
@@ -546,10 +445,7 @@ fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
         .fake_agent(RUNS)
         .set("CONSUL_HTTP_ADDR", &address.to_string());
     server.set("CONVENE_GRACE_PERIOD", "1h");
-    server.run(&ALONE, &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    run_fake(&mut server, &ALONE);
     // The other two servers have already stopped. This one still sees a leader.
     let mut answers = healthy(&server);
     let gone = [new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));

@@ -9,12 +9,9 @@
 //! returns. With convene, B does not start until A is back. So no server without X can become the
 //! leader.
 
-use super::cluster::{start, three};
+use super::cluster::{retry_joins, sort_leader_first, start, start_plain, three};
 use crate::support::server::Server;
 use crate::support::skip::needs_consul;
-use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 /// A function that starts a server, with convene or without it.
 type Start<'a> = &'a dyn Fn(&mut Server);
@@ -26,19 +23,12 @@ fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
     servers
         .iter()
         .for_each(|server| super::cluster::until_voters(server, 3));
-    let leader = servers[0].until("a leader", || servers[0].leader());
-    // Change the order of the servers, so that A is the leader.
-    let at = servers
-        .iter()
-        .position(|server| server.ip == leader)
-        .unwrap();
-    servers.rotate_left(at);
+    sort_leader_first(&mut servers);
     let [a, b, c] = &mut servers;
     c.kill();
     a.put("x", "acknowledged");
     b.kill();
-    fs::remove_dir_all(&b.data).unwrap();
-    fs::create_dir(&b.data).unwrap();
+    b.wipe();
     a.kill();
     start(c);
     c.until("its data", || {
@@ -68,11 +58,14 @@ fn plain_consul_loses_an_acknowledged_write() {
         return;
     };
     let (servers, _) = three();
-    let join: Vec<String> = servers
-        .iter()
-        .map(|server| format!("-retry-join={}", server.ip))
-        .collect();
-    let plain = |server: &mut Server| start_plain(server, &consul, &join);
+    let joins = retry_joins(&servers);
+    let plain = |server: &mut Server| {
+        let mut flags = joins.clone();
+        flags.retain(|flag| *flag != format!("-retry-join={}", server.ip));
+        // This keeps autopilot from removing a failed server.
+        flags.push("-hcl=autopilot { min_quorum = 3 }".to_owned());
+        start_plain(server, &consul, &flags);
+    };
     let [mut a, mut b, c] = until_b_returns(servers, &plain);
     let elections = || c.output().matches("election won").count();
     let before = elections();
@@ -80,25 +73,6 @@ fn plain_consul_loses_an_acknowledged_write() {
     c.until("its election", || (elections() > before).then_some(()));
     plain(&mut a);
     assert!(!keeps_x(&a, &c));
-}
-
-fn start_plain(server: &mut Server, consul: &Path, join: &[String]) {
-    // `min_quorum = 3` keeps autopilot from removing a failed server.
-    let words = server.consul(
-        consul,
-        &[
-            "-server",
-            "-bootstrap-expect=3",
-            "-hcl=autopilot { min_quorum = 3 }",
-        ],
-    );
-    let mut command = Command::new(consul);
-    let own = format!("-retry-join={}", server.ip);
-    command
-        .args(&words[1..])
-        .arg(format!("-node={}", server.name))
-        .args(join.iter().filter(|flag| **flag != own));
-    server.spawn(command);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Tests `convene run` with command lines and environment variables from users' manifests.
 
-use super::{ALONE, agent, fake};
+use super::setup::api;
+use super::{ALONE, agent, agent_with, fake, run_unshared, write_file};
 use crate::check::healthy;
 use crate::support::http::{accept, serve};
-use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::skip;
@@ -37,21 +37,11 @@ fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
         agent(&server),
     ]
     .concat();
-    assert_eq!(
-        server.run_to_end(&ALONE, &command),
-        7,
-        "{}",
-        server.output()
-    );
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
     // Give the volume to the user `consul`, as the image's entrypoint does. convene must give its
     // own files to that user too, since a later convene may run as `consul`.
     chown(&server.data, Some(Uid::from_raw(100)), None).unwrap();
-    assert_eq!(
-        server.run_to_end(&ALONE, &command),
-        7,
-        "{}",
-        server.output()
-    );
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
     assert_eq!(
         fs::metadata(server.data.join("convene")).unwrap().uid(),
         100
@@ -67,7 +57,7 @@ fn the_command_may_begin_with_the_subcommand() {
 
 #[test]
 fn a_deployments_server_keeps_its_name() {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let kubernetes = api();
     let mut server = fake("exit 7");
     server.in_kubernetes(&kubernetes);
     for pod in ["consul-5d8f9c7b6d-x2k9p", "consul-5d8f9c7b6d-q7w4z"] {
@@ -112,7 +102,7 @@ fn addresses_may_stand_in_brackets() {
         server
             .set("POD_IP", pod_ip)
             .set("CONSUL_HTTP_ADDR", "[::1]:8500");
-        let command = [agent(&server), more.map(str::to_owned).to_vec()].concat();
+        let command = agent_with(&server, &more);
         let options = [
             "--expect=1",
             &format!("--discover={discover}"),
@@ -130,10 +120,9 @@ fn addresses_may_stand_in_brackets() {
 
 #[test]
 fn a_server_advertises_the_interface_that_it_binds() {
-    let template = "{{ GetInterfaceIP \"lo\" }}";
-    let by_flag = |server: &Server| [agent(server), vec![format!("-bind={template}")]].concat();
     let mut server = fake("exit 7");
-    assert_eq!(server.run_to_end(&ALONE, &by_flag(&server)), 7);
+    let command = agent_with(&server, &[r#"-bind={{ GetInterfaceIP "lo" }}"#]);
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
     assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
@@ -146,14 +135,8 @@ fn a_server_advertises_the_interface_that_it_binds() {
     assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
 
     let mut server = fake("exit 7");
-    let command = [
-        agent(&server),
-        vec![
-            "-bind={{ GetAllInterfaces | include \"flags\" \"loopback\" | attr \"address\" }}"
-                .to_owned(),
-        ],
-    ]
-    .concat();
+    let bind = r#"-bind={{ GetAllInterfaces | include "flags" "loopback" | attr "address" }}"#;
+    let command = agent_with(&server, &[bind]);
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
     assert!(
         server.until_logged("ConfigurationUnclear")["message"]
@@ -169,8 +152,8 @@ fn what_the_images_entrypoint_does_with_its_variables_counts() {
     let mut answers = healthy(&peer);
     answers["/v1/catalog/datacenters"] = json!(["eu1"]);
     serve_peer(peer.ip, answers);
-    // The entrypoint writes the variable into local.json only when it starts the agent. Consul reads the
-    // files of a directory in the order of their names.
+    // The entrypoint writes the variable into local.json only when it starts the agent. Consul
+    // reads the files of a directory in the order of their names.
     for (variable, later_file, has_named_file) in [("eu1", "us1", true), ("us1", "eu1", false)] {
         let mut server = fake("exit 7");
         let directory = server.file("config").display().to_string();
@@ -186,8 +169,8 @@ fn what_the_images_entrypoint_does_with_its_variables_counts() {
         if has_named_file {
             command.push(format!("-config-file={directory}/local.json"));
         }
-        // If convene used the wrong datacenter, it would wait for the other server and never start the
-        // agent.
+        // If convene used the wrong datacenter, it would wait for the other server and never start
+        // the agent.
         let options = ["--expect=2", &format!("--discover=static:{}", peer.ip)];
         assert_eq!(server.run_to_end(&options, &command), 7);
         assert_eq!(server.rendered()["bootstrap_expect"], 0);
@@ -226,22 +209,16 @@ fn a_read_only_volume_keeps_no_server_with_data_from_starting() {
     ] {
         let mut server = fake(script);
         if has_data {
-            fs::create_dir(server.data.join("raft")).unwrap();
-            fs::write(server.data.join("raft/raft.db"), "").unwrap();
+            write_file(&server, "raft/raft.db", "");
         }
-        let run = server.convene(["run"].into_iter().chain(ALONE).chain(["--"]));
         let mount = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
-        let mut command = std::process::Command::new("unshare");
-        command
-            .args(["-m", "sh", "-c", mount])
-            .arg(&server.data)
-            .arg(run.get_program())
-            .args(run.get_args());
-        command.args(agent(&server)).env_clear().envs(
-            run.get_envs()
-                .filter_map(|(name, value)| Some((name, value?))),
+        let (data, command) = (server.data.display().to_string(), agent(&server));
+        run_unshared(
+            &mut server,
+            &["-m", "sh", "-c", mount, &data],
+            &ALONE,
+            &command,
         );
-        server.spawn(command);
         assert_eq!(server.end(), code, "{}", server.output());
         server.until_logged("VolumeNotWritable");
     }

@@ -1,7 +1,8 @@
 //! Tests, with real agents, what a server tells the others' gossip when it returns at a new
 //! address.
 
-use super::cluster::three;
+use super::cluster::{three, until_all_ready};
+use super::old_data;
 use super::pods::{KEEPS_VOTERS, status};
 use crate::init::init;
 use crate::support::http::request;
@@ -11,7 +12,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -71,9 +72,7 @@ impl Setup {
 
     fn form(&self, servers: &mut [Server; 3]) {
         servers.iter_mut().for_each(|server| self.run(server));
-        for server in servers {
-            server.until_logged("Ready");
-        }
+        until_all_ready(servers);
     }
 
     /// Runs `convene init`, and returns what it has logged about an old address.
@@ -95,14 +94,9 @@ fn copy_of(original: &Server) -> Server {
     let copy = Server::new(&original.name);
     fs::create_dir(copy.data.join("convene")).unwrap();
     for name in ["node-id", "raft", "convene/state.json"] {
-        copy_files(&original.data.join(name), &copy.data.join(name));
+        old_data::copy(&original.data.join(name), &copy.data.join(name));
     }
     copy
-}
-
-fn copy_files(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status();
-    assert!(status.unwrap().success());
 }
 
 fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
@@ -113,7 +107,8 @@ fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
     })
 }
 
-/// Silences a server by `silence`, and waits until a peer suspects it. Only Consul's log tells that.
+/// Silences a server by `silence`, and waits until a peer suspects it. Only Consul's log tells
+/// that.
 fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Server)) {
     let line = format!("Suspect {} has failed", server.name);
     let count = || peers.map(|peer| peer.output().matches(&line).count());

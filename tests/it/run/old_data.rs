@@ -1,7 +1,12 @@
 //! Tests real servers that start empty or with old data while other servers are down.
 
-use super::cluster::{certificates, three, until_voters};
-use super::unknown::owners;
+use super::cluster::{
+    certificates, sort_leader_first, start_plain, start_with, three, until_returned, until_voters,
+};
+use super::pods::TOKEN;
+use super::setup::{
+    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale, start,
+};
 use crate::support::http::request;
 use crate::support::kubernetes::Kubernetes;
 use crate::support::server::{Server, new_ip};
@@ -13,49 +18,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-const SET: &str = "statefulsets/consul-server";
-const MARKER: &str = "configmaps/consul-server-cluster";
-const LOCK: &str = "leases/consul-server-restart";
-
-/// Creates a StatefulSet with a PersistentVolumeClaim for each server.
-fn stateful_set(servers: &mut [Server]) -> Kubernetes {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    kubernetes.stateful_set(
-        "consul-server",
-        &servers.iter().map(|server| server.ip).collect::<Vec<_>>(),
-    );
-    for server in servers {
-        kubernetes.claim(&server.name, &server.data);
-        server
-            .in_kubernetes(&kubernetes)
-            .set("CONVENE_GRACE_PERIOD", "60s");
-    }
-    kubernetes
-}
-
-fn start(server: &mut Server, consul: &Path) {
-    let command = server.consul(consul, &["-server"]);
-    server.run(&[], &command);
-}
-
-fn formed(consul: &Path) -> (Kubernetes, [Server; 3]) {
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    let kubernetes = stateful_set(&mut servers);
-    servers.iter_mut().for_each(|server| start(server, consul));
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
-    (kubernetes, servers)
-}
-
-fn scale(kubernetes: &Kubernetes, replicas: u32) {
-    kubernetes.apply(SET, json!({"spec": {"replicas": replicas}}));
-}
+const GRACE_PERIOD: &str = "60s";
 
 /// Deletes a server's Pod, waits until the server has stopped, and creates a new Pod.
-fn delete(kubernetes: &Kubernetes, server: &mut Server) {
-    kubernetes.terminate(&server.name);
-    assert_eq!(server.stop(), 0);
+fn replace_pod(kubernetes: &Kubernetes, server: &mut Server) {
+    delete(kubernetes, server);
     kubernetes.pod(&server.name, server.ip);
 }
 
@@ -71,6 +38,11 @@ fn keys(server: &Server) -> Vec<String> {
         .collect()
 }
 
+/// Waits until a server's own data has exactly this key.
+fn until_only_key(server: &Server, key: &str) {
+    server.until(key, || (keys(server) == [key]).then_some(()));
+}
+
 /// Replaces a server's PersistentVolumeClaim, so that its data is lost.
 fn lose(kubernetes: &Kubernetes, server: &mut Server) {
     server.kill();
@@ -84,14 +56,14 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     else {
         return;
     };
-    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul);
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     let state = first.store_whole_state();
     first.put("kept", "x");
-    first.until("the write", || (keys(&first) == ["kept"]).then_some(()));
+    until_only_key(&first, "kept");
     let all_vote = |servers: [&Server; 3]| {
         for server in servers {
             until_voters(server, 3);
-            server.until("the data", || (keys(server) == ["kept"]).then_some(()));
+            until_only_key(server, "kept");
             server.assert_has(&state);
         }
     };
@@ -132,20 +104,19 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     );
     kubernetes.delete("persistentvolumeclaims/data-consul-server-2");
     until_voters(&first, 2);
-    second.until("the data", || (keys(&second) == ["kept"]).then_some(()));
+    until_only_key(&second, "kept");
 }
 
-/// The recovery begins a new cluster, also if the Kubernetes API fails while its server starts. Otherwise the
-/// other servers could return with their data, and elect a leader without it.
+/// The recovery begins a new cluster, also if the Kubernetes API fails while its server starts.
+/// Otherwise the other servers could return with their data, and elect a leader without it.
 #[test]
 fn a_recovery_is_recorded_as_soon_as_the_api_answers() {
     let Some(consul) = needs_consul("a_recovery_is_recorded_as_soon_as_the_api_answers") else {
         return;
     };
-    let (kubernetes, [mut first, others @ ..]) = formed(&consul);
+    let (kubernetes, [mut first, mut others @ ..]) = formed(&consul, GRACE_PERIOD);
     let id = || kubernetes.get(MARKER)["data"]["id"].clone();
     let before = id();
-    let mut others = others;
     others.iter_mut().for_each(Server::kill);
     first.until("the loss of the leader", || {
         first.leader().is_none().then_some(())
@@ -162,7 +133,8 @@ fn a_recovery_is_recorded_as_soon_as_the_api_answers() {
     first.until("the new ID", || (id() != before).then_some(()));
 }
 
-/// All servers are uninstalled, and installed again with fewer volumes. So all Services have new addresses.
+/// All servers are uninstalled, and installed again with fewer volumes. So all Services have new
+/// addresses.
 #[test]
 fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
     let Some(consul) =
@@ -170,12 +142,10 @@ fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
     else {
         return;
     };
-    let (kubernetes, mut servers) = formed(&consul);
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let names = servers.each_ref().map(|server| server.name.clone());
     servers[0].put("kept", "x");
-    servers[0].until("the write", || {
-        (keys(&servers[0]) == ["kept"]).then_some(())
-    });
+    until_only_key(&servers[0], "kept");
     for lost in [1, 2] {
         servers.iter_mut().for_each(Server::kill);
         for server in &mut servers[3 - lost..] {
@@ -192,7 +162,7 @@ fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
             server.until("its return", || {
                 (server.count("Ready") == 1 + lost && server.voters() == names).then_some(())
             });
-            server.until("the data", || (keys(server) == ["kept"]).then_some(()));
+            until_only_key(server, "kept");
         }
     }
 }
@@ -202,13 +172,12 @@ fn volumes_that_moved_to_new_claims_lead_again() {
     let Some(consul) = needs_consul("volumes_that_moved_to_new_claims_lead_again") else {
         return;
     };
-    let (kubernetes, mut servers) = formed(&consul);
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
     servers[0].put("kept", "x");
-    let has_data = |server: &Server| (keys(server) == ["kept"]).then_some(());
     // Each server must know the claims of the others.
     for server in &servers {
-        server.until("the data", || has_data(server));
+        until_only_key(server, "kept");
         server.until("all claims", || {
             let claims = server.json("convene/state.json")["claims"].clone();
             (claims.as_object()?.len() == 3).then_some(())
@@ -255,7 +224,7 @@ fn volumes_that_moved_to_new_claims_lead_again() {
     servers.iter_mut().for_each(|server| start(server, &consul));
     for server in &servers {
         until_voters(server, 3);
-        server.until("the data", || has_data(server));
+        until_only_key(server, "kept");
         server.assert_has(&state);
         assert!(!server.data.join("convene/archive").exists());
     }
@@ -267,7 +236,7 @@ fn a_volume_that_is_mounted_late_keeps_its_writes() {
     let Some(consul) = needs_consul("a_volume_that_is_mounted_late_keeps_its_writes") else {
         return;
     };
-    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul);
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
     first.put("latest", "x");
     first.kill();
@@ -281,20 +250,18 @@ fn a_volume_that_is_mounted_late_keeps_its_writes() {
     for server in [&mut last, &mut second, &mut first] {
         start(server, &consul);
     }
-    let waits = |server: &Server| {
-        let log = server.log();
-        let reasons = log.iter().filter(|line| line["reason"] == "NoLeader");
-        (reasons.count() >= 2).then_some(())
-    };
-    second.until("two answers", || waits(&second));
-    first.until("two answers", || waits(&first));
+    for server in [&second, &first] {
+        server.until("two answers", || {
+            (server.count("NoLeader") >= 2).then_some(())
+        });
+    }
     assert!(last.leader().is_none());
     first.kill();
     fs::remove_dir_all(&first.data).unwrap();
     fs::rename(first.file("disk"), &first.data).unwrap();
     start(&mut first, &consul);
     until_voters(&first, 3);
-    last.until("the write", || (keys(&last) == ["latest"]).then_some(()));
+    until_only_key(&last, "latest");
 }
 
 #[test]
@@ -302,31 +269,29 @@ fn a_volume_of_an_earlier_cluster_is_archived() {
     let Some(consul) = needs_consul("a_volume_of_an_earlier_cluster_is_archived") else {
         return;
     };
-    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul);
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     (0..20).for_each(|number| first.put(&format!("old-{number}"), "x"));
     scale(&kubernetes, 2);
-    delete(&kubernetes, &mut last);
+    replace_pod(&kubernetes, &mut last);
     for server in [&mut first, &mut second] {
-        server.kill();
-        server.wipe();
         assert_eq!(
             owners(&kubernetes),
             ["data-consul-server-0", "data-consul-server-1"]
         );
-        kubernetes.claim(&server.name, &server.data);
+        lose(&kubernetes, server);
     }
     kubernetes.delete(MARKER);
     [&mut first, &mut second]
         .into_iter()
         .for_each(|server| start(server, &consul));
     for server in [&first, &second] {
-        server.until("its return", || (server.count("Ready") == 2).then_some(()));
+        until_returned(server);
     }
     first.put("new", "x");
     scale(&kubernetes, 3);
     start(&mut last, &consul);
     until_voters(&first, 3);
-    last.until("the new data", || (keys(&last) == ["new"]).then_some(()));
+    until_only_key(&last, "new");
 }
 
 #[test]
@@ -335,13 +300,8 @@ fn a_server_without_data_waits_while_the_api_server_starts() {
     else {
         return;
     };
-    let (kubernetes, mut servers) = formed(&consul);
-    let leader = servers[0].leader().unwrap();
-    let at = servers
-        .iter()
-        .position(|server| server.ip == leader)
-        .unwrap();
-    servers.rotate_left(at);
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    sort_leader_first(&mut servers);
     let [a, b, c] = &mut servers;
     c.kill();
     a.put("acknowledged", "x");
@@ -359,7 +319,7 @@ fn a_server_without_data_waits_while_the_api_server_starts() {
     assert!(b.get("/v1/status/peers").is_null(), "its agent runs");
     start(a, &consul);
     until_voters(a, 3);
-    c.until("the write", || (keys(c) == ["acknowledged"]).then_some(()));
+    until_only_key(c, "acknowledged");
 }
 
 #[test]
@@ -368,10 +328,10 @@ fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     else {
         return;
     };
-    let (kubernetes, [first, mut second, mut last]) = formed(&consul);
+    let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
     scale(&kubernetes, 1);
-    delete(&kubernetes, &mut second);
+    replace_pod(&kubernetes, &mut second);
     until_voters(&first, 1);
     (0..200).for_each(|number| first.put(&number.to_string(), "x"));
     scale(&kubernetes, 3);
@@ -413,17 +373,7 @@ fn servers_that_never_found_each_other_form_a_cluster_behind_convene() {
     };
     let (mut servers, options) = three();
     for server in &mut servers {
-        let words = server.consul(
-            &consul,
-            &[
-                "-server",
-                "-bootstrap-expect=3",
-                &format!("-node={}", server.name),
-            ],
-        );
-        let mut command = Command::new(&consul);
-        command.args(&words[1..]);
-        server.spawn(command);
+        start_plain(server, &consul, &[]);
         server.until("its agent", || {
             (server.get("/v1/status/peers") == json!([])).then_some(())
         });
@@ -436,9 +386,9 @@ fn servers_that_never_found_each_other_form_a_cluster_behind_convene() {
 }
 
 #[test]
-fn a_damaged_note_of_the_last_start_keeps_no_server_from_starting() {
+fn an_old_or_damaged_server_metadata_file_keeps_no_server_from_starting() {
     let Some(consul) =
-        needs_consul("a_damaged_note_of_the_last_start_keeps_no_server_from_starting")
+        needs_consul("an_old_or_damaged_server_metadata_file_keeps_no_server_from_starting")
     else {
         return;
     };
@@ -458,11 +408,13 @@ fn a_damaged_note_of_the_last_start_keeps_no_server_from_starting() {
 }
 
 #[test]
-fn ready_servers_tend_to_their_cluster() {
-    let Some(consul) = needs_consul("ready_servers_tend_to_their_cluster") else {
+fn ready_servers_turn_the_cleanup_off_and_remove_scaled_down_voters() {
+    let Some(consul) =
+        needs_consul("ready_servers_turn_the_cleanup_off_and_remove_scaled_down_voters")
+    else {
         return;
     };
-    let (kubernetes, [first, second, mut last]) = formed(&consul);
+    let (kubernetes, [first, second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
     // Turn on `CleanupDeadServers`, as a restored snapshot can do.
     let (path, address) = (
@@ -511,8 +463,6 @@ fn ready_servers_tend_to_their_cluster() {
     });
 }
 
-const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
-
 /// Returns the agent's setting that turns on ACLs. No token has rights but the management token.
 fn acls() -> String {
     format!(
@@ -546,9 +496,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
         (true, true, false, None, true),
         (true, true, true, None, false),
     ] {
-        let mut servers = [Server::new("consul-server-0")];
-        let _kubernetes = stateful_set(&mut servers);
-        let [server] = &mut servers;
+        let (_kubernetes, [mut server]) = installed(GRACE_PERIOD);
         let mut command = server.consul(&consul, &["-server"]);
         command.extend(more.map(str::to_owned));
         command.extend(has_acls.then(acls));
@@ -571,7 +519,7 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
                 (checked.status.success() && is_recorded).then_some(())
             });
             let case = (has_acls, has_token, has_tls, more, options);
-            assert_eq!(cleans_up(server, &consul), expected, "{case:?}");
+            assert_eq!(cleans_up(&server, &consul), expected, "{case:?}");
             server.kill();
         }
     }
@@ -584,26 +532,16 @@ fn with_acls_and_no_token_a_server_that_lost_its_disk_votes_again() {
     else {
         return;
     };
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    let kubernetes = stateful_set(&mut servers);
-    let start = |server: &mut Server| {
-        let command = server.consul(&consul, &["-server", &acls()]);
-        server.run(&[], &command);
-    };
-    servers.iter_mut().for_each(start);
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
+    form(&mut servers, &consul, &[&acls()]);
     let [.., last] = &mut servers;
-    last.kill();
-    last.wipe();
-    kubernetes.claim(&last.name, &last.data);
-    start(last);
-    last.until("its return", || (last.count("Ready") == 2).then_some(()));
+    lose(&kubernetes, last);
+    start_with(last, &consul, &[], &[&acls()]);
+    until_returned(last);
 }
 
-/// Copies a directory with all files.
-fn copy(from: &Path, to: &Path) {
+/// Copies a file, or a directory with all files.
+pub fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.unwrap().success());
 }
@@ -613,13 +551,12 @@ fn restored_volumes_lead_again() {
     let Some(consul) = needs_consul("restored_volumes_lead_again") else {
         return;
     };
-    let (kubernetes, mut servers) = formed(&consul);
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
     servers[0].put("saved", "x");
-    let has_saved = |server: &Server| (keys(server) == ["saved"]).then_some(());
     servers
         .iter()
-        .for_each(|server| server.until("the write", || has_saved(server)));
+        .for_each(|server| until_only_key(server, "saved"));
     servers.iter_mut().for_each(Server::kill);
     for server in &servers {
         copy(&server.data, &server.file("backup"));
@@ -638,7 +575,7 @@ fn restored_volumes_lead_again() {
         servers.iter_mut().for_each(|server| start(server, &consul));
         for server in &servers {
             until_voters(server, 3);
-            server.until("the saved data", || has_saved(server));
+            until_only_key(server, "saved");
             server.assert_has(&state);
         }
         servers.iter_mut().for_each(Server::kill);
@@ -651,7 +588,7 @@ fn a_session_without_a_node_check_survives_a_killed_server() {
     else {
         return;
     };
-    let (_kubernetes, [first, _second, mut last]) = formed(&consul);
+    let (_kubernetes, [first, _second, mut last]) = formed(&consul, GRACE_PERIOD);
     let create = |body: &str| {
         let address = SocketAddr::new(last.ip, 8500);
         let (status, answer) = request(address, "PUT", "/v1/session/create", body).unwrap();
@@ -691,15 +628,8 @@ fn opens_whole(consul: &Path, format: &str) {
         let text = fs::read_to_string(files.join(format).join(name)).unwrap();
         serde_json::from_str::<Value>(&text).unwrap()
     };
-    let mut servers = [Server::new("consul-server-0")];
-    let kubernetes = stateful_set(&mut servers);
-    let [server] = &mut servers;
-    let copied = Command::new("cp")
-        .arg("-r")
-        .arg(files.join(format).join("volume/."))
-        .arg(&server.data)
-        .status();
-    assert!(copied.unwrap().success());
+    let (kubernetes, [mut server]) = installed(GRACE_PERIOD);
+    copy(&files.join(format).join("volume/."), &server.data);
     let old = server.json("convene/state.json");
     kubernetes.apply(
         "persistentvolumeclaims/data-consul-server-0",
@@ -707,9 +637,9 @@ fn opens_whole(consul: &Path, format: &str) {
     );
     kubernetes.apply(MARKER, json("marker.json"));
     kubernetes.apply(LOCK, json("lease.json"));
-    start(server, consul);
+    start(&mut server, consul);
     server.until_logged("Ready");
-    assert_eq!(keys(server), ["kept"], "{format}");
+    assert_eq!(keys(&server), ["kept"], "{format}");
     assert!(!server.data.join("convene/archive").exists());
     let marker = kubernetes.get(MARKER);
     assert_eq!(marker["data"]["formed"], "true", "{format}");
@@ -747,23 +677,17 @@ fn servers_that_stop_while_they_are_scaled_to_one_leave_it_a_leader() {
     else {
         return;
     };
-    let (kubernetes, mut servers) = formed(&consul);
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     servers[0].put("a", "x");
     // Scale to one server and replace all Pods at the same time, as a single `kubectl apply` can
     // do.
     scale(&kubernetes, 1);
-    servers
-        .iter()
-        .for_each(|server| kubernetes.terminate(&server.name));
-    servers
-        .iter()
-        .for_each(|server| server.signal(Signal::SIGTERM));
-    servers.iter_mut().for_each(|server| _ = server.end());
+    delete_all(&kubernetes, &mut servers);
     let [first, ..] = &mut servers;
     kubernetes.pod(&first.name, first.ip);
     start(first, &consul);
     until_voters(first, 1);
-    first.until("its data", || (keys(first) == ["a"]).then_some(()));
+    until_only_key(first, "a");
 }
 
 /// If all servers left at the same time, the last voters could not be removed from the cluster, and
@@ -775,28 +699,23 @@ fn servers_without_services_that_restart_at_the_same_time_find_a_leader() {
     else {
         return;
     };
-    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
-    let kubernetes = stateful_set(&mut servers);
-    for server in &mut servers {
+    // The grace period is too short for one restart after the other.
+    let (kubernetes, mut servers) = installed::<3>("20s");
+    for server in &servers {
         kubernetes.delete(&format!("services/{}", server.name));
-        // The time is too short for one after the other.
-        server.set("CONVENE_GRACE_PERIOD", "20s");
-        start(server, &consul);
     }
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    form(&mut servers, &consul, &[]);
     servers[0].put("a", "x");
     std::thread::scope(|scope| {
         for server in &mut servers {
             scope.spawn(|| {
-                delete(&kubernetes, server);
+                replace_pod(&kubernetes, server);
                 start(server, &consul);
             });
         }
     });
     for server in &servers {
         until_voters(server, 3);
-        server.until("the data", || (keys(server) == ["a"]).then_some(()));
+        until_only_key(server, "a");
     }
 }

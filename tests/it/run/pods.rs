@@ -1,6 +1,7 @@
-//! Real servers as in `deploy/examples`: without rights in Kubernetes, and at addresses that change.
+//! Real servers as in `deploy/examples`: without rights in Kubernetes, and at addresses that
+//! change.
 
-use super::cluster::{until_ready, until_voters};
+use super::cluster::{until_all_ready, until_ready, until_voters};
 use crate::init::init;
 use crate::support::http::request;
 use crate::support::server::{Server, new_ip};
@@ -54,9 +55,7 @@ impl Pods {
             servers: (0..size).map(server).collect(),
         };
         (0..size).for_each(|number| pods.start(number));
-        for server in &pods.servers {
-            server.until_logged("Ready");
-        }
+        until_all_ready(&pods.servers);
         pods
     }
 

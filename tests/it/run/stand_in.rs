@@ -1,6 +1,6 @@
 //! Tests that a server keeps the entries which it applies before its HTTP API is up.
 
-use super::cluster::three_formed;
+use super::cluster::{start_with, three_formed};
 use super::{ALONE, agent, fake};
 use crate::support::skip::needs_consul;
 use nix::sys::stat::Mode;
@@ -22,8 +22,7 @@ fn a_server_keeps_the_entries_that_arrive_before_its_api_is_up() {
     let pipe = last.file("pid");
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     let pid_file = format!("-pid-file={}", pipe.display());
-    let options = options.each_ref().map(String::as_str);
-    last.run(&options, &last.consul(&consul, &["-server", &pid_file]));
+    start_with(&mut last, &consul, &options, &[&pid_file]);
     // Now each write needs the last server, and tells it that the write before is committed.
     second.kill();
     (0..3).for_each(|_| first.put("later", "x"));

@@ -1,54 +1,26 @@
 //! Tests servers whose cluster is not exactly one StatefulSet with all of its Pods.
 
-use super::cluster::until_voters;
-use super::{agent, fake};
+use super::cluster::{retry_joins, start_with, until_voters};
+use super::setup::{LOCK, api, delete, delete_all, form, installed, scale, stateful_set};
+use super::{RUNS, fake, run_fake, write_file};
 use crate::check::{healthy, serve_agent};
 use crate::support::kubernetes::Kubernetes;
 use crate::support::rpc::serve_peer;
 use crate::support::server::{Server, new_ip};
 use crate::support::skip::needs_consul;
-use nix::sys::signal::Signal;
 use serde_json::json;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 
-const LOCK: &str = "leases/consul-server-restart";
-/// A fake agent that runs until it gets SIGTERM.
-const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
-
-/// Creates a StatefulSet with a volume for each server. None of the servers runs yet.
-fn stateful_set<const N: usize>(kubernetes: &Kubernetes, name: &str) -> [Server; N] {
-    let mut servers = std::array::from_fn(|number| Server::new(&format!("{name}-{number}")));
-    kubernetes.stateful_set(name, &servers.each_ref().map(|server| server.ip));
-    for server in &mut servers {
-        kubernetes.claim(&server.name, &server.data);
-        server.in_kubernetes(kubernetes);
-        server.set("CONVENE_GRACE_PERIOD", "80s");
-    }
-    servers
-}
-
-fn start(server: &mut Server, consul: &Path, flag: &str) {
-    let command = server.consul(consul, &["-server", flag]);
-    server.run(&[], &command);
-}
+const GRACE_PERIOD: &str = "80s";
 
 #[test]
 fn a_cluster_forms_while_some_pods_are_pending() {
     let Some(consul) = needs_consul("a_cluster_forms_while_some_pods_are_pending") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut servers: [Server; 3] = stateful_set(&kubernetes, "consul-server");
-    let replicas = json!({"spec": {"replicas": 5}});
-    kubernetes.apply("statefulsets/consul-server", replicas);
-    for server in &mut servers {
-        start(server, &consul, "-bootstrap-expect=3");
-    }
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
+    scale(&kubernetes, 5);
+    form(&mut servers, &consul, &["-bootstrap-expect=3"]);
 }
 
 /// The new server joins the old ones. Then the old StatefulSet is scaled to 0, or uninstalled:
@@ -57,33 +29,22 @@ fn servers_move(test: &str, is_uninstalled: bool) {
     let Some(consul) = needs_consul(test) else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let mut old: [Server; 2] = stateful_set(&kubernetes, "consul");
-    let [mut new] = stateful_set(&kubernetes, "consul-server");
-    old.iter_mut()
-        .for_each(|server| start(server, &consul, "-bootstrap-expect=2"));
-    old.iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    let kubernetes = api();
+    let mut old: [Server; 2] = stateful_set(&kubernetes, "consul", GRACE_PERIOD);
+    let [mut new] = stateful_set(&kubernetes, "consul-server", GRACE_PERIOD);
+    form(&mut old, &consul, &["-bootstrap-expect=2"]);
     let state = old[0].store_whole_state();
-    start(&mut new, &consul, &format!("-retry-join={}", old[0].ip));
+    start_with(&mut new, &consul, &[], &[&retry_joins(&old)[0]]);
     until_voters(&new, 3);
     kubernetes.apply("statefulsets/consul", json!({"spec": {"replicas": 0}}));
     if is_uninstalled {
         for method in ["GET", "POST", "PUT", "PATCH"] {
             kubernetes.fail(method, "", 403);
         }
-    }
-    for server in &mut old {
-        kubernetes.terminate(&server.name);
-        server.signal(Signal::SIGTERM);
         // Without its rights, no server can take the lock that lets one leave after the other.
-        if is_uninstalled {
-            assert_eq!(server.end(), 0);
-        }
-    }
-    if !is_uninstalled {
-        old.iter_mut()
-            .for_each(|server| assert_eq!(server.end(), 0));
+        old.iter_mut().for_each(|it| delete(&kubernetes, it));
+    } else {
+        delete_all(&kubernetes, &mut old);
     }
     until_voters(&new, 1);
     new.assert_has(&state);
@@ -111,59 +72,42 @@ fn stateful_sets_that_stop_together_return_together() {
     let Some(consul) = needs_consul("stateful_sets_that_stop_together_return_together") else {
         return;
     };
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let kubernetes = api();
     let zones = ["consul-a", "consul-b", "consul-c"];
     let mut servers = zones.map(|zone| {
-        let [server] = stateful_set(&kubernetes, zone);
+        let [server] = stateful_set(&kubernetes, zone, GRACE_PERIOD);
         server
     });
-    let joins = servers
-        .each_ref()
-        .map(|server| format!("-retry-join={}", server.ip));
-    let start = |server: &mut Server| {
-        let mut flags = vec!["-server", "-bootstrap-expect=3"];
-        flags.extend(joins.iter().map(String::as_str));
-        let command = server.consul(&consul, &flags);
-        server.run(&[], &command);
+    let joins = retry_joins(&servers);
+    let mut flags = vec!["-bootstrap-expect=3"];
+    flags.extend(joins.iter().map(String::as_str));
+    let scale_all = |replicas: u32| {
+        for zone in zones {
+            let change = json!({"spec": {"replicas": replicas}});
+            kubernetes.apply(&format!("statefulsets/{zone}"), change);
+        }
     };
-    servers.iter_mut().for_each(start);
-    servers
-        .iter()
-        .for_each(|server| _ = server.until_logged("Ready"));
+    form(&mut servers, &consul, &flags);
     servers[0].put("key", "value");
-    for (zone, server) in zones.iter().zip(&servers) {
-        kubernetes.apply(
-            &format!("statefulsets/{zone}"),
-            json!({"spec": {"replicas": 0}}),
-        );
-        kubernetes.terminate(&server.name);
-    }
-    servers
-        .iter()
-        .for_each(|server| server.signal(Signal::SIGTERM));
-    servers
-        .iter_mut()
-        .for_each(|server| assert_eq!(server.end(), 0));
-    for (zone, server) in zones.iter().zip(&mut servers) {
-        kubernetes.apply(
-            &format!("statefulsets/{zone}"),
-            json!({"spec": {"replicas": 1}}),
-        );
+    scale_all(0);
+    delete_all(&kubernetes, &mut servers);
+    scale_all(1);
+    for server in &mut servers {
         kubernetes.pod(&server.name, server.ip);
-        start(server);
+        start_with(server, &consul, &[], &flags);
     }
     until_voters(&servers[0], 3);
     servers[0].until_key("key");
 }
 
-/// Returns a server with a fake agent, which is one of three voters. Another server holds the restart
-/// lock. The other two answer at the addresses of their Pods, but not at those of their Services.
+/// Returns a server with a fake agent, which is one of three voters. Another server holds the
+/// restart lock. The other two answer at the addresses of their Pods, but not at those of their
+/// Services.
 fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
-    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let kubernetes = api();
     let mut server = fake(RUNS);
     // A server with data starts at once.
-    fs::create_dir(server.data.join("raft")).unwrap();
-    fs::write(server.data.join("raft/raft.db"), "").unwrap();
+    write_file(&server, "raft/raft.db", "");
     let pods = [server.ip, new_ip(), new_ip()];
     kubernetes.stateful_set("consul-server", &pods);
     kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-1"}}));
@@ -183,10 +127,7 @@ fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
         .in_kubernetes(&kubernetes)
         .set("CONSUL_HTTP_ADDR", &address.to_string())
         .set("CONVENE_GRACE_PERIOD", "1h");
-    server.run(&[], &agent(&server));
-    server.until("its start", || {
-        server.output().contains("up\n").then_some(())
-    });
+    run_fake(&mut server, &[]);
     (kubernetes, server)
 }
 
@@ -203,6 +144,5 @@ fn servers_whose_services_are_all_new_restart_at_once() {
 #[test]
 fn without_a_leader_no_server_waits_for_the_restart_lock() {
     let (kubernetes, mut server) = behind_the_lock(false);
-    kubernetes.terminate(&server.name);
-    assert_eq!(server.stop(), 0);
+    delete(&kubernetes, &mut server);
 }

@@ -1,7 +1,7 @@
 //! Real servers that only a restart of their agent can heal, and those that it cannot.
 
-use super::ALONE;
 use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
+use super::{ALONE, run_unshared};
 use crate::support::http::request;
 use crate::support::server::Server;
 use crate::support::skip::{needs_consul, needs_firewall, needs_unshare};
@@ -15,8 +15,8 @@ use std::process::Command;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Tells `server` that another member has failed at the address of `leader`. Consul then forgets the
-/// leader.
+/// Tells `server` that another member has failed at the address of `leader`. Consul then forgets
+/// the leader.
 #[tokio::main(flavor = "current_thread")]
 async fn fail_another_member_at(leader: &Server, server: &Server) {
     let tell = async |news: &[Member]| {
@@ -115,18 +115,14 @@ fn a_server_writes_again_when_its_full_volume_has_space() {
     };
     let mut server = Server::new("consul-server-0");
     let small_files = "-hcl=raft_logstore { backend = \"wal\", wal { segment_size_mb = 1 } }";
-    let run = server.convene(["run"].into_iter().chain(ALONE).chain(["--"]));
-    let mut command = Command::new("unshare");
     let script = r#"mount -t tmpfs -o size=80m tmpfs "$CONVENE_DATA_DIR" && exec "$@""#;
-    let variables = run.get_envs().filter_map(|(name, it)| Some((name, it?)));
-    command
-        .args(["-m", "sh", "-c", script, "sh"])
-        .arg(run.get_program())
-        .args(run.get_args())
-        .args(server.consul(&consul, &["-server", small_files]))
-        .env_clear()
-        .envs(variables);
-    server.spawn(command);
+    let command = server.consul(&consul, &["-server", small_files]);
+    run_unshared(
+        &mut server,
+        &["-m", "sh", "-c", script, "sh"],
+        &ALONE,
+        &command,
+    );
     server.put("kept", "value");
 
     let (pid, data) = (server.pid(), server.data.display());

@@ -1,6 +1,8 @@
 //! Checks that an agent behind `convene run --` has the same settings as without convene, except
-//! for those in `docs/reference/agent.md`. For that, compares the answers of both agents at `/v1/agent/self`.
+//! for those in `docs/reference/agent.md`. For that, compares the answers of both agents at
+//! `/v1/agent/self`.
 
+use super::cluster::certificates;
 use crate::support::server::Server;
 use crate::support::skip::needs_consul;
 use serde_json::Value;
@@ -113,9 +115,9 @@ const CASES: [Case; 12] = [
     Case { name: "development", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
 ];
 
-/// The settings that convene changes: the name in `docs/reference/agent.md`, the names in `/v1/agent/self`,
-/// and some flags and keys of Consul. If the user sets one of those flags or keys, convene does not
-/// change the setting.
+/// The settings that convene changes: the name in `docs/reference/agent.md`, the names in
+/// `/v1/agent/self`, and some flags and keys of Consul. If the user sets one of those flags or
+/// keys, convene does not change the setting.
 const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
     ("retry_join", &["DebugConfig/RetryJoinLAN"], &[]),
     ("server", &["DebugConfig/ServerMode"], &[]),
@@ -200,15 +202,7 @@ impl Case {
             fs::write(file, fill(content)).unwrap();
         }
         if self.name == "TLS" {
-            for words in [&["ca", "create"][..], &["cert", "create", "-server"]] {
-                let created = Command::new(consul)
-                    .arg("tls")
-                    .args(words)
-                    .current_dir(dir)
-                    .output()
-                    .unwrap();
-                assert!(created.status.success(), "{created:?}");
-            }
+            certificates(consul, Path::new(dir));
         }
         // A replacement for the image's own entrypoint, which needs root and Alpine.
         let entrypoint = "shift; echo \"$CONSUL_LOCAL_CONFIG\" >\"$CONSUL_CONFIG_DIR/local.json\"; \
