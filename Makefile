@@ -38,19 +38,21 @@ e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of 
 	wait $$lives; exit $$code
 
 # The benches mostly wait, so they are built with the dev profile, which compiles faster.
+BENCH = cargo bench --profile dev --locked --features e2e --bench
+
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
-	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench cluster
+	$(ON_CLUSTER) $(BENCH) cluster
 
 bench-node: ## measure how long applications see errors after a node has died, or while a disk hangs
-	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench node
+	$(ON_CLUSTER) $(BENCH) node
 
 MANIFESTS ?=
 
 bench-inject: ## take over the Consul servers of MANIFESTS="FILE..." with `convene inject`, while clients write
-	$(ON_CLUSTER) CONVENE_BENCH_MANIFESTS="$(MANIFESTS)" cargo bench --profile dev --locked --features e2e --bench inject
+	$(ON_CLUSTER) CONVENE_BENCH_MANIFESTS="$(MANIFESTS)" $(BENCH) inject
 
-bench-sync: static ## measure what users of Consul notice while applications and Consul's clients are replaced
-	$(ON_CLUSTER) cargo bench --profile dev --locked --features e2e --bench sync
+bench-sync: ## measure what users of Consul notice while applications and Consul's clients are replaced
+	$(ON_CLUSTER) $(BENCH) sync
 
 bench-secure: ## run only the tests of `make e2e` for secure servers: refusals, lost disks, new certificates, and more
 	$(ON_CLUSTER) $(E2E) life::security life::upkeep secrets::
@@ -62,17 +64,16 @@ bench-helm: ## run only the tests of `make e2e` that install, change and uninsta
 	$(ON_CLUSTER) $(E2E) life:: helm::
 
 bench-long-log: ## restart servers that must first apply a log of 1 GB, while clients write and read
-	$(ON_CLUSTER) benches/long-log
+	$(ON_CLUSTER) $(BENCH) long_log
 
 bench-rescue: ## measure how soon plain servers write again after the loss of two disks, with `rescue` and by hand
-	cargo build --locked --bin convene
-	$(ON_CLUSTER) CONVENE=$(TARGET)/debug/convene benches/rescue
+	$(ON_CLUSTER) $(BENCH) rescue
 
 SECONDS ?= 600
 SETUP ?= fast-failover
 
 chaos: ## disturb SETUP=fast-failover, or an example, for SECONDS=600; fails if a write is lost, or a planned step pauses writes
-	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) cargo bench --profile dev --locked --features e2e --bench chaos
+	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) $(BENCH) chaos
 
 reference: ## generate docs/reference from the source code
 	UPDATE=1 cargo test --locked --workspace --quiet --lib --test it -- --test-threads=1 up_to_date

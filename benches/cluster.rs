@@ -9,22 +9,22 @@
 //! restart`. `CONVENE_BENCH_AT_ONCE` is the number of clusters that are measured at the same time
 //! (default: 1).
 
-#![allow(clippy::indexing_slicing, reason = "as in tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the other benches use the rest")]
-mod support;
-
-use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeSet;
+use serde_json::json;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use std::sync::Mutex;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::clients::{Clients, Noticed};
-use support::locks::{Locks, Lost};
-use support::servers::Servers;
-use support::sides::{self, Side};
-use support::{Result, Spread, choose, exit_code, print_aims, setting};
-use tokio::time::sleep;
+use support::bench::locks::{self, Lost};
+use support::bench::sides::{self, Side};
+use support::bench::{Spread, choose, conclude, setting};
+use support::command::variable;
+use support::namespace::Servers;
+use support::wait::in_parallel;
+use support::writer::Writes;
 
 /// How long to wait for a cluster. Without convene, some clusters never recover.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -103,8 +103,7 @@ struct Run {
 /// What applications saw during a disturbance. A formation has no applications, since nobody can
 /// write before a cluster exists.
 struct Seen {
-    noticed: Noticed,
-    lost_writes: usize,
+    writes: Writes,
     /// Ordinary locks, and locks without a node check.
     locks: [Lost; 2],
 }
@@ -116,61 +115,46 @@ struct Figures {
     fewest_voters: Option<usize>,
     /// The longest pause of writes in each run, in seconds.
     pause: Option<Spread>,
-    /// The seconds until each server accepted writes.
+    /// The seconds until the last write began that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
     locks: [Lost; 2],
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    exit_code(bench().await)
-}
-
-/// Returns whether all aims were met.
-async fn bench() -> Result<bool> {
-    let rounds: usize = setting("CONVENE_BENCH_RUNS", 5)?;
-    let at_once: usize = setting("CONVENE_BENCH_AT_ONCE", 1)?;
-    let sides = sides::chosen(&SIDES.map(|(name, _)| name))?;
-    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name))?;
+fn main() -> ExitCode {
+    let rounds: usize = setting("CONVENE_BENCH_RUNS", 5);
+    let at_once: usize = setting("CONVENE_BENCH_AT_ONCE", 1);
+    let sides = sides::chosen(&SIDES.map(|(name, _)| name));
+    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name));
     // The formation always runs, since every other measurement needs its cluster.
     let rows: Vec<Row> = ROWS
         .into_iter()
         .filter(|row| *row == Row::Formation || names.contains(&row.name()))
         .collect();
-    if at_once > 1 && rows.contains(&Row::Drain) {
-        return Err("CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters".into());
-    }
-    let clusters = (1..=rounds).flat_map(|round| sides.iter().map(move |side| (round, *side)));
-    let measured: Vec<_> = stream::iter(clusters)
-        .map(|(round, side)| measure_cluster(side, round, &rows))
-        .buffer_unordered(at_once.max(1))
-        .try_collect()
-        .await?;
-    let (runs, versions): (Vec<_>, Vec<_>) = measured.into_iter().unzip();
+    assert!(
+        at_once == 1 || !rows.contains(&Row::Drain),
+        "CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters"
+    );
+    let clusters = Mutex::new(sides.repeat(rounds).into_iter());
+    let next = || clusters.lock().unwrap().next();
+    let runs = in_parallel(0..at_once, |_| {
+        let runs = std::iter::from_fn(next).flat_map(|side| measure_cluster(side, &rows));
+        runs.collect::<Vec<_>>()
+    });
     let runs: Vec<Run> = runs.into_iter().flatten().collect();
-    let versions = versions.into_iter().flatten().next();
-    println!("{}\n", versions.unwrap_or_default());
-    let missed = print_table(&runs);
-
-    Ok(print_aims(&missed))
+    conclude(&print_table(&runs))
 }
 
-/// Creates a cluster, and runs the measurements until one fails. Also returns the versions, if the
-/// cluster still answers.
-async fn measure_cluster(
-    side: &Side,
-    round: usize,
-    rows: &[Row],
-) -> Result<(Vec<Run>, Option<String>)> {
-    let servers = side.servers(round).await?;
+/// Creates a cluster, and runs the measurements until one fails.
+fn measure_cluster(side: &Side, rows: &[Row]) -> Vec<Run> {
+    let mut servers = side.servers();
+    servers.deadline = LIMIT;
+    let manifest = side.manifest(&servers, &[]);
     let mut runs = Vec::new();
     for row in rows.iter().copied() {
-        let (seconds, seen) = measure(&servers, row).await.unwrap_or_else(|error| {
-            eprintln!("{}: {error}", servers.namespace);
-            (f64::INFINITY, None)
-        });
-        eprintln!("{}: {}: {seconds:.1} s", servers.namespace, row.name());
+        let measured = catch_unwind(AssertUnwindSafe(|| measure(&servers, &manifest, row)));
+        let (seconds, seen) = measured.unwrap_or((f64::INFINITY, None));
+        eprintln!("{}: {}: {seconds:.1} s", side.name, row.name());
         runs.push(Run {
             side: side.name,
             row,
@@ -181,62 +165,54 @@ async fn measure_cluster(
             break;
         }
     }
-    let versions = servers.versions().await.ok();
-    servers.remove().await?;
-    Ok((runs, versions))
+    servers.remove();
+    runs
 }
 
 /// Runs a measurement once. Returns the seconds until all servers were Ready and voted, and what
 /// applications saw.
-async fn measure(servers: &Servers, row: Row) -> Result<(f64, Option<Seen>)> {
+fn measure(servers: &Servers, manifest: &str, row: Row) -> (f64, Option<Seen>) {
     match row {
-        Row::FormationAgain => servers.delete_with_volumes().await?,
-        Row::AllDeleted | Row::AllKilled | Row::InstalledAgain => sleep(DNS_CACHE).await,
-        _ => sleep(SETTLE).await,
+        Row::FormationAgain => {
+            servers.delete_manifest(manifest);
+            servers.kubectl("delete pvc --all");
+        }
+        Row::AllDeleted | Row::AllKilled | Row::InstalledAgain => sleep(DNS_CACHE),
+        _ => sleep(SETTLE),
     }
     if matches!(row, Row::Formation | Row::FormationAgain) {
         let begun = Instant::now();
-        servers.apply().await?;
-        let end = servers
-            .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
-            .await?;
-        return Ok((end.duration_since(begun).as_secs_f64(), None));
+        servers.apply_manifest(manifest);
+        servers.formed(SERVERS);
+        return (begun.elapsed().as_secs_f64(), None);
     }
-    let clients = Clients::new(servers);
-    let locks = Locks::take(servers).await?;
-    let begun = Instant::now();
-    let writes = clients.write_during(disturb(servers, row));
-    let ((end, noticed), locks) = locks.hold_during(writes).await?;
-    let seen = Seen {
-        noticed,
-        lost_writes: clients.lost().await?.len(),
-        locks,
-    };
-    Ok((end.duration_since(begun).as_secs_f64(), Some(seen)))
+    let ((writes, _), locks) = locks::hold_during(servers, || {
+        servers.disturb(SERVERS, || disturb(servers, manifest, row))
+    });
+    (writes.seconds(), Some(Seen { writes, locks }))
 }
 
-/// Disturbs the servers, and returns the time at which all were Ready and voted again.
-async fn disturb(servers: &Servers, row: Row) -> Result<Instant> {
-    let ordinals: &[usize] = match row {
-        Row::Drain | Row::OneKilled => &[1],
-        Row::TwoKilled | Row::TwoDeleted => &[0, 1],
-        _ => &[0, 1, 2],
-    };
-    let gone = servers.uids(ordinals);
+fn disturb(servers: &Servers, manifest: &str, row: Row) {
     match row {
-        Row::RollingRestart => servers.restart().await?,
-        Row::SlowRestart => servers.restart_slowly(SLOW).await?,
-        Row::Drain => servers.drain(1, SLOW).await?,
-        Row::InstalledAgain => {
-            servers.uninstall().await?;
-            servers.apply().await?;
+        Row::Formation | Row::FormationAgain => {}
+        Row::RollingRestart => servers.restart(),
+        Row::Drain => servers.drain(1, SLOW),
+        Row::OneKilled => servers.kill(&[1]),
+        Row::TwoKilled => servers.kill(&[0, 1]),
+        Row::TwoDeleted => servers.delete(&[0, 1]),
+        Row::AllDeleted => servers.delete(&[0, 1, 2]),
+        Row::AllKilled => servers.kill(&[0, 1, 2]),
+        Row::SlowRestart => {
+            let command = json!(["sleep", SLOW.as_secs().to_string()]);
+            let wait =
+                json!({"name": "slow", "image": variable("CONSUL_IMAGE"), "command": command});
+            servers.patch(json!({"template": {"spec": {"initContainers": [wait]}}}));
         }
-        _ => {
-            let kill = matches!(row, Row::OneKilled | Row::TwoKilled | Row::AllKilled);
-            servers.delete(ordinals, kill).await?;
+        Row::InstalledAgain => {
+            servers.delete_manifest(manifest);
+            servers.apply_manifest(manifest);
         }
     }
-    servers.wait_until_well(SERVERS, &gone, LIMIT).await
 }
 
 /// Prints a line for each measurement and setup, and returns the aims that were missed.
@@ -279,10 +255,10 @@ impl Figures {
         Some(Self {
             runs: runs.len(),
             seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
-            fewest_voters: seen().map(|seen| seen.noticed.fewest_voters()).min(),
-            pause: Spread::of(seen().map(|seen| seen.noticed.pause().as_secs_f64())),
-            all_accept: Spread::of(seen().map(|seen| seen.noticed.all_accept.as_secs_f64())),
-            lost_writes: seen().map(|seen| seen.lost_writes).sum(),
+            fewest_voters: seen().map(|seen| seen.writes.fewest_voters()).min(),
+            pause: Spread::of(seen().map(|seen| seen.writes.pause().as_secs_f64())),
+            all_accept: Spread::of(seen().map(|seen| seen.writes.last_failure())),
+            lost_writes: seen().map(|seen| seen.writes.lost.len()).sum(),
             locks: [0, 1].map(|kind| seen().map(|seen| seen.locks[kind]).sum()),
         })
     }

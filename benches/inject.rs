@@ -4,194 +4,142 @@
 //! Each manifest first runs as it is, but with the images, volumes and nodes of the test cluster.
 //! Prints a Markdown table. The exit code is 1 if a cluster did not form, or lost a write.
 
-#![allow(clippy::indexing_slicing, reason = "as in tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the other benches use the rest")]
-mod support;
-
+use reqwest::Method;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::panic::catch_unwind;
+use std::path::Path;
 use std::process::ExitCode;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::clients::{Clients, Noticed};
-use support::servers::Servers;
-use support::{Result, exit_code, run, setting};
-use tokio::time::{sleep, timeout};
+use support::bench::{conclude, setting};
+use support::command::variable;
+use support::namespace::{Servers, items, offer_volumes};
 
-const NAMESPACE: &str = "bench-inject";
-const LIMIT: Duration = Duration::from_secs(240);
 /// How long Kubernetes may take to replace all servers.
 const ROLLOUT: Duration = Duration::from_secs(600);
+/// A pause before each measurement, so that Kubernetes can finish its work.
+const SETTLE: Duration = Duration::from_secs(5);
+/// Creates the Secret `consul` with certificates and a gossip key.
+const SECRET: &str = r#"
+consul tls ca create -domain=cluster.local
+consul tls cert create -server -dc=dc1 -domain=cluster.local
+kubectl create secret generic consul --from-file=ca.pem=cluster.local-agent-ca.pem \
+  --from-file=consul.pem=dc1-server-cluster.local-0.pem --from-file=consul-key.pem=dc1-server-cluster.local-0-key.pem \
+  --from-literal=gossip-encryption-key="$(consul keygen)"
+"#;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    exit_code(bench().await)
-}
-
-/// Returns whether everything went well.
-async fn bench() -> Result<bool> {
-    let files: String = setting("CONVENE_BENCH_MANIFESTS", String::new())?;
-    if files.is_empty() {
-        return Err("CONVENE_BENCH_MANIFESTS names no file".into());
-    }
+fn main() -> ExitCode {
+    let files = setting("CONVENE_BENCH_MANIFESTS", String::new());
+    assert!(!files.is_empty(), "CONVENE_BENCH_MANIFESTS names no file");
     println!(
         "| manifest | forms | taken over | rolling restart | all Pods deleted | applied afresh |"
     );
     println!("|---|--:|---|---|---|--:|");
-    let mut all_well = true;
-    for file in files.split_whitespace().map(PathBuf::from) {
-        let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        match take_over(&file).await {
+    let mut missed = Vec::new();
+    for file in files.split_whitespace().map(Path::new) {
+        let name = file.file_stem().unwrap_or_default().display();
+        match catch_unwind(|| take_over(file)) {
             Ok(row) => println!("| {name} | {row} |"),
-            Err(error) => {
-                all_well = false;
-                println!("| {name} | {error} |");
-            }
+            Err(_) => missed.push(format!("{name}: a cluster, and no lost write")),
         }
     }
-    Ok(all_well)
+    conclude(&missed)
 }
 
-async fn take_over(file: &Path) -> Result<String> {
-    let manifest = adapted(file).await?;
-    let set = manifest["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|object| object["kind"] == "StatefulSet")
-        .ok_or("no StatefulSet")?;
-    let name = set["metadata"]["name"].as_str().unwrap_or_default();
-    let labels = set["spec"]["selector"]["matchLabels"].as_object();
-    let selector: Vec<_> = labels
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
+fn take_over(file: &Path) -> String {
+    let mut servers = Servers::new(&[]);
+    servers.allow_root();
+    servers.deadline = ROLLOUT;
+    let manifest = adapted(&servers, file);
+    let set = items(&manifest["items"]).find(|object| object["kind"] == "StatefulSet");
+    let (set, manifest) = (set.unwrap(), manifest.to_string());
+    let labels = set["spec"]["selector"]["matchLabels"].as_object().unwrap();
+    let labels: Vec<_> = labels
+        .iter()
+        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap()))
         .collect();
-    let count = set["spec"]["replicas"].as_u64().unwrap_or(1).try_into()?;
-    let servers = Servers::of(NAMESPACE, name, &selector.join(","), manifest.to_string()).await?;
-    secret(&manifest).await?;
-
-    let none = BTreeSet::new();
-    let begun = Instant::now();
-    servers.apply().await?;
-    token(&servers, &set["spec"]["template"]["spec"]).await?;
-    let formed = servers.wait_until_well(count, &none, LIMIT).await? - begun;
-
-    let clients = Clients::new(&servers);
-    let image = std::env::var("CONVENE_IMAGE")?;
-    let convene = env!("CARGO_BIN_EXE_convene");
-    let injected = run(
-        convene,
-        &["inject", "--image", &image],
-        &manifest.to_string(),
-    )
-    .await?;
-    let replaced = async {
-        let configuration = "/v1/operator/autopilot/configuration";
-        let mut autopilot = servers.wait_for(0, configuration).await?;
-        autopilot["CleanupDeadServers"] = json!(false);
-        let _ = servers
-            .send(0, reqwest::Method::PUT, configuration, &autopilot)
-            .await;
-        let gone = servers.uids(&(0..count).collect::<Vec<_>>());
-        let orphan = [
-            "-n",
-            NAMESPACE,
-            "delete",
-            "statefulset",
-            name,
-            "--cascade=orphan",
-        ];
-        run("kubectl", &orphan, "").await?;
-        servers.change(injected);
-        servers.apply().await?;
-        servers.wait_until_well(count, &gone, ROLLOUT).await
-    };
-    let takeover = measured(&clients, replaced).await?;
-    let restarted = async {
-        let gone = servers.uids(&(0..count).collect::<Vec<_>>());
-        servers.restart().await?;
-        servers.wait_until_well(count, &gone, ROLLOUT).await
-    };
-    let restart = measured(&clients, restarted).await?;
-    let deleted = async {
-        let all: Vec<usize> = (0..count).collect();
-        let gone = servers.uids(&all);
-        servers.delete(&all, false).await?;
-        servers.wait_until_well(count, &gone, ROLLOUT).await
-    };
-    let deletion = measured(&clients, deleted).await?;
-
-    servers.delete_with_volumes().await?;
-    support::cluster(&["volumes"]).await?;
-    let begun = Instant::now();
-    servers.apply().await?;
-    token(&servers, &set["spec"]["template"]["spec"]).await?;
-    let afresh = servers.wait_until_well(count, &none, LIMIT).await? - begun;
-    servers.remove().await?;
-    Ok(format!(
-        "{:.0} s | {takeover} | {restart} | {deletion} | {:.0} s",
-        formed.as_secs_f64(),
-        afresh.as_secs_f64()
-    ))
-}
-
-/// Disturbs the servers while clients write. Fails if a write was lost.
-async fn measured(
-    clients: &Clients<'_>,
-    disturbance: impl Future<Output = Result<Instant>>,
-) -> Result<String> {
-    sleep(Duration::from_secs(5)).await;
-    let (_, noticed): (Instant, Noticed) = clients.write_during(disturbance).await?;
-    let lost = clients.lost().await?;
-    if !lost.is_empty() {
-        return Err(format!("{} writes are lost", lost.len()).into());
+    servers.selector = labels.join(",");
+    servers.name = set["metadata"]["name"].as_str().unwrap().to_owned();
+    let count: usize = set["spec"]["replicas"]
+        .as_u64()
+        .unwrap_or(1)
+        .try_into()
+        .unwrap();
+    if manifest.contains("gossip-encryption-key") {
+        servers.sh(SECRET);
     }
-    Ok(format!("{:.0} s, {noticed}", noticed.end.as_secs_f64()))
+    let form = |manifest: &str| {
+        let begun = Instant::now();
+        servers.apply_manifest(manifest);
+        find_token(&servers, &set["spec"]["template"]["spec"]);
+        servers.formed(count);
+        format!("{:.0} s", begun.elapsed().as_secs_f64())
+    };
+    let measure = |disturb: &dyn Fn()| {
+        sleep(SETTLE);
+        let (writes, _) = servers.disturb(count, disturb);
+        writes.assert_kept();
+        writes.to_string()
+    };
+
+    let formed = form(&manifest);
+    servers.write("consul.json", &manifest);
+    let injected = servers.sh(r#"convene inject --image "$CONVENE_IMAGE" consul.json"#);
+    let takeover = measure(&|| {
+        let path = "/v1/operator/autopilot/configuration";
+        let mut autopilot = servers.ask_any(Method::GET, path, "");
+        autopilot["CleanupDeadServers"] = json!(false);
+        servers.ask_any(Method::PUT, path, &autopilot.to_string());
+        servers.kubectl(&format!(
+            "delete statefulset {} --cascade=orphan",
+            servers.name
+        ));
+        servers.apply_manifest(&injected);
+    });
+    let restart = measure(&|| servers.restart());
+    let deletion = measure(&|| servers.delete(&Vec::from_iter(0..count)));
+    servers.delete_manifest(&injected);
+    servers.kubectl("delete pvc --all");
+    offer_volumes();
+    let afresh = form(&injected);
+    servers.remove();
+    [formed, takeover, restart, deletion, afresh].join(" | ")
 }
 
 /// Reads a manifest, and adapts it to the test cluster: its images, volumes and nodes.
-async fn adapted(file: &Path) -> Result<Value> {
-    let text = std::fs::read_to_string(file)?.replace("apps/v1beta1", "apps/v1");
-    let client = [
-        "create",
-        "--dry-run=client",
-        "--validate=false",
-        "-o",
-        "json",
-        "-f",
-        "-",
-    ];
-    let list = run("kubectl", &client, &text).await?;
-    let objects: Vec<Value> = serde_json::Deserializer::from_str(&list)
-        .into_iter()
-        .collect::<std::result::Result<_, _>>()?;
-    let mut objects: Vec<Value> = objects
-        .into_iter()
+fn adapted(servers: &Servers, file: &Path) -> Value {
+    let text = std::fs::read_to_string(file).unwrap();
+    servers.write("original.yaml", &text.replace("apps/v1beta1", "apps/v1"));
+    let list =
+        servers.sh("kubectl create --dry-run=client --validate=false -o json -f original.yaml");
+    let mut objects: Vec<Value> = serde_json::Deserializer::from_str(&list)
+        .into_iter::<Value>()
+        .map(Result::unwrap)
         .flat_map(|object| match object["items"].as_array() {
             Some(items) => items.clone(),
             None => vec![object],
         })
         .collect();
-    let namespaces: BTreeSet<String> = objects
-        .iter()
-        .filter_map(|object| Some(object["metadata"]["namespace"].as_str()?.to_owned()))
-        .chain(["default".to_owned()])
-        .collect();
+    let mut namespaces = vec![json!("default")];
     for object in &mut objects {
-        if let Some(metadata) = object["metadata"].as_object_mut() {
-            metadata.remove("namespace");
-        }
+        namespaces.extend(
+            object["metadata"]
+                .as_object_mut()
+                .unwrap()
+                .remove("namespace"),
+        );
         if object["kind"] == "StatefulSet" {
             adapt(object);
         }
     }
     let mut text = json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string();
-    for namespace in namespaces {
-        text = text.replace(&format!(".{namespace}.svc"), &format!(".{NAMESPACE}.svc"));
+    for namespace in namespaces.iter().filter_map(Value::as_str) {
+        let new = format!(".{}.svc", servers.namespace);
+        text = text.replace(&format!(".{namespace}.svc"), &new);
     }
-    Ok(serde_json::from_str(&text)?)
+    serde_json::from_str(&text).unwrap()
 }
 
 fn adapt(set: &mut Value) {
@@ -219,7 +167,7 @@ fn adapt(set: &mut Value) {
         .partition(|volume| !volume["hostPath"].is_null());
     pod.insert("volumes".to_owned(), json!(kept));
     for container in pod["containers"].as_array_mut().into_iter().flatten() {
-        container["image"] = json!(std::env::var("CONSUL_IMAGE").unwrap_or_default());
+        container["image"] = json!(variable("CONSUL_IMAGE"));
         container["imagePullPolicy"] = json!("IfNotPresent");
         if let Some(mounts) = container["volumeMounts"].as_array_mut() {
             mounts.retain(|mount| node.iter().all(|volume| volume["name"] != mount["name"]));
@@ -227,44 +175,20 @@ fn adapt(set: &mut Value) {
     }
 }
 
-/// Creates the Secret `consul` with certificates and a gossip key, if the manifest reads one.
-async fn secret(manifest: &Value) -> Result<()> {
-    if !manifest.to_string().contains("gossip-encryption-key") {
-        return Ok(());
-    }
-    let script = r#"
-        cd "$(mktemp -d)"
-        consul tls ca create -domain=cluster.local
-        consul tls cert create -server -dc=dc1 -domain=cluster.local
-        kubectl -n "$0" create secret generic consul --from-file=ca.pem=cluster.local-agent-ca.pem \
-          --from-file=consul.pem=dc1-server-cluster.local-0.pem --from-file=consul-key.pem=dc1-server-cluster.local-0-key.pem \
-          --from-literal=gossip-encryption-key="$(consul keygen)"
-    "#;
-    run("bash", &["-ec", script, NAMESPACE], "").await.map(drop)
-}
-
 /// Finds Consul's management token: in the container's environment, or by `acl bootstrap`.
-async fn token(servers: &Servers, pod: &Value) -> Result<()> {
-    let variables = pod["containers"][0]["env"].as_array();
-    let given = variables
-        .into_iter()
-        .flatten()
-        .find(|variable| variable["name"] == "CONSUL_HTTP_TOKEN");
-    let mut token = given.and_then(|given| given["value"].as_str().map(str::to_owned));
-    servers.token.replace(None);
-    let bootstrap = async {
-        while token.is_none() {
-            sleep(Duration::from_secs(1)).await;
-            servers.list().await;
-            if servers.voters(0).await.is_some() {
-                return;
-            }
-            let path = "/v1/acl/bootstrap";
-            let created = servers.ask(0, reqwest::Method::PUT, path).await;
-            token = created.and_then(|created| created["SecretID"].as_str().map(str::to_owned));
+fn find_token(servers: &Servers, pod: &Value) {
+    let given = items(&pod["containers"][0]["env"]).find(|it| it["name"] == "CONSUL_HTTP_TOKEN");
+    if let Some(token) = given.and_then(|given| given["value"].as_str()) {
+        return servers.use_token(token);
+    }
+    servers.use_token("");
+    let token = servers.until("a leader", || {
+        let agent = servers.agents().pop()?;
+        if agent.voters().is_some() {
+            return Some(String::new());
         }
-    };
-    timeout(LIMIT, bootstrap).await.map_err(|_| "no leader")?;
-    servers.token.replace(token);
-    Ok(())
+        let created = agent.ask(Method::PUT, "/v1/acl/bootstrap", "")?;
+        Some(created["SecretID"].as_str()?.to_owned())
+    });
+    servers.use_token(&token);
 }

@@ -8,20 +8,16 @@
 //! `CONVENE_BENCH_RUNS` is the number of runs (default: 3). `CONVENE_BENCH_SIDES` and
 //! `CONVENE_BENCH_ROWS` select a part.
 
-#![allow(clippy::indexing_slicing, reason = "as in tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the other benches use the rest")]
-mod support;
-
-use futures_util::StreamExt;
-use futures_util::future::{join_all, try_join_all};
-use futures_util::stream::FuturesUnordered;
-use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::time::Duration;
-use support::servers::Servers;
-use support::{NODES, Result, Spread, choose, cluster, exit_code, print_aims, setting, sides};
-use tokio::time::{Instant, interval, sleep};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use support::bench::{Spread, choose, conclude, setting, sides};
+use support::command::cluster;
+use support::namespace::{NODES, SERVERS, Servers, address, cut, is_ready, let_die};
+use support::wait::{in_parallel, repeat_during};
+use support::writer::{Writer, Writes};
 
 const SIDES: [&str; 4] = [
     "convene",
@@ -30,14 +26,10 @@ const SIDES: [&str; 4] = [
     "chart-shaped-fast",
 ];
 const ROWS: [Row; 4] = [Row::LeaderDies, Row::FollowerDies, Row::Cut, Row::DiskHangs];
-const SERVERS: usize = 3;
-/// How long to wait until all servers are Ready and vote.
-const LIMIT: Duration = Duration::from_secs(240);
+const REPLICAS: usize = 3;
 /// A pause before each failure, so that each server knows the present Pods.
 const SETTLE: Duration = Duration::from_secs(12);
 const WRITE_EVERY: Duration = Duration::from_millis(100);
-/// How often the Pods are listed.
-const POLL: Duration = Duration::from_millis(250);
 /// The aim of `fast-failover`: no write fails that begins later than this after a node's death.
 const LAST_FAILURE_S: f64 = 8.0;
 /// The same aim after a cut, with and without fast failover.
@@ -61,148 +53,98 @@ struct Run {
     writes: Writes,
     /// The fewest servers that were Ready at the same time.
     fewest_ready: usize,
-    lost_writes: usize,
     /// The seconds from the repair until all servers were Ready and voted.
     repaired: f64,
 }
 
-#[derive(Default)]
-struct Writes {
-    acknowledged: BTreeSet<String>,
-    failed: usize,
-    /// The seconds from the failure until the last write began that failed.
-    last_failure: f64,
-}
-
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    exit_code(bench().await)
-}
-
-/// Returns whether all aims were met.
-async fn bench() -> Result<bool> {
-    let rounds: usize = setting("CONVENE_BENCH_RUNS", 3)?;
-    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name))?;
-    let mut setups = Vec::new();
-    for side in sides::chosen(&SIDES)? {
-        let namespace = format!("bench-{}-0", side.name);
-        let servers = side.servers_with_disks(&namespace, Vec::new()).await?;
-        servers.provide_volumes(SERVERS).await?;
-        servers.apply().await?;
-        setups.push((side.name, servers));
-    }
-    try_join_all(setups.iter().map(|(_, servers)| until_well(servers))).await?;
+fn main() -> ExitCode {
+    let rounds: usize = setting("CONVENE_BENCH_RUNS", 3);
+    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name));
+    let setups = in_parallel(sides::chosen(&SIDES), |side| {
+        let mut servers = side.servers();
+        let own_disks = servers.use_own_disks();
+        servers.provide_volumes(REPLICAS);
+        servers.apply_manifest(&side.manifest(&servers, &[own_disks]));
+        servers.formed(REPLICAS);
+        (side.name, servers)
+    });
     let mut runs = Vec::new();
     for round in 0..rounds {
         for row in ROWS.into_iter().filter(|row| rows.contains(&row.name())) {
             eprintln!("round {} of {rounds}: {}", round + 1, row.name());
-            runs.extend(measure(&setups, row, NODES[round % NODES.len()]).await?);
+            runs.extend(measure(&setups, row, NODES[round % NODES.len()]));
         }
     }
-    println!("{}\n", setups[0].1.versions().await?);
-    try_join_all(setups.iter().map(|(_, servers)| servers.remove())).await?;
-    Ok(print_aims(&print_table(&runs)))
+    in_parallel(setups, |(_, servers)| servers.remove());
+    conclude(&print_table(&runs))
 }
 
 /// Lets one node fail for all setups, and repairs it.
-async fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Result<Vec<Run>> {
+fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run> {
     let other_node = node % NODES.len() + 1;
     let leaders_node = match row {
         Row::LeaderDies | Row::Cut | Row::DiskHangs => node,
         Row::FollowerDies => other_node,
     };
-    let all = || setups.iter().map(|(_, servers)| servers);
-    sleep(SETTLE).await;
-    try_join_all(all().map(|servers| servers.move_leader_to(leaders_node))).await?;
-    let services = try_join_all(all().map(Servers::service)).await?;
-
+    sleep(SETTLE);
+    let leaders_disks = in_parallel(setups, |(_, servers)| {
+        let node = format!("node{leaders_node}");
+        let pods = servers.pods(SERVERS);
+        let ordinal = pods.iter().position(|pod| pod["spec"]["nodeName"] == node);
+        servers.make_leader(ordinal.unwrap());
+        servers.disk(ordinal.unwrap())
+    });
     let mut frozen = Vec::new();
     if row == Row::DiskHangs {
-        let disks = all().map(async |servers| servers.disk(servers.leader().await?).await);
-        for disk in try_join_all(disks).await? {
-            frozen.push(disk.freeze()?);
-        }
+        frozen.extend(leaders_disks.iter().map(|disk| disk.freeze().unwrap()));
     }
-    let begun = Instant::now();
-    let end = begun + row.duration();
-    let fail = async {
-        match row {
-            Row::Cut => support::cut(node, other_node).await,
-            Row::LeaderDies | Row::FollowerDies => support::let_die(node).await,
-            Row::DiskHangs => Ok(()),
-        }
-    };
-    let writes = all().zip(&services).map(|(servers, service)| {
-        let prefix = format!("{service}/v1/kv/{}", fastrand::u64(..));
-        write_until(servers, prefix, begun, end)
+    let seen = std::thread::scope(|scope| {
+        scope.spawn(|| match row {
+            Row::Cut => cut(node, other_node),
+            Row::LeaderDies | Row::FollowerDies => let_die(node),
+            Row::DiskHangs => {}
+        });
+        in_parallel(setups, |(_, servers)| observe(servers, row.duration()))
     });
-    let ready = all().map(|servers| fewest_ready_until(servers, end));
-    let (failed, writes, ready) = tokio::join!(fail, join_all(writes), join_all(ready));
     drop(frozen);
     let healed = Instant::now();
     if row != Row::DiskHangs {
-        cluster(&["heal"]).await?;
-        cluster(&["up"]).await?;
+        cluster(&["heal"]);
+        cluster(&["up"]);
     }
-    failed?;
-    let repaired = try_join_all(all().map(until_well)).await?;
-
-    let mut runs = Vec::new();
-    for (number, writes) in writes.into_iter().enumerate() {
-        let (side, servers) = &setups[number];
-        let lost_writes = writes
-            .acknowledged
-            .difference(&servers.keys().await?)
-            .count();
-        eprintln!("  {side}: {:.1} s", writes.last_failure);
-        runs.push(Run {
-            side,
-            row,
-            writes,
-            fewest_ready: ready[number],
-            lost_writes,
-            repaired: repaired[number].duration_since(healed).as_secs_f64(),
-        });
-    }
-    Ok(runs)
+    in_parallel(
+        setups.iter().zip(seen),
+        |((side, servers), (mut writes, fewest_ready))| {
+            servers.formed(REPLICAS);
+            let repaired = healed.elapsed().as_secs_f64();
+            writes.compare_with(&servers.agents());
+            eprintln!("  {side}: {:.1} s", writes.last_failure());
+            Run {
+                side,
+                row,
+                writes,
+                fewest_ready,
+                repaired,
+            }
+        },
+    )
 }
 
-async fn until_well(servers: &Servers) -> Result<Instant> {
-    let gone = BTreeSet::new();
-    Ok(servers.wait_until_well(SERVERS, &gone, LIMIT).await?.into())
-}
-
-/// Begins writes at a steady rate, without waiting for the earlier ones. The URL of each key begins
-/// with `prefix`.
-async fn write_until(servers: &Servers, prefix: String, begun: Instant, end: Instant) -> Writes {
-    let (mut writes, mut open) = (Writes::default(), FuturesUnordered::new());
-    let mut ticks = interval(WRITE_EVERY);
-    while Instant::now() < end || !open.is_empty() {
-        tokio::select! {
-            _ = ticks.tick() => if Instant::now() < end {
-                let at = begun.elapsed();
-                let url = format!("{prefix}-{}", at.as_nanos());
-                open.push(async move { (at, servers.put(&url).await, url) });
-            },
-            Some((at, is_acknowledged, url)) = open.next() => if is_acknowledged {
-                writes.acknowledged.extend(url.rsplit('/').next().map(str::to_owned));
-            } else {
-                writes.failed += 1;
-                writes.last_failure = writes.last_failure.max(at.as_secs_f64());
-            },
-        }
-    }
-    writes
-}
-
-async fn fewest_ready_until(servers: &Servers, end: Instant) -> usize {
-    let mut fewest = SERVERS;
-    while Instant::now() < end {
-        servers.list().await;
-        fewest = fewest.min(servers.ready());
-        sleep(POLL).await;
-    }
-    fewest
+/// Writes through the Service `consul` for some time. Also returns the fewest servers that were
+/// Ready at the same time.
+fn observe(servers: &Servers, time: Duration) -> (Writes, usize) {
+    let writer = Writer::new(WRITE_EVERY);
+    let service = servers.agent(address(&servers.get("service consul")[0]).unwrap());
+    let mut fewest = REPLICAS;
+    let count_ready = || {
+        let pods = servers.pods(SERVERS);
+        fewest = fewest.min(pods.iter().filter(|pod| is_ready(pod)).count());
+    };
+    repeat_during(servers.poll, count_ready, || {
+        writer.during(|| vec![service.clone()], || sleep(time));
+    });
+    let writes = writer.writes().clone();
+    (writes, fewest)
 }
 
 /// Prints a line for each failure and setup, and returns the aims that were missed.
@@ -219,14 +161,14 @@ fn print_table(runs: &[Run]) -> Vec<String> {
             .collect();
         let spread = |figure: fn(&Run) -> f64| Spread::of(runs.iter().copied().map(figure));
         let (Some(last), Some(failed), Some(repaired)) = (
-            spread(|run| run.writes.last_failure),
-            spread(|run| run.writes.failed as f64),
+            spread(|run| run.writes.last_failure()),
+            spread(|run| run.writes.failed.len() as f64),
             spread(|run| run.repaired),
         ) else {
             continue;
         };
         let fewest_ready = runs.iter().map(|run| run.fewest_ready).min().unwrap_or(0);
-        let lost: usize = runs.iter().map(|run| run.lost_writes).sum();
+        let lost: usize = runs.iter().map(|run| run.writes.lost.len()).sum();
         let name = row.name();
         println!(
             "| {name} | {side} | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
@@ -243,7 +185,7 @@ fn print_table(runs: &[Run]) -> Vec<String> {
                     "{name}, {side}: no failed write after {LAST_FAILURE_IN_HANG_S} s"
                 ));
             }
-            if runs.iter().any(|run| run.fewest_ready != SERVERS - 1) || lost > 0 {
+            if runs.iter().any(|run| run.fewest_ready != REPLICAS - 1) || lost > 0 {
                 missed.push(format!(
                     "{name}, {side}: one server is not ready, and no write is lost"
                 ));
@@ -255,7 +197,7 @@ fn print_table(runs: &[Run]) -> Vec<String> {
         if row != Row::Cut && last.median > LAST_FAILURE_S {
             missed.push(format!("{name}: no failed write after {LAST_FAILURE_S} s"));
         }
-        if fewest_ready < SERVERS - 1 {
+        if fewest_ready < REPLICAS - 1 {
             missed.push(format!("{name}: never fewer than two ready servers"));
         }
         if lost > 0 {

@@ -4,23 +4,18 @@
 //! Prints a Markdown table. With an argument, runs only the disturbances whose names contain that
 //! argument. The nodes must run on this machine, since the bench kills processes on them.
 
-#![allow(clippy::indexing_slicing, reason = "as in tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the other benches use the rest")]
-mod support;
-
-use futures_util::future::join_all;
-use reqwest::Method;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use std::process::ExitCode;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::process::{Command, ExitCode};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use support::servers::{Manifest, Servers};
-use support::{Result, cluster, exit_code, run};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use support::bench::conclude;
+use support::command::{cluster, run};
+use support::namespace::{Servers, items};
+use support::wait::{in_parallel, repeat_during};
 
-const NAMESPACE: &str = "bench-sync";
 const REPLICAS: usize = 5;
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// How long a Pod may take to accept a connection.
@@ -30,16 +25,11 @@ const CONNECT: Duration = Duration::from_millis(500);
 const SETTLE: Duration = Duration::from_secs(5);
 /// How long the lost node stays away.
 const NODE_LOST: Duration = Duration::from_secs(40);
-const LIMIT: Duration = Duration::from_secs(240);
+/// How long a rollout of `web` may take. That is much longer than usual.
+const ROLLOUT_S: u64 = 60;
 const WEB: &str = include_str!("../tests/e2e/web.yaml");
 
-/// A disturbance of the cluster.
-enum Disturbance {
-    /// Replaces all Pods of an object.
-    Roll(&'static str),
-    KillSync,
-    KillNode,
-}
+type Disturbance = fn(&Servers);
 
 /// What the client noticed.
 #[derive(Default)]
@@ -55,30 +45,14 @@ struct Noticed {
     lasted: Duration,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    exit_code(bench().await)
-}
-
-/// Returns whether the client noticed nothing during the rolling updates.
-async fn bench() -> Result<bool> {
-    let manifest = |resource, components| Manifest {
-        resource,
-        components,
-    };
-    let servers = Servers::new(NAMESPACE, &manifest("deploy/server", &[])).await?;
-    servers.apply().await?;
-    servers.wait_until_well(3, &BTreeSet::new(), LIMIT).await?;
+fn main() -> ExitCode {
+    let (servers, _) = Servers::formed_with(&[]);
+    servers.allow_root();
     // All nodes run on this machine, so only one client could use port 8500 of the machine.
-    let clients = manifest("deploy/client", &["sync"])
-        .render(NAMESPACE)
-        .await?
-        .replace("hostPort: 8500", "");
-    run("kubectl", &["apply", "-f", "-"], &clients).await?;
-    kubectl("rollout status daemonset consul-client --timeout=180s").await?;
-    let image = std::env::var("CONSUL_IMAGE")?;
-    let gated = WEB.replace("image: hashicorp/consul", &format!("image: {image}"));
-    let katalog = gated
+    let clients = servers.render("deploy/client", &["sync"], json!([]));
+    servers.apply_manifest(&clients.replace("hostPort: 8500", ""));
+    servers.rolled_out("daemonset/consul-client");
+    let katalog = WEB
         .replace("convene.dev/", "katalog-sync.wish.com/")
         .replace(
             "      readinessGates: [{conditionType: katalog-sync.wish.com/registered}]\n",
@@ -92,120 +66,89 @@ async fn bench() -> Result<bool> {
         .skip(1)
         .find(|argument| !argument.starts_with('-'))
         .unwrap_or_default();
-    let mut is_perfect = true;
+    let mut missed = Vec::new();
     let updates = [
-        ("rolling update", &gated),
+        ("rolling update", WEB),
         ("the same with katalog-sync's annotations", &katalog),
     ];
     for (name, manifest) in updates.into_iter().filter(|(name, _)| name.contains(&only)) {
-        apply(manifest).await?;
-        let noticed = notice(&servers, async { roll("deployment web").await }).await?;
-        is_perfect &= noticed.empty + noticed.stale == 0;
+        apply(&servers, manifest);
+        let noticed = notice(&servers, |servers| roll(servers, "deployment/web"));
         noticed.print(name);
+        if noticed.empty + noticed.stale > 0 {
+            missed.push(format!("{name}: the client notices nothing"));
+        }
     }
-    apply(&gated).await?;
-    for (name, disturbance) in [
-        (
-            "all clients replaced",
-            Disturbance::Roll("daemonset consul-client"),
-        ),
-        ("`sync` killed on all nodes", Disturbance::KillSync),
-        (
-            "all servers restarted",
-            Disturbance::Roll("statefulset consul-server"),
-        ),
-        ("a node lost", Disturbance::KillNode),
-    ] {
+    apply(&servers, WEB);
+    let disturbances: [(&str, Disturbance); 4] = [
+        ("all clients replaced", |servers| {
+            roll(servers, "daemonset/consul-client")
+        }),
+        ("`sync` killed on all nodes", kill_sync),
+        ("all servers restarted", |servers| {
+            roll(servers, "statefulset/consul-server")
+        }),
+        ("a node lost", kill_node),
+    ];
+    for (name, disturb) in disturbances {
         if name.contains(&only) {
-            notice(&servers, disturbance.run()).await?.print(name);
+            notice(&servers, disturb).print(name);
         }
     }
     println!();
-    let rollouts = [("with the gate", &gated), ("without it", &katalog)];
-    for (name, manifest) in rollouts.into_iter().filter(|_| only.is_empty()) {
-        apply(manifest).await?;
-        select_nodes(json!({"no": "node"})).await?;
-        let rollout = roll("deployment web").await.is_ok();
-        select_nodes(Value::Null).await?;
-        println!(
-            "- A rollout without clients, {name}: {}.",
-            if rollout { "ended" } else { "waited for 30 s" }
-        );
-        kubectl("rollout status deployment web --timeout=120s").await?;
+    if only.is_empty() {
+        roll_without_clients(&servers, "with the gate", WEB);
+        roll_without_clients(&servers, "without it", &katalog);
     }
-    servers.remove().await?;
-    kubectl("delete clusterrole,clusterrolebinding consul-sync").await?;
-    Ok(is_perfect)
+    servers.kubectl("delete clusterrole,clusterrolebinding consul-sync");
+    servers.remove();
+    conclude(&missed)
 }
 
-async fn kubectl(arguments: &str) -> Result<String> {
-    let arguments: Vec<_> = ["-n", NAMESPACE]
-        .into_iter()
-        .chain(arguments.split(' '))
-        .collect();
-    run("kubectl", &arguments, "").await
+fn apply(servers: &Servers, manifest: &str) {
+    servers.apply_manifest(manifest);
+    servers.rolled_out("deployment/web");
+    sleep(SETTLE);
 }
 
-async fn apply(manifest: &str) -> Result<()> {
-    run("kubectl", &["-n", NAMESPACE, "apply", "-f", "-"], manifest).await?;
-    kubectl("rollout status deployment web --timeout=120s").await?;
-    sleep(SETTLE).await;
-    Ok(())
+fn roll(servers: &Servers, workload: &str) {
+    servers.kubectl(&format!("rollout restart {workload}"));
+    servers.rolled_out(workload);
 }
 
-/// Replaces all Pods. Fails if that takes much longer than usual.
-async fn roll(what: &str) -> Result<()> {
-    kubectl(&format!("rollout restart {what}")).await?;
-    let seconds = if what == "deployment web" { 60 } else { 180 };
-    kubectl(&format!("rollout status {what} --timeout={seconds}s"))
-        .await
-        .map(drop)
+fn roll_without_clients(servers: &Servers, name: &str, manifest: &str) {
+    apply(servers, manifest);
+    select_nodes(servers, json!({"no": "node"}));
+    servers.kubectl("rollout restart deployment/web");
+    let timeout = format!("--timeout={ROLLOUT_S}s");
+    match servers.try_kubectl(&["rollout", "status", "deployment/web", &timeout]) {
+        Ok(_) => println!("- A rollout without clients, {name}: ended."),
+        Err(_) => println!("- A rollout without clients, {name}: waited for {ROLLOUT_S} s."),
+    }
+    select_nodes(servers, Value::Null);
+    servers.rolled_out("deployment/web");
 }
 
 /// Restricts the clients to the nodes with these labels, and waits until that is done.
-async fn select_nodes(selector: Value) -> Result<()> {
-    let change = json!({"spec": {"template": {"spec": {"nodeSelector": selector}}}}).to_string();
-    run(
-        "kubectl",
-        &[
-            "-n",
-            NAMESPACE,
-            "patch",
-            "daemonset",
-            "consul-client",
-            "-p",
-            &change,
-        ],
-        "",
-    )
-    .await?;
-    kubectl("rollout status daemonset consul-client --timeout=180s").await?;
-    sleep(SETTLE).await;
-    Ok(())
+fn select_nodes(servers: &Servers, selector: Value) {
+    let change = json!({"spec": {"template": {"spec": {"nodeSelector": selector}}}});
+    servers.kubectl(&format!("patch daemonset consul-client -p {change}"));
+    servers.rolled_out("daemonset/consul-client");
+    sleep(SETTLE);
 }
 
-impl Disturbance {
-    async fn run(self) -> Result<()> {
-        match self {
-            Self::Roll(what) => roll(what).await,
-            Self::KillSync => kill_sync().await,
-            Self::KillNode => {
-                cluster(&["kill-node", "3"]).await?;
-                sleep(NODE_LOST).await;
-                cluster(&["up"]).await?;
-                kubectl("rollout status daemonset consul-client --timeout=240s")
-                    .await
-                    .map(drop)
-            }
-        }
-    }
+fn kill_node(servers: &Servers) {
+    cluster(&["kill-node", "3"]);
+    sleep(NODE_LOST);
+    cluster(&["up"]);
+    servers.rolled_out("daemonset/consul-client");
 }
 
 /// Kills the processes of `convene sync`, but only those in this bench's Pods. kubelet starts them
 /// again.
-async fn kill_sync() -> Result<()> {
-    let pods = kubectl("get pods -l app.kubernetes.io/component=client -o name").await?;
-    for entry in std::fs::read_dir("/proc")?.flatten() {
+fn kill_sync(servers: &Servers) {
+    let pods = servers.kubectl("get pods -l app.kubernetes.io/component=client -o name");
+    for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let read =
             |name: &str| std::fs::read_to_string(entry.path().join(name)).unwrap_or_default();
         let host = read("environ")
@@ -213,80 +156,59 @@ async fn kill_sync() -> Result<()> {
             .find_map(|one| one.strip_prefix("HOSTNAME=").map(str::to_owned));
         let is_ours = host.is_some_and(|host| pods.lines().any(|pod| pod == format!("pod/{host}")));
         if is_ours && read("cmdline").ends_with("convene\0sync\0") {
-            run("kill", &["-KILL", &entry.file_name().to_string_lossy()], "").await?;
+            run(Command::new("kill").arg("-KILL").arg(entry.file_name())).unwrap();
         }
     }
-    Ok(())
 }
 
-/// Measures what the client notices while `disturbance` runs, and for a short time afterwards.
-async fn notice(
-    servers: &Servers,
-    disturbance: impl Future<Output = Result<()>>,
-) -> Result<Noticed> {
-    let (begun, mut noticed) = (
-        Instant::now(),
-        Noticed {
-            fewest: REPLICAS,
-            ..Noticed::default()
-        },
-    );
-    let asking = async {
-        let mut last = Instant::now();
-        loop {
-            ask(servers, &mut noticed, &mut last).await;
-            sleep(ASK_EVERY.saturating_sub(last.elapsed())).await;
+/// Measures what the client notices during a disturbance, and for a short time afterwards.
+fn notice(servers: &Servers, disturb: Disturbance) -> Noticed {
+    let mut noticed = Noticed {
+        fewest: REPLICAS,
+        ..Noticed::default()
+    };
+    // The addresses of the servers' own Services stay when the servers restart.
+    let voters = servers.all_vote(3);
+    let (begun, mut last) = (Instant::now(), Instant::now());
+    let ask = || {
+        let mut agents = voters.iter().map(|voter| servers.agent(voter.ip));
+        let answer = agents.find_map(|agent| agent.get("/v1/health/service/web?passing"));
+        let since = std::mem::replace(&mut last, Instant::now()).elapsed();
+        if let Some(answer) = answer {
+            noticed.add(&answer, since);
         }
     };
-    let disturbance = async {
-        disturbance.await?;
-        sleep(SETTLE).await;
-        Ok(())
-    };
-    tokio::select! {
-        result = disturbance => result,
-        () = asking => Ok(()),
-    }
-    .map(|()| {
-        noticed.lasted = begun.elapsed().saturating_sub(SETTLE);
-        noticed
-    })
-}
-
-async fn ask(servers: &Servers, noticed: &mut Noticed, last: &mut Instant) {
-    let mut answer = None;
-    for ordinal in 0..3 {
-        answer = servers
-            .ask(ordinal, Method::GET, "/v1/health/service/web?passing")
-            .await;
-        if answer.is_some() {
-            break;
-        }
-    }
-    let since = last.elapsed();
-    *last = Instant::now();
-    let Some(answer) = answer.as_ref().and_then(Value::as_array) else {
-        return;
-    };
-    let addresses = answer
-        .iter()
-        .filter_map(|one| one["Service"]["Address"].as_str());
-    let dials =
-        join_all(addresses.map(|address| timeout(CONNECT, TcpStream::connect((address, 8080)))))
-            .await;
-    noticed.answers += 1;
-    noticed.fewest = noticed.fewest.min(answer.len());
-    noticed.empty += usize::from(answer.is_empty());
-    if answer.len() < REPLICAS {
-        noticed.missing += since;
-    }
-    if dials.iter().any(|dial| !matches!(dial, Ok(Ok(_)))) {
-        noticed.stale += 1;
-        noticed.stale_for += since;
-    }
+    repeat_during(ASK_EVERY, ask, || {
+        disturb(servers);
+        sleep(SETTLE);
+    });
+    noticed.lasted = begun.elapsed().saturating_sub(SETTLE);
+    noticed
 }
 
 impl Noticed {
+    /// Counts an answer that came some time after the last one.
+    fn add(&mut self, answer: &Value, since: Duration) {
+        let serve = in_parallel(items(answer), |instance| {
+            let ip: IpAddr = instance["Service"]["Address"]
+                .as_str()
+                .unwrap()
+                .parse()
+                .unwrap();
+            TcpStream::connect_timeout(&SocketAddr::new(ip, 8080), CONNECT).is_ok()
+        });
+        self.answers += 1;
+        self.fewest = self.fewest.min(serve.len());
+        self.empty += usize::from(serve.is_empty());
+        if serve.len() < REPLICAS {
+            self.missing += since;
+        }
+        if serve.contains(&false) {
+            self.stale += 1;
+            self.stale_for += since;
+        }
+    }
+
     fn print(&self, name: &str) {
         let Self {
             answers,

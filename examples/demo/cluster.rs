@@ -1,56 +1,39 @@
 //! Three Consul servers on loopback addresses of this machine, and a client that writes to them.
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use serde_json::Value;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
-use std::fs::{self, File};
+use nix::sys::signal::Signal;
+use std::fs;
 use std::io::{Error, Result};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use support::agent::{Agent, ids};
+use support::server::{ANSWER_TIMEOUT, Server};
+use support::wait::{DEADLINE, within};
+use support::writer::{WRITE_EVERY, Writer};
 
-/// The client writes 20 times a second, if Consul lets it.
-const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the client waits for an answer. Without a leader, Consul holds a write back for 7 s.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long each step may take. On an idle machine, none takes longer than 30 s.
-const STEP_TIMEOUT: Duration = Duration::from_secs(180);
-/// How long after its start a server is ready at the earliest, as with the probe of HashiCorp's chart.
-/// Without this pause, servers would restart faster than on Kubernetes.
+/// How long after its start a server is ready at the earliest, as with the probe of HashiCorp's
+/// chart. Without this pause, servers would restart faster than on Kubernetes.
 const FIRST_PROBE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Set after a signal such as Ctrl-C. Each wait then fails.
+pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
 pub struct Cluster {
     pub name: &'static str,
-    pub servers: Vec<Server>,
-    /// When the client got the answer to each write that succeeded.
-    pub writes: RefCell<Vec<Instant>>,
-    /// The number of each server that was stopped, and when.
-    pub stops: RefCell<Vec<(usize, Instant)>>,
-    /// How many servers vote, each time that this changed.
-    pub voters: RefCell<Vec<(Instant, usize)>>,
+    pub writer: Writer,
     /// When all servers had restarted, and voted.
-    pub restarted: Cell<Option<Instant>>,
-}
-
-pub struct Server {
-    pub number: usize,
-    /// The address of the HTTP API.
-    api: SocketAddr,
+    pub restarted: OnceLock<Instant>,
+    /// The number of each server that was stopped, and when.
+    stops: Mutex<Vec<(usize, Instant)>>,
+    /// The command of all servers, without the flags that differ between them.
     command: Vec<PathBuf>,
-    data: PathBuf,
-    log: PathBuf,
-    process: RefCell<Option<Child>>,
-    /// Whether the client may use this server.
-    is_ready: Cell<bool>,
+    servers: [Mutex<Server>; 3],
+    agents: [Agent; 3],
 }
 
 /// The ports of all servers: for the HTTP API, for other servers, and for gossip.
@@ -60,339 +43,156 @@ pub type Ports = [u16; 3];
 pub fn free_ports() -> Result<Ports> {
     let listen = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0));
     let listeners = [listen()?, listen()?, listen()?];
-    let mut ports = Ports::default();
-    for (port, listener) in ports.iter_mut().zip(&listeners) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
+    Ok(listeners.map(|listener| listener.local_addr().unwrap().port()))
 }
 
 impl Cluster {
-    /// Returns servers that do not run yet, with the addresses 127.0.`network`.x. `program` is the
-    /// beginning of their command, up to Consul itself, and `settings` are Consul's.
-    pub fn new(
-        name: &'static str,
-        network: u8,
-        program: &[&Path],
-        settings: &str,
-        [http, server, gossip]: Ports,
-        directory: &TempDir,
-    ) -> Self {
-        let ip = |number: u8| Ipv4Addr::new(127, 0, network, number);
-        let ports = format!(
-            "-hcl=ports {{ http = {http}, server = {server}, serf_lan = {gossip}, serf_wan = -1, dns = -1, grpc_tls = -1 }}"
-        );
-        let new_server = |number: u8| {
-            let data = directory.path().join(format!("{network}-{number}"));
-            let flags = [
-                "agent".to_owned(),
-                "-server".to_owned(),
-                "-bootstrap-expect=3".to_owned(),
-                format!("-node=server-{number}"),
-                format!("-bind={}", ip(number)),
-                format!("-client={}", ip(number)),
-                format!("-data-dir={}", data.display()),
-                ports.clone(),
-                format!("-hcl={settings}"),
-            ];
-            let join = [1, 2, 3].map(|number| format!("-retry-join={}:{gossip}", ip(number)));
-            let program = program.iter().map(PathBuf::from);
-            Server {
-                number: number.into(),
-                api: SocketAddr::new(ip(number).into(), http),
-                command: program
-                    .chain(flags.into_iter().chain(join).map(PathBuf::from))
-                    .collect(),
-                log: data.with_extension("log"),
-                data,
-                process: RefCell::default(),
-                is_ready: Cell::new(true),
-            }
-        };
+    /// Returns servers that do not run yet. `program` is the beginning of their command, up to
+    /// Consul itself, and `settings` are Consul's.
+    pub fn new(name: &'static str, program: &[&Path], settings: &str, ports: Ports) -> Self {
+        let [http, rpc, gossip] = ports;
+        let servers = [1, 2, 3].map(|number| Server::new(&format!("server-{number}")));
+        let ips: [IpAddr; 3] = servers.each_ref().map(|server| server.ip);
+        let flags = [
+            "agent".to_owned(),
+            "-server".to_owned(),
+            "-bootstrap-expect=3".to_owned(),
+            format!("-hcl=ports {{ http = {http}, server = {rpc}, serf_lan = {gossip} }}"),
+            "-hcl=ports { serf_wan = -1, dns = -1, grpc_tls = -1 }".to_owned(),
+            format!("-hcl={settings}"),
+        ];
+        let join = ips.map(|ip| format!("-retry-join={ip}:{gossip}"));
+        let flags = flags.into_iter().chain(join).map(PathBuf::from);
         Self {
             name,
-            servers: [1, 2, 3].map(new_server).into(),
-            writes: RefCell::default(),
-            stops: RefCell::default(),
-            voters: RefCell::default(),
-            restarted: Cell::default(),
+            writer: Writer::new(WRITE_EVERY),
+            restarted: OnceLock::new(),
+            stops: Mutex::default(),
+            command: program.iter().map(PathBuf::from).chain(flags).collect(),
+            servers: servers.map(Mutex::new),
+            agents: ips.map(|ip| Agent::new(ip, http, ANSWER_TIMEOUT)),
         }
+    }
+
+    pub fn stops(&self) -> MutexGuard<'_, Vec<(usize, Instant)>> {
+        self.stops.lock().unwrap()
+    }
+
+    fn server(&self, index: usize) -> MutexGuard<'_, Server> {
+        self.servers[index].lock().unwrap()
+    }
+
+    fn start(&self, index: usize) {
+        let mut server = self.server(index);
+        let mut command = Command::new(&self.command[0]);
+        command
+            .args(&self.command[1..])
+            .arg(format!("-node={}", server.name))
+            .arg(format!("-bind={}", server.ip))
+            .arg(format!("-client={}", server.ip))
+            .arg(format!("-data-dir={}", server.data.display()))
+            // Variables such as CONSUL_HTTP_ADDR do not affect the demo.
+            .env_clear()
+            .stdin(Stdio::null())
+            // Ctrl-C in a terminal reaches only the demo, which then ends the servers.
+            .process_group(0);
+        server.spawn(command);
     }
 
     /// Starts the servers, and waits until they have formed a cluster.
-    pub async fn form(&self) -> Result<()> {
-        self.servers.iter().try_for_each(Server::start)?;
-        for server in &self.servers {
-            let has_formed = async || server.voters().await.len() == 3;
-            server.until("to form a cluster", has_formed).await?;
-        }
-        Ok(())
+    pub fn form(&self) -> Result<()> {
+        (0..3).for_each(|index| self.start(index));
+        self.until_all_vote()
     }
 
-    /// Writes, and counts the voters, until the caller drops this.
-    pub async fn observe(&self) {
-        tokio::join!(self.write(), self.count_voters());
-    }
-
-    /// Asks one server after the other, since only those that run answer.
-    async fn count_voters(&self) {
-        for server in self.servers.iter().cycle() {
-            let count = server.voters().await.len();
-            let last = self.voters.borrow().last().map(|(_, count)| *count);
-            if count > 0 && last != Some(count) {
-                self.voters.borrow_mut().push((Instant::now(), count));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Writes one key after the other. After a failure, the client goes on with the next server. As
-    /// behind a Service of Kubernetes, it does not see servers that stop or start.
-    async fn write(&self) {
-        let mut servers = self.servers.iter().cycle().peekable();
-        loop {
-            while servers.next_if(|server| !server.is_ready.get()).is_some() {}
-            let key = format!("/v1/kv/{}", self.writes.borrow().len());
-            if let Some(server) = servers.peek()
-                && server.call("PUT", &key).await.as_deref() == Some("true")
-            {
-                self.writes.borrow_mut().push(Instant::now());
-            } else {
-                servers.next();
-            }
-            sleep(WRITE_INTERVAL).await;
-        }
+    pub fn under_writes<T>(&self, disturb: impl FnOnce() -> T) -> T {
+        self.writer.during(|| self.agents.to_vec(), disturb)
     }
 
     /// Restarts one server after the other, as Kubernetes does: the last one first. Each must have
     /// the newest write before the next one stops. Waits until all servers vote.
-    pub async fn restart_all(&self) -> Result<()> {
-        for server in self.servers.iter().rev() {
-            self.stops
-                .borrow_mut()
-                .push((server.number, Instant::now()));
-            server.is_ready.set(false);
-            server.stop().await?;
-            let before = self.writes.borrow().len();
-            server.start()?;
-            let has_newest_write = async || {
-                let newest = self.writes.borrow().len();
-                let key = format!("/v1/kv/{}?stale", newest.saturating_sub(1));
-                newest > before && server.call("GET", &key).await.is_some()
-            };
-            sleep(FIRST_PROBE).await;
-            server.until("to catch up", has_newest_write).await?;
-            server.is_ready.set(true);
+    pub fn restart_all(&self) -> Result<()> {
+        let newest_write = || self.writer.writes().acknowledged.last().cloned();
+        for index in (0..3).rev() {
+            self.stops().push((index + 1, Instant::now()));
+            self.server(index).signal(Signal::SIGTERM);
+            self.server(index).end();
+            self.start(index);
+            let started = Instant::now();
+            self.until(index, "to catch up", |agent| {
+                started.elapsed() >= FIRST_PROBE
+                    && newest_write().is_some_and(|(at, key)| at > started && agent.has(&key))
+            })?;
         }
-        for server in &self.servers {
-            let all_vote = async || server.voters().await.len() == self.servers.len();
-            server.until("to see three voters", all_vote).await?;
-        }
-        self.restarted.set(Some(Instant::now()));
+        self.until_all_vote()?;
+        self.restarted.get_or_init(Instant::now);
         Ok(())
     }
 
-    /// Returns how many servers voted at that time.
-    pub fn voters_at(&self, at: Instant) -> usize {
-        let voters = self.voters.borrow();
-        let before = voters.iter().rev().find(|(changed, _)| *changed <= at);
-        before.map_or(self.servers.len(), |(_, count)| *count)
+    fn until_all_vote(&self) -> Result<()> {
+        let sees_three = |agent: &Agent| agent.voters().is_some_and(|voters| voters.len() == 3);
+        (0..3).try_for_each(|index| self.until(index, "to see three voters", sees_three))
     }
 
     /// Returns the smallest number of voters, in words.
     pub fn fewest_voters(&self) -> &'static str {
-        let voters = self.voters.borrow();
-        match voters.iter().map(|(_, count)| *count).min() {
-            Some(1) => "down to 1 voter",
-            Some(2) => "down to 2 voters",
+        match self.writer.writes().fewest_voters() {
+            1 => "down to 1 voter",
+            2 => "down to 2 voters",
             _ => "always 3 voters",
         }
     }
 
-    /// Returns the times between two writes since `begun`: when each began, and how long it lasted.
-    pub fn pauses(&self, begun: Instant) -> Vec<(Duration, Duration)> {
-        let writes = self.writes.borrow();
-        let writes = writes.iter().filter(|at| **at >= begun);
-        let pairs = writes.clone().zip(writes.skip(1));
-        pairs
-            .map(|(from, to)| (from.duration_since(begun), to.duration_since(*from)))
-            .collect()
+    /// Returns the index of a server that does not lead.
+    pub fn follower(&self) -> Result<usize> {
+        let first = &self.agents[0];
+        let leader = first
+            .leader()
+            .ok_or_else(|| Error::other("no server leads"))?;
+        Ok(usize::from(leader == first.address.ip()))
     }
 
-    /// Returns the longest time between two writes since `begun`, in seconds.
-    pub fn longest_pause(&self, begun: Instant) -> f64 {
-        let pauses = self.pauses(begun).into_iter();
-        pauses
-            .map(|(_, pause)| pause.as_secs_f64())
-            .fold(0.0, f64::max)
+    /// Kills a server, and starts it without its data. Waits until it votes with the node ID that
+    /// it has then.
+    pub fn lose_disk(&self, index: usize) -> Result<()> {
+        self.server(index).kill();
+        self.server(index).wipe();
+        self.start(index);
+        let file = self.server(index).data.join("node-id");
+        self.until(index, "to vote", |agent| {
+            let voters = ids(&agent.voters().unwrap_or_default());
+            voters.len() == 3 && fs::read_to_string(&file).is_ok_and(|id| voters.contains(&id))
+        })
     }
 
-    /// Returns a server that does not lead.
-    pub async fn follower(&self) -> Option<&Server> {
-        let leader = self
-            .servers
-            .first()?
-            .call("GET", "/v1/status/leader")
-            .await?;
-        let is_leader = |server: &&Server| leader.contains(&format!("\"{}:", server.api.ip()));
-        self.servers.iter().find(|server| !is_leader(server))
-    }
-
-    /// Waits until all servers have all acknowledged writes. Returns their number.
-    pub async fn check_writes(&self) -> Result<usize> {
-        let count = self.writes.borrow().len();
-        for server in &self.servers {
-            let has_all_writes = async || {
-                let keys = server.json("/v1/kv/?keys&stale").await;
-                let keys: BTreeSet<&str> = keys
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str)
-                    .collect();
-                (0..count).all(|key| keys.contains(key.to_string().as_str()))
-            };
-            server
-                .until("to have all acknowledged writes", has_all_writes)
-                .await?;
+    /// Fails unless all servers have all acknowledged writes. Returns their number.
+    pub fn check_writes(&self) -> Result<usize> {
+        let mut writes = self.writer.writes();
+        writes.compare_with(&self.agents);
+        if !writes.lost.is_empty() {
+            return Err(Error::other(format!("writes are lost: {:?}", writes.lost)));
         }
-        Ok(count)
-    }
-}
-
-impl Server {
-    fn start(&self) -> Result<()> {
-        fs::create_dir_all(&self.data)?;
-        let log = File::options().create(true).append(true).open(&self.log)?;
-        let Some((program, arguments)) = self.command.split_first() else {
-            return Ok(());
-        };
-        let child = Command::new(program)
-            .args(arguments)
-            // Variables such as CONSUL_HTTP_ADDR do not affect the demo.
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            // Ctrl-C in a terminal reaches only the demo, which then ends the servers.
-            .process_group(0)
-            .spawn()?;
-        *self.process.borrow_mut() = Some(child);
-        Ok(())
+        Ok(writes.acknowledged.len())
     }
 
-    /// Stops the server as Kubernetes and systemd do: with SIGTERM.
-    async fn stop(&self) -> Result<()> {
-        self.signal(Signal::SIGTERM);
-        self.until("to stop", async || self.has_ended()).await
-    }
-
-    fn signal(&self, signal: Signal) {
-        if let Some(process) = &*self.process.borrow() {
-            let _ = kill(Pid::from_raw(process.id().cast_signed()), signal);
-        }
-    }
-
-    fn has_ended(&self) -> bool {
-        let mut process = self.process.borrow_mut();
-        process
-            .as_mut()
-            .is_none_or(|process| !matches!(process.try_wait(), Ok(None)))
-    }
-
-    /// Kills the server, as a power failure does.
-    pub fn kill(&self) {
-        let Some(mut process) = self.process.take() else {
-            return;
-        };
-        // `convene run` ends as soon as its agent has ended. Plain Consul has no such child.
-        let id = process.id();
-        let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
-        let children = children.unwrap_or_default();
-        let children = children.split_whitespace().flat_map(str::parse);
-        let agents: Vec<Pid> = children.map(Pid::from_raw).collect();
-        for agent in &agents {
-            let _ = kill(*agent, Signal::SIGKILL);
-        }
-        if agents.is_empty() {
-            let _ = process.kill();
-        }
-        let _ = process.wait();
-    }
-
-    /// Deletes the server's data, and starts the server again.
-    pub async fn lose_disk(&self) -> Result<()> {
-        self.kill();
-        fs::remove_dir_all(&self.data)?;
-        self.start()
-    }
-
-    /// Waits until all three servers vote, this one with the identity that it has now.
-    pub async fn until_voter(&self) -> Result<()> {
-        let votes = async || {
-            let id = fs::read_to_string(self.data.join("node-id")).unwrap_or_default();
-            let voters = self.voters().await;
-            voters.len() == 3 && voters.contains(&id)
-        };
-        self.until("to vote", votes).await
-    }
-
-    /// Returns the node IDs of the voters.
-    async fn voters(&self) -> Vec<String> {
-        let configuration = self.json("/v1/operator/raft/configuration").await;
-        let servers = configuration.get("Servers").and_then(Value::as_array);
-        let servers = servers.into_iter().flatten();
-        let voters = servers.filter(|server| server.get("Voter") == Some(&Value::Bool(true)));
-        voters
-            .filter_map(|voter| voter.get("ID")?.as_str().map(str::to_owned))
-            .collect()
-    }
-
-    async fn json(&self, path: &str) -> Value {
-        let answer = self.call("GET", path).await.unwrap_or_default();
-        serde_json::from_str(&answer).unwrap_or_default()
-    }
-
-    /// Calls Consul's HTTP API. Returns `None` if the call fails.
-    async fn call(&self, method: &str, path: &str) -> Option<String> {
-        let exchange = async {
-            let mut stream = TcpStream::connect(self.api).await?;
-            let request = format!("{method} {path} HTTP/1.0\r\n\r\n");
-            stream.write_all(request.as_bytes()).await?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            Ok::<_, Error>(answer)
-        };
-        let answer = timeout(ANSWER_TIMEOUT, exchange).await.ok()?.ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
-        head.contains(" 200 ").then(|| body.to_owned())
-    }
-
-    /// Waits until `is_done`. Fails with the end of the server's log if the server ends instead, or
-    /// takes too long.
-    async fn until(&self, what: &str, is_done: impl AsyncFn() -> bool) -> Result<()> {
-        let begun = Instant::now();
-        while !is_done().await {
-            let has_ended = self.has_ended();
-            if has_ended || begun.elapsed() > STEP_TIMEOUT {
-                let problem = if has_ended { "ended" } else { "took too long" };
-                let log = fs::read_to_string(&self.log).unwrap_or_default();
-                let last = log.lines().count().saturating_sub(20);
-                let end: Vec<&str> = log.lines().skip(last).collect();
-                return Err(Error::other(format!(
-                    "waited for server {} {what}, but it {problem}. Its log ends with:\n{}",
-                    self.api.ip(),
-                    end.join("\n")
-                )));
+    /// Waits for a condition of one server. Fails with the end of its log if the server ends
+    /// instead, or takes too long.
+    fn until(&self, index: usize, what: &str, is_done: impl Fn(&Agent) -> bool) -> Result<()> {
+        let server = self.server(index);
+        let outcome = within(DEADLINE, POLL_INTERVAL, || {
+            if !server.runs() || INTERRUPTED.load(Ordering::Relaxed) {
+                return Some(Err("ended"));
             }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
+            is_done(&self.agents[index]).then_some(Ok(()))
+        });
+        outcome.unwrap_or(Err("took too long")).map_err(|problem| {
+            let output = server.output();
+            let lines: Vec<&str> = output.lines().collect();
+            let end = lines[lines.len().saturating_sub(20)..].join("\n");
+            Error::other(format!(
+                "waited for server {} {what}, but it {problem}. Its log ends with:\n{end}",
+                server.ip
+            ))
+        })
     }
 }

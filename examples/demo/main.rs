@@ -11,20 +11,27 @@
 //! How long the writes paused does not count. In the end, or after Ctrl-C, no process and no file
 //! remains.
 
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
+
 mod cluster;
 mod picture;
 
-use cluster::{Cluster, free_ports};
-use futures_util::future::{join_all, try_join_all};
-use picture::Picture;
+use cluster::{Cluster, INTERRUPTED, free_ports};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use picture::{Picture, REDRAW_INTERVAL};
 use std::env;
 use std::io::{Error, Result, Write, stdout};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
+use support::server::descendants;
+use support::wait::{in_parallel, repeat_during};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
+use tokio::task::spawn_blocking;
 
 /// How long the picture shows the clusters before the restarts, and after them.
 const MARGIN: Duration = Duration::from_secs(2);
@@ -33,19 +40,26 @@ const HASHICORPS_CHART: &str = "leave_on_terminate = true, autopilot { min_quoru
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    // Each way out of `select!` drops the clusters, which ends their processes.
-    tokio::select! {
+    let mut demo = pin!(async { spawn_blocking(demo).await? });
+    let code = tokio::select! {
         // Handle signals before the first process starts.
         biased;
-        code = interrupted() => ExitCode::from(code),
-        result = demo() => match result {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("The demo failed: {error}");
-                ExitCode::FAILURE
-            }
-        },
+        code = interrupted() => code,
+        result = &mut demo => {
+            let Err(error) = result else {
+                return ExitCode::SUCCESS;
+            };
+            eprintln!("The demo failed: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    // Without its servers, the demo waits for no answer. It fails at once, and deletes its files.
+    INTERRUPTED.store(true, Ordering::Relaxed);
+    for process in descendants(Pid::this()).into_iter().skip(1) {
+        let _ = kill(process, Signal::SIGKILL);
     }
+    let _ = demo.await;
+    ExitCode::from(code)
 }
 
 /// Waits for a signal that ends the demo, such as Ctrl-C. Returns the exit code.
@@ -62,69 +76,59 @@ async fn interrupted() -> u8 {
     }
 }
 
-async fn demo() -> Result<()> {
+fn demo() -> Result<()> {
     let mut arguments = env::args_os().skip(1).map(PathBuf::from);
     let (Some(convene), Some(consul)) = (arguments.next(), arguments.next()) else {
         return Err(Error::other("usage: demo CONVENE CONSUL [PICTURE.svg]"));
     };
     let svg_file = arguments.next();
-    let directory = TempDir::with_prefix("convene-demo.")?;
     let ports = free_ports()?;
     let with_convene = [&*convene, Path::new("run"), Path::new("--"), &*consul];
-    let new = |name, network, program: &[&Path], settings| {
-        Cluster::new(name, network, program, settings, ports, &directory)
-    };
-    let mut clusters = vec![
-        new("plain Consul", 1, &[&consul], ""),
-        new("leave_on_terminate", 2, &[&consul], HASHICORPS_CHART),
-        new("convene", 3, &with_convene, ""),
+    let clusters = [
+        Cluster::new("plain Consul", &[&consul], "", ports),
+        Cluster::new("leave_on_terminate", &[&consul], HASHICORPS_CHART, ports),
+        Cluster::new("convene", &with_convene, "", ports),
     ];
 
     say(
         "Starting nine Consul servers: three plain ones, three with `leave_on_terminate` as in HashiCorp's chart, \
          and three with `convene run --` in front.",
     )?;
-    try_join_all(clusters.iter().map(Cluster::form)).await?;
-    tokio::select! {
-        result = compare(&clusters, svg_file) => result?,
-        _ = join_all(clusters.iter().map(Cluster::observe)) => {}
-    }
-    let Some(with_convene) = clusters.pop() else {
-        return Ok(());
-    };
-    drop(clusters);
-    tokio::select! {
-        result = lose_a_disk(&with_convene) => result?,
-        () = with_convene.observe() => {}
-    }
-    let writes = with_convene.check_writes().await?;
+    for_each(&clusters, Cluster::form)?;
+    compare(&clusters, svg_file)?;
+    let [plain, leaving, with_convene] = clusters;
+    drop((plain, leaving));
+    with_convene.under_writes(|| lose_a_disk(&with_convene))?;
+    let writes = with_convene.check_writes()?;
     say(&format!(
         "All three servers vote, and have all {writes} acknowledged writes."
     ))
 }
 
 /// Restarts all servers of all clusters, and draws meanwhile whether writes succeed.
-async fn compare(clusters: &[Cluster], svg_file: Option<PathBuf>) -> Result<()> {
+fn compare(clusters: &[Cluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
     say("One client writes to each cluster, while all servers restart, one after the other.")?;
     say(
         "A number marks the stop of a server. A dot: no write succeeds. A low bar: fewer servers vote.",
     )?;
-    let picture = Picture::new(clusters);
-    let restarts = async {
-        sleep(MARGIN).await;
-        try_join_all(clusters.iter().map(Cluster::restart_all)).await?;
-        sleep(MARGIN).await;
+    let [first, second, third] = clusters;
+    let mut picture = Picture::new(clusters);
+    let restarts = || {
+        sleep(MARGIN);
+        for_each(clusters, Cluster::restart_all)?;
+        sleep(MARGIN);
         Ok::<_, Error>(())
     };
-    tokio::select! {
-        result = restarts => result?,
-        result = picture.draw() => result?,
-    }
+    repeat_during(
+        REDRAW_INTERVAL,
+        || picture.draw(),
+        || first.under_writes(|| second.under_writes(|| third.under_writes(restarts))),
+    )?;
     picture.print()?;
     for cluster in clusters {
-        let pause = cluster.longest_pause(picture.begun());
-        let restarted = cluster.restarted.get().unwrap_or_else(Instant::now);
-        let seconds = restarted.duration_since(picture.begun() + MARGIN).as_secs();
+        let pause = cluster.writer.writes().pause().as_secs_f64();
+        let restarted = cluster.restarted.wait();
+        let seconds = restarted.duration_since(picture.begun + MARGIN).as_secs();
         say(&format!(
             "{}: restarted in {seconds} s, writes paused for up to {pause:.1} s, {}.",
             cluster.name,
@@ -134,17 +138,18 @@ async fn compare(clusters: &[Cluster], svg_file: Option<PathBuf>) -> Result<()> 
     svg_file.map_or(Ok(()), |file| std::fs::write(file, picture.svg()))
 }
 
-async fn lose_a_disk(cluster: &Cluster) -> Result<()> {
-    let Some(server) = cluster.follower().await else {
-        return Err(Error::other("the cluster with convene has no leader"));
-    };
+fn for_each(clusters: &[Cluster], step: fn(&Cluster) -> Result<()>) -> Result<()> {
+    in_parallel(clusters, step).into_iter().collect()
+}
+
+fn lose_a_disk(cluster: &Cluster) -> Result<()> {
+    let follower = cluster.follower()?;
     say(&format!(
         "Server {} with convene loses its disk, and starts again with an empty one.",
-        server.number
+        follower + 1
     ))?;
     let begun = Instant::now();
-    server.lose_disk().await?;
-    server.until_voter().await?;
+    cluster.lose_disk(follower)?;
     say(&format!(
         "It votes again after {:.0} s.",
         begun.elapsed().as_secs_f64()

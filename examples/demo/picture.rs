@@ -1,14 +1,13 @@
 //! Draws over time whether writes succeeded: in the terminal, and as an SVG.
 
 use super::cluster::Cluster;
-use std::cell::Cell;
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Result, Write, stdout};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use support::writer::Writes;
 
-const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest time that one character stands for.
 const MIN_COLUMN: Duration = Duration::from_millis(500);
 /// The shortest pause that the SVG shows. On a busy machine, many writes take some tenths of a second.
@@ -30,9 +29,9 @@ pub struct Picture<'a> {
     width: usize,
     /// Whether lines can be drawn again. Otherwise the picture is printed once, when it is complete.
     is_terminal: bool,
-    begun: Cell<Option<Instant>>,
+    pub begun: Instant,
     /// Whether the picture stands in the last lines of the terminal.
-    is_drawn: Cell<bool>,
+    is_drawn: bool,
 }
 
 impl<'a> Picture<'a> {
@@ -41,32 +40,24 @@ impl<'a> Picture<'a> {
             clusters,
             width: terminal_width().unwrap_or(DEFAULT_WIDTH),
             is_terminal: stdout().is_terminal(),
-            begun: Cell::default(),
-            is_drawn: Cell::default(),
+            begun: Instant::now(),
+            is_drawn: false,
         }
     }
 
-    /// When the picture begins.
-    pub fn begun(&self) -> Instant {
-        self.begun.get().unwrap_or_else(Instant::now)
-    }
-
-    /// Draws the picture again and again, from now on.
-    pub async fn draw(&self) -> Result<()> {
-        self.begun.set(Some(Instant::now()));
-        loop {
-            if self.is_terminal {
-                self.print()?;
-            }
-            sleep(REDRAW_INTERVAL).await;
+    /// Prints the picture so far, if a later one can replace it.
+    pub fn draw(&mut self) {
+        if self.is_terminal {
+            // The last call of `print` reports an error.
+            let _ = self.print();
         }
     }
 
     /// Prints the picture, in place of the last one.
-    pub fn print(&self) -> Result<()> {
+    pub fn print(&mut self) -> Result<()> {
         let mut out = stdout().lock();
         // Move up to the last picture, and delete it.
-        if self.is_drawn.replace(true) {
+        if std::mem::replace(&mut self.is_drawn, true) {
             write!(out, "\x1b[{}A\x1b[J", self.clusters.len())?;
         }
         for cluster in self.clusters {
@@ -78,23 +69,23 @@ impl<'a> Picture<'a> {
     /// Returns a line with one character for each half second, or for a longer time if the terminal
     /// is too narrow.
     fn line(&self, cluster: &Cluster) -> String {
-        let begun = self.begun();
+        let begun = self.begun;
         let elapsed = begun.elapsed();
         let columns = self.width.saturating_sub(MARGIN + 1).max(1);
         let mut column = MIN_COLUMN;
         while elapsed.div_duration_f64(column) > columns as f64 {
             column *= 2;
         }
-        let (writes, stops) = (cluster.writes.borrow(), cluster.stops.borrow());
+        let (writes, stops) = (cluster.writer.writes(), cluster.stops());
         let mut line = format!("{:<MARGIN$}", cluster.name);
         let mut from = begun;
         while from + column <= begun + elapsed {
             let is_now = |at: &Instant| (from..from + column).contains(at);
             let stopped = stops.iter().find(|(_, at)| is_now(at));
-            let has_write = writes.iter().rev().any(is_now);
+            let has_write = writes.acknowledged.iter().rev().any(|(at, _)| is_now(at));
             match (stopped, has_write) {
                 (Some((number, _)), _) => _ = write!(line, "{number}"),
-                (None, true) => line.push(match cluster.voters_at(from + column) {
+                (None, true) => line.push(match voters_at(&writes, from + column) {
                     ..=1 => '▃',
                     2 => '▅',
                     _ => '█',
@@ -108,7 +99,7 @@ impl<'a> Picture<'a> {
 
     /// Returns the picture from its beginning until now.
     pub fn svg(&self) -> String {
-        let end = self.begun().elapsed();
+        let end = self.begun.elapsed();
         let mut svg = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 870 {HEIGHT}' font-family='sans-serif' font-size='13' shape-rendering='crispEdges'>\n\
              <rect width='870' height='{HEIGHT}' rx='6' fill='white'/>\n",
@@ -134,7 +125,7 @@ impl<'a> Picture<'a> {
     /// Draws one cluster: green while writes succeed, red while none does, and as high as there are
     /// voters. Pale after the restarts.
     fn row(&self, cluster: &Cluster, y: u32, end: Duration) -> String {
-        let begun = self.begun();
+        let begun = self.begun;
         let mut row = String::new();
         let mut add = |element: String| row.extend([&element, "\n"]);
         let mut rectangle = |from: Duration, to: Duration, height: usize, style: &str| {
@@ -145,27 +136,31 @@ impl<'a> Picture<'a> {
             ));
         };
         rectangle(Duration::ZERO, end, 3 * VOTER, "fill='#2da44e'");
-        for (from, pause) in cluster.pauses(begun) {
+        let writes = cluster.writer.writes().clone();
+        for (from, pause) in writes.pauses() {
             if pause >= VISIBLE_PAUSE {
+                let from = from.duration_since(begun);
                 rectangle(from, from + pause, 3 * VOTER, "fill='#cf222e'");
             }
         }
         // Cover the top for each server that does not vote.
-        let changes = cluster.voters.borrow();
-        let changes = changes.iter().map(|(at, _)| *at).filter(|at| *at > begun);
+        let changes = writes
+            .voters
+            .iter()
+            .map(|(at, _)| *at)
+            .filter(|at| *at > begun);
         let times: Vec<Instant> = [begun].into_iter().chain(changes).collect();
         let ends = times.iter().skip(1).map(|at| at.duration_since(begun));
         for (from, to) in times.iter().zip(ends.chain([end])) {
-            let missing = 3_usize.saturating_sub(cluster.voters_at(*from));
+            let missing = 3_usize.saturating_sub(voters_at(&writes, *from));
             if missing > 0 {
                 let from = from.duration_since(begun);
                 rectangle(from, to, missing * VOTER, "fill='#eaeef2'");
             }
         }
-        let restarted = cluster.restarted.get().unwrap_or_else(Instant::now);
-        let restarted = restarted.duration_since(begun);
+        let restarted = cluster.restarted.wait().duration_since(begun);
         rectangle(restarted, end, 3 * VOTER, "fill='white' opacity='0.65'");
-        for (number, at) in &*cluster.stops.borrow() {
+        for (number, at) in &*cluster.stops() {
             let (x, y) = (x(at.duration_since(begun), end), y - 6);
             add(format!(
                 "<text x='{x:.1}' y='{y}' text-anchor='middle'>↓{number}</text>"
@@ -173,7 +168,7 @@ impl<'a> Picture<'a> {
         }
         let texts = [
             format!("<tspan font-weight='bold'>{}</tspan>", cluster.name),
-            format!("writes pause for {:.1} s", cluster.longest_pause(begun)),
+            format!("writes pause for {:.1} s", writes.pause().as_secs_f64()),
             cluster.fewest_voters().to_owned(),
         ];
         for (text, y) in texts.iter().zip((y + 13..).step_by(18)) {
@@ -181,6 +176,12 @@ impl<'a> Picture<'a> {
         }
         row
     }
+}
+
+/// Returns how many servers voted at that time.
+fn voters_at(writes: &Writes, at: Instant) -> usize {
+    let before = writes.voters.iter().rfind(|(changed, _)| *changed <= at);
+    before.map_or(3, |(_, count)| *count)
 }
 
 /// Returns where a time stands in the SVG.

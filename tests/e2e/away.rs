@@ -1,9 +1,9 @@
 //! Tests planned stops in a cluster whose Pods are as slow as in a cloud.
 
-use crate::support::{SERVERS, Servers};
 use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
+use support::namespace::{SERVERS, Servers};
 
 /// How long each new Pod waits for its node. After 60 s, another server may take the restart lock.
 const AWAY: Duration = Duration::from_secs(90);
@@ -29,36 +29,23 @@ fn return_late(servers: &Servers, name: &str) {
     });
 }
 
-fn evict(servers: &Servers, name: &str) -> Result<String, String> {
-    let file = servers.directory.path().join(name);
-    let eviction =
-        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-    std::fs::write(&file, eviction.to_string()).unwrap();
-    let namespace = &servers.namespace;
-    let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-    servers.try_kubectl(&["create", "--raw", &path, "-f", file.to_str().unwrap()])
-}
-
 #[test]
 fn writes_go_on_while_each_pod_is_away_for_longer_than_the_lock_waits() {
     let (servers, before) = Servers::formed_with(&[]);
-    let gate = json!({"spec": {"template": {"spec": {"schedulingGates": [{"name": "node"}]}}}});
-    let mut after = Vec::new();
-    let writes = servers.under_writes(|| {
-        servers.kubectl(&format!("patch statefulset consul-server --patch={gate}"));
+    let gate = json!({"template": {"spec": {"schedulingGates": [{"name": "node"}]}}});
+    let (writes, after) = servers.disturb(3, || {
+        servers.patch(gate);
         for _ in 0..3 {
             return_late(&servers, &next_gated(&servers));
         }
         servers.formed(3);
-        for [evicted, other] in [["0", "1"], ["1", "2"]] {
-            let [evicted, other] = [evicted, other].map(|number| format!("consul-server-{number}"));
-            servers.wait_for("an eviction", || evict(&servers, &evicted).is_ok());
-            assert_eq!(next_gated(&servers), evicted);
-            let refused = evict(&servers, &other).unwrap_err();
+        for evicted in [0, 1] {
+            servers.wait_for("an eviction", || servers.evict(evicted).is_ok());
+            assert_eq!(next_gated(&servers), servers.pod(evicted));
+            let refused = servers.evict(evicted + 1).unwrap_err();
             assert!(refused.contains("disruption budget"), "{refused}");
-            return_late(&servers, &evicted);
+            return_late(&servers, &servers.pod(evicted));
         }
-        after = servers.formed(3);
     });
     assert_eq!(after, before);
     writes.assert_steady();

@@ -1,9 +1,9 @@
 //! Tests the commands of `docs/backups.md`.
 
-use crate::support::{Servers, consul_upgrade};
-use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::{Value, json};
+use support::namespace::{Servers, consul_upgrade};
+use support::whole_state::Acls;
 
 #[test]
 fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {

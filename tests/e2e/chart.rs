@@ -1,17 +1,17 @@
 //! Tests convene in the servers of HashiCorp's Helm chart. First, only the servers' image changes.
 //! Then `deploy/hashicorp-chart` is added. At the end, both changes are undone.
 
-use crate::support::{SERVERS, Servers, TOKEN, Voter, addresses, is_ready, run};
-use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::json;
 use std::net::TcpStream;
-use std::process::Command;
+use support::agent::{Voter, ids};
+use support::command::variable;
+use support::namespace::{Servers, TOKEN, addresses, is_ready};
+use support::whole_state::Acls;
 
 /// Creates the Secrets and settings for servers with gossip encryption, ACLs, and TLS for the HTTP
 /// API only. In a real release, the chart creates them.
 const SECURE: &str = r#"
-kubectl() { command kubectl -n "$NAMESPACE" "$@"; }
 kubectl create secret generic consul-gossip-encryption-key --from-literal=key=pXoaLOJmaSWyGqaGcbFhyEqxxlMF7r5C2R1vLD2xI4o=
 consul tls ca create && consul tls cert create -server
 kubectl create secret generic consul-server-cert --from-file=ca.crt=consul-agent-ca.pem \
@@ -29,7 +29,7 @@ kubectl create configmap consul-secure --from-literal=address=https://localhost:
 /// Applies the servers with an image. `image` is the name of the environment variable that has the
 /// image. Servers with an ordinal below `partition` are not updated.
 fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
-    let (image, partition) = (std::env::var(image).unwrap(), partition.to_string());
+    let (image, partition) = (variable(image), partition.to_string());
     let words = [
         ("NAMESPACE", &*servers.namespace),
         ("IMAGE", &image),
@@ -40,9 +40,8 @@ fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
     let manifest = words
         .iter()
         .fold(manifest, |text, (word, value)| text.replace(word, value));
-    let file = servers.directory.path().join("chart.yaml");
-    std::fs::write(&file, manifest).unwrap();
-    servers.kubectl(&format!("apply --warnings-as-errors -f {}", file.display()));
+    let file = servers.write("chart.yaml", &manifest);
+    servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
 }
 
 /// Adds a Service for each server, and convene's Role.
@@ -72,30 +71,23 @@ fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> 
         }
     });
     writes.assert_kept();
-    assert!(writes.fewest_voters >= 2);
+    assert!(writes.fewest_voters() >= 2);
     voters
 }
 
 /// Updates all servers in one rollout. Asserts that they keep their addresses, and that all three
 /// vote all the time.
 fn update_steadily(servers: &Servers) {
-    // The test finds the servers' own Services by this label, and queries the servers there.
-    servers.kubectl(&format!(
-        "label services consul-server-0 consul-server-1 consul-server-2 {SERVERS}"
-    ));
     let before = servers.all_vote(3);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
         assert!(addresses(service).contains(&voter.ip), "{before:?}");
     }
-    let mut after = Vec::new();
-    let writes = servers.under_writes(|| {
-        release(servers, "CONSUL_CONVENE_IMAGE", "later", 0);
-        after = servers.formed(3);
-    });
+    let (writes, after) =
+        servers.disturb(3, || release(servers, "CONSUL_CONVENE_IMAGE", "later", 0));
     // Do not check how long writes pause, since that depends on the CPU limit.
     writes.assert_kept();
-    assert_eq!(writes.fewest_voters, 3);
+    assert_eq!(writes.fewest_voters(), 3);
     assert_eq!(after, before);
     for voter in after {
         TcpStream::connect((voter.ip, 8502)).expect("the mesh's port");
@@ -105,32 +97,21 @@ fn update_steadily(servers: &Servers) {
 #[test]
 fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back() {
     let servers = Servers::new(&["tls"]);
-    run(Command::new("bash")
-        .args(["-ec", SECURE])
-        .current_dir(&servers.directory)
-        .env("NAMESPACE", &servers.namespace))
-    .unwrap();
+    servers.sh(SECURE);
     release(&servers, "CONSUL_IMAGE", "first", 0);
     // Create the first ACL token, as a Job of the chart does.
     let bootstrap = json!({"BootstrapSecret": TOKEN}).to_string();
     servers.wait_for("a token", || {
-        let ask = |method, path, body| {
-            servers.addresses().iter().any(|ip| {
-                servers
-                    .ask(Method::clone(method), *ip, path, body)
-                    .is_some()
-            })
-        };
         // If the answer to the first request was lost, the token exists already, and the second
         // request succeeds.
-        ask(&Method::PUT, "/v1/acl/bootstrap", &bootstrap)
-            || ask(&Method::GET, "/v1/acl/token/self", "")
+        servers.agents().iter().any(|agent| {
+            let created = agent.ask(Method::PUT, "/v1/acl/bootstrap", &bootstrap);
+            created.is_some() || agent.get("/v1/acl/token/self").is_some()
+        })
     });
     servers.kubectl(&format!(
         "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
     ));
-    let ids =
-        |voters: &[Voter]| -> Vec<String> { voters.iter().map(|voter| voter.id.clone()).collect() };
     let before = ids(&servers.formed(3));
     let state = servers.store_whole_state(Acls::On);
 
@@ -143,7 +124,6 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
         assert_eq!(ids(&after), before, "{update}");
     }
     update_steadily(&servers);
-    servers.kubectl("label services --all app.kubernetes.io/component-");
     servers.snapshot_logs();
     servers.kubectl("annotate pods -l component=server convene.dev/leave=always");
     assert_eq!(

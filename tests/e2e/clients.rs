@@ -1,9 +1,9 @@
 //! Tests that clients join the servers, and find the servers again at new addresses.
 
-use crate::support::{Servers, address, is_ready};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use support::namespace::{Servers, address, is_ready};
 
 const CLIENTS: &str = "app.kubernetes.io/component=client";
 
@@ -20,9 +20,7 @@ fn apply_clients(servers: &Servers) {
 
 /// Returns the address of the leader that a client knows.
 fn leader(servers: &Servers, client: &Value) -> Option<IpAddr> {
-    let ip = address(client)?;
-    let leader = servers.ask(Method::GET, ip, "/v1/status/leader", "")?;
-    Some(leader.as_str()?.parse::<SocketAddr>().ok()?.ip())
+    servers.agent(address(client)?).leader()
 }
 
 #[test]
@@ -32,7 +30,7 @@ fn clients_join_and_find_servers_that_all_moved() {
     apply_clients(&servers);
     servers.apply("server", json!([]));
     let before = servers.formed(3);
-    let know_one_of = |voters: &[crate::support::Voter]| {
+    let know_one_of = |voters: &[support::agent::Voter]| {
         let clients = servers.pods(CLIENTS);
         let knows = |client: &Value| {
             voters
@@ -117,18 +115,13 @@ fn an_application_starts_once_its_agent_has_joined() {
 fn clients_that_already_run_get_both_ports_of_their_nodes() {
     let mut servers = Servers::new(&[]);
     // The clients use ports of their nodes. This test looks only at the DaemonSet, so none run.
-    let level =
-        "pod-security.kubernetes.io/enforce=privileged pod-security.kubernetes.io/warn=privileged";
-    servers.kubectl(&format!(
-        "label --overwrite namespace {} {level}",
-        servers.namespace
-    ));
+    servers.allow_root();
     let nowhere =
         json!([{"op": "add", "path": "/spec/template/spec/nodeSelector", "value": {"no": "node"}}]);
     let patches = json!([{"target": {"kind": "DaemonSet"}, "patch": nowhere.to_string()}]);
     servers.apply("client", patches.clone());
     servers.components = &["node-address"];
-    servers.customize("client", patches);
+    servers.customize("client", servers.components, patches);
     servers.kubectl(&format!(
         "apply --server-side --force-conflicts -k {}",
         servers.directory.path().display()

@@ -1,12 +1,14 @@
 //! Tests that Kubernetes accepts each YAML example in the documentation, with the images that the
 //! example names.
 
-use crate::support::{Servers, relative_deploy, run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use support::command::run;
+use support::kustomize::relative;
+use support::namespace::Servers;
 
 /// The images in the examples: those that the documentation builds, and public ones.
 const IMAGES: [&str; 4] = [
@@ -45,7 +47,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
         return Some(("object.yaml", example.clone()));
     }
     if !example["resources"].is_null() || !example["patches"].is_null() {
-        let deploy = relative_deploy(directory);
+        let deploy = relative(directory, "deploy");
         let mut example = example.clone();
         if example["resources"].is_null() {
             example["resources"] = PATCHED.map(|base| format!("deploy/{base}")).into();

@@ -1,30 +1,27 @@
 //! Tests the plain manifests in `deploy/examples`, whose servers have the addresses of their Pods.
 
-use crate::support::{Servers, Voter};
 use reqwest::Method;
 use serde_json::json;
-use std::net::SocketAddr;
-
-fn ids(voters: Vec<Voter>) -> Vec<String> {
-    voters.into_iter().map(|voter| voter.id).collect()
-}
+use support::agent::ids;
+use support::command::variable;
+use support::namespace::Servers;
 
 /// Asserts that the servers form a cluster without findings of `convene doctor`, find each other
-/// again when all have new addresses, also without the first disk, and keep a leader when two of them leave at once.
+/// again when all have new addresses, also without the first disk, and keep a leader when two of
+/// them leave at once.
 fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     let servers = Servers::new(&[]);
     let mut manifest = manifest.to_owned();
-    for (image, variable) in [
+    for (image, name) in [
         ("convene:0.1.0", "CONVENE_IMAGE"),
         ("hashicorp/consul:1.22.6", "CONSUL_IMAGE"),
     ] {
         assert!(manifest.contains(image), "{image}");
-        manifest = manifest.replace(image, &std::env::var(variable).unwrap());
+        manifest = manifest.replace(image, &variable(name));
     }
-    let file = servers.directory.path().join("consul.yaml");
-    std::fs::write(&file, manifest).unwrap();
-    servers.kubectl(&format!("apply --warnings-as-errors -f {}", file.display()));
-    let before = ids(servers.formed(3));
+    let file = servers.write("consul.yaml", &manifest);
+    servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
+    let before = ids(&servers.formed(3));
     assert_eq!(
         servers.ask_any(Method::PUT, "/v1/kv/kept", "x"),
         json!(true)
@@ -32,35 +29,23 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     servers.assert_no_findings("");
 
     servers.kubectl("delete pod --all");
-    assert_eq!(ids(servers.formed(3)), before);
+    assert_eq!(ids(&servers.formed(3)), before);
     let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
     assert_eq!(kept[0]["Key"], "kept");
 
     // All servers keep their votes when they stop, so any one disk may be lost.
-    servers.kubectl(&format!(
-        "delete -f {} --cascade=foreground",
-        file.display()
-    ));
+    servers.kubectl(&format!("delete -f {file} --cascade=foreground"));
     servers.kubectl("delete persistentvolumeclaim data-consul-0");
-    servers.kubectl(&format!("apply -f {}", file.display()));
-    let after = ids(servers.formed(3));
+    servers.kubectl(&format!("apply -f {file}"));
+    let after = ids(&servers.formed(3));
     assert_eq!(after[1..], before[1..]);
     let before = after;
 
-    // The highest number leads, as it often does after a rollout.
-    let transfer = format!("/v1/operator/raft/transfer-leader?id={}", before[2]);
-    let last = servers.addresses()[2];
-    servers.wait_for("the last server's leadership", || {
-        let leader = servers.ask_any(Method::GET, "/v1/status/leader", "");
-        if leader == json!(SocketAddr::new(last, 8300)) {
-            return true;
-        }
-        servers.ask(Method::POST, last, &transfer, "");
-        false
-    });
+    // The last server leads, as it often does after a rollout.
+    servers.make_leader(2);
     let writes = servers.under_writes(|| {
         servers.kubectl("scale statefulset consul --replicas=1");
-        assert_eq!(ids(servers.formed(1)), before[..1]);
+        assert_eq!(ids(&servers.formed(1)), before[..1]);
     });
     writes.assert_kept();
 }

@@ -1,8 +1,9 @@
 //! Tests the steps of `docs/migrate.md`, which put convene into servers that already run.
 //! This test takes longest, so its module has a name that lets it start first.
 
-use crate::support::{SERVERS, Servers, address};
-use crate::whole_state::Acls;
+use support::command::variable;
+use support::namespace::{SERVERS, Servers, address};
+use support::whole_state::Acls;
 
 /// Three servers as people write them. The tests find them by the label `component`.
 pub const MANIFEST: &str = "
@@ -34,36 +35,23 @@ spec:
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
 
-/// Allows containers to run as root, as most manifests do.
-pub fn allow_root(servers: &Servers) {
-    let labels =
-        "pod-security.kubernetes.io/enforce=privileged pod-security.kubernetes.io/warn=privileged";
-    servers.kubectl(&format!(
-        "label --overwrite namespace {} {labels}",
-        servers.namespace
-    ));
-}
-
 #[test]
 fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     let servers = Servers::new(&[]);
-    allow_root(&servers);
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
-    let file = servers.directory.path().join("consul.yaml");
-    std::fs::write(&file, MANIFEST.replace("CONSUL_IMAGE", &image)).unwrap();
-    servers.kubectl(&format!("apply -f {}", file.display()));
+    servers.allow_root();
+    let image = variable("CONSUL_IMAGE");
+    servers.write("consul.yaml", &MANIFEST.replace("CONSUL_IMAGE", &image));
+    servers.apply_manifest(MANIFEST);
     let before = servers.formed(3);
 
     let state = servers.store_whole_state(Acls::Off);
-    let mut after = Vec::new();
-    let writes = servers.under_writes(|| {
+    let (writes, after) = servers.disturb(3, || {
         servers
             .run_commands("migrate.md", "Your own StatefulSet")
             .unwrap();
-        after = servers.formed(3);
     });
     writes.assert_kept();
-    assert!(writes.fewest_voters >= 2);
+    assert!(writes.fewest_voters() >= 2);
     for (old, new) in before.iter().zip(&after) {
         let service = &servers.get(&format!("service {}", new.name))[0];
         assert_eq!(
@@ -79,20 +67,20 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
     // Do not check how long writes pause. These servers have Consul's default timing, with which a
     // request can wait for 7 s when the leader changes.
     writes.assert_kept();
-    assert_eq!(writes.fewest_voters, 3);
+    assert_eq!(writes.fewest_voters(), 3);
     servers.assert_whole(&state);
 }
 
 #[test]
 fn a_statefulset_of_ones_own_gives_convene_back() {
     let servers = Servers::new(&[]);
-    allow_root(&servers);
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
+    servers.allow_root();
+    let image = variable("CONSUL_IMAGE");
     let patient = "  replicas: 3\n  minReadySeconds: 30";
     let manifest = MANIFEST
         .replace("CONSUL_IMAGE", &image)
         .replace("  replicas: 3", patient);
-    std::fs::write(servers.directory.path().join("consul.yaml"), manifest).unwrap();
+    servers.write("consul.yaml", &manifest);
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.formed(3);
     let state = servers.store_whole_state(Acls::Off);
@@ -104,7 +92,7 @@ fn a_statefulset_of_ones_own_gives_convene_back() {
         servers.formed(3);
     });
     writes.assert_kept();
-    assert!(writes.fewest_voters >= 2);
+    assert!(writes.fewest_voters() >= 2);
     servers.assert_whole(&state);
     let pods = servers.pods(SERVERS);
     assert!(

@@ -1,9 +1,10 @@
 //! Tests servers that advertise the addresses of load balancers. The test cluster has no load
 //! balancers, so the test writes the addresses into the Services itself.
 
-use crate::support::{Servers, Voter, Writes};
 use serde_json::json;
 use std::net::IpAddr;
+use support::agent::Voter;
+use support::namespace::Servers;
 
 /// Returns an address that no machine has, in the family of `inside`, from a range for documentation
 /// (RFC 5737, RFC 3849). On each node, kube-proxy forwards the address to the server.
@@ -36,15 +37,6 @@ fn report_addresses(servers: &Servers, inside: IpAddr) {
     }
 }
 
-fn restart(servers: &Servers) -> (Writes, Vec<Voter>) {
-    let mut voters = Vec::new();
-    let writes = servers.under_writes(|| {
-        servers.kubectl("rollout restart statefulset/consul-server");
-        voters = servers.formed(3);
-    });
-    (writes, voters)
-}
-
 fn ips(voters: &[Voter]) -> Vec<IpAddr> {
     voters.iter().map(|voter| voter.ip).collect()
 }
@@ -53,16 +45,11 @@ fn ips(voters: &[Voter]) -> Vec<IpAddr> {
 fn servers_move_to_outside_addresses() {
     let (mut servers, inside) = Servers::formed_with(&[]);
     servers.components = &["external"];
-    // Add the HTTP port to the servers' own Services, since the test queries the servers there.
-    let http =
-        json!([{"op": "add", "path": "/spec/ports/-", "value": {"name": "http", "port": 8500}}])
-            .to_string();
-    let services = json!({"kind": "Service", "name": "consul-server-[0-9]+"});
-    servers.apply("server", json!([{"target": services, "patch": http}]));
+    servers.apply("server", json!([]));
     // The load balancers have no addresses yet, so the servers keep their old addresses.
     assert_eq!(servers.formed(3), inside);
     report_addresses(&servers, inside[0].ip);
-    let (writes, outside) = restart(&servers);
+    let (writes, outside) = servers.disturb(3, || servers.restart());
     writes.assert_steady();
     assert_eq!(
         ips(&outside),

@@ -1,26 +1,16 @@
 //! Tests that servers form a cluster with each component of `deploy/components`, and keep the
 //! cluster during a rollout.
 
-use crate::support::{SERVERS, Servers, Voter, Writes, address};
-use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-
-/// Restarts the servers one at a time while a client writes. Returns what the client noticed, and
-/// the voters afterwards.
-fn restart(servers: &Servers) -> (Writes, Vec<Voter>) {
-    let mut after = Vec::new();
-    let writes = servers.under_writes(|| {
-        servers.kubectl("rollout restart statefulset/consul-server");
-        after = servers.formed(3);
-    });
-    (writes, after)
-}
+use support::agent::{Voter, ids};
+use support::command::variable;
+use support::namespace::{SERVERS, Servers, address};
 
 /// Restarts the servers. Asserts that clients notice nothing, and that the same servers vote
 /// afterwards.
 fn restart_steadily(servers: &Servers, before: &[Voter]) {
-    let (writes, after) = restart(servers);
+    let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_steady();
     assert_eq!(after, before);
 }
@@ -94,11 +84,9 @@ fn without_the_kubernetes_api_dns_is_enough() {
 #[test]
 fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
     let (servers, before) = Servers::formed_with(&["pod-ip"]);
-    let (writes, after) = restart(&servers);
+    let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_kept();
-    assert_eq!(writes.fewest_voters, 2);
-    let ids =
-        |voters: &[Voter]| -> Vec<String> { voters.iter().map(|voter| voter.id.clone()).collect() };
+    assert_eq!(writes.fewest_voters(), 2);
     assert_eq!(ids(&after), ids(&before));
     let pods = servers.pods(SERVERS);
     for (voter, pod) in after.iter().zip(pods) {
@@ -108,7 +96,7 @@ fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
 
 #[test]
 fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
-    let images = std::env::var("CONSUL_UPGRADES").expect("CONSUL_UPGRADES is set by `make e2e`");
+    let images = variable("CONSUL_UPGRADES");
     let servers = Servers::new(&["locks"]);
     let apply = |image: &str| {
         // Use the image's full name. If the name were short, the kustomization would replace the
@@ -124,23 +112,14 @@ fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
     apply(oldest);
     let before = servers.formed(3);
     let versions = || -> BTreeSet<String> {
-        let agent = |voter: &Voter| {
-            servers.until("the version", || {
-                servers.ask(Method::GET, voter.ip, "/v1/agent/self", "")
-            })
-        };
-        before
-            .iter()
-            .map(|voter| agent(voter)["Config"]["Version"].to_string())
-            .collect()
+        let versions = servers.of_each_agent("/Config/Version");
+        versions.iter().map(Value::to_string).collect()
     };
     let mut seen = versions();
     hold_lock(&servers);
     for image in newer.split(' ') {
-        let writes = servers.under_writes(|| {
-            apply(image);
-            assert_eq!(servers.formed(3), before);
-        });
+        let (writes, after) = servers.disturb(3, || apply(image));
+        assert_eq!(after, before);
         writes.assert_steady();
         let now = versions();
         assert!(now.len() == 1 && now.is_disjoint(&seen), "{now:?} {seen:?}");
@@ -152,7 +131,6 @@ fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
 
 /// Starts a Pod that holds a lock with Consul's Go client. The Pod ends when it loses the lock.
 fn hold_lock(servers: &Servers) {
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
     let restricted = json!({
         "allowPrivilegeEscalation": false, "runAsNonRoot": true, "runAsUser": 100,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
@@ -160,13 +138,11 @@ fn hold_lock(servers: &Servers) {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "lock"},
         "spec": {"restartPolicy": "Never", "containers": [{
-            "name": "lock", "image": image, "securityContext": restricted,
+            "name": "lock", "image": "CONSUL_IMAGE", "securityContext": restricted,
             "command": ["consul", "lock", "-http-addr=consul:8500", "lock", "echo held; exec sleep 3600"],
         }]},
     });
-    let file = servers.directory.path().join("lock.json");
-    std::fs::write(&file, pod.to_string()).unwrap();
-    servers.kubectl(&format!("apply -f {}", file.display()));
+    servers.apply_manifest(&pod.to_string());
     servers.wait_for("the lock", || {
         servers
             .try_kubectl(&["logs", "lock"])
@@ -187,12 +163,9 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
         .run_commands_with("security.md", "Secrets", &clients)
         .unwrap();
     let ip = before[0].ip;
-    assert_eq!(
-        servers.status(ip, "http://IP:8500/v1/status/leader", None),
-        None
-    );
-    servers.answers(403, ip, "https://IP:8501/v1/kv/a", None);
-    servers.answers(200, ip, "https://IP:8501/ui/", None);
+    assert!(!servers.has_plain_http(ip));
+    assert_eq!(servers.status(ip, "/v1/kv/a", ""), 403);
+    assert_eq!(servers.status(ip, "/ui/", ""), 200);
     let secrets = |key: &str, names: &[&str]| -> Vec<String> {
         let value = |name: &&str| servers.secret(&format!("consul-{name}"), key).unwrap();
         names.iter().map(value).collect()
@@ -208,7 +181,7 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
         ],
     );
     for token in &tokens {
-        servers.answers(200, ip, "https://IP:8501/v1/acl/token/self", Some(token));
+        assert_eq!(servers.status(ip, "/v1/acl/token/self", token), 200);
     }
     restart_steadily(&servers, &before);
 

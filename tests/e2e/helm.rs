@@ -1,7 +1,10 @@
 //! Installs the Helm chart in `deploy/` as a user would.
 
-use crate::support::{Servers, run};
 use std::process::Command;
+use support::agent::ids;
+use support::command::run;
+use support::kustomize;
+use support::namespace::Servers;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
@@ -14,8 +17,7 @@ fn helm(servers: &Servers, arguments: &[&str]) -> Result<String, String> {
 /// Returns the values that name the images of the test cluster.
 fn images() -> String {
     let image = |value: &str, variable: &str| {
-        let image = std::env::var(variable).unwrap();
-        let (repository, tag) = image.rsplit_once(':').unwrap();
+        let (repository, tag) = kustomize::image(variable);
         format!("{value}.repository={repository},{value}.tag={tag}")
     };
     [
@@ -85,12 +87,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     servers.kubectl(command);
     apply(&servers, "install", "second", "").unwrap();
     assert_eq!(claim(), old);
-    let ids = |voters: Vec<_>| {
-        voters
-            .into_iter()
-            .map(|voter: crate::support::Voter| voter.id)
-    };
-    assert!(ids(servers.formed(3)).eq(ids(voters)));
+    assert_eq!(ids(&servers.formed(3)), ids(&voters));
 }
 
 /// Installs the servers as Argo CD does.

@@ -1,8 +1,9 @@
 //! Unpacks a release as users do, and examines a cluster with its plugin of `kubectl`.
 
-use crate::support::{Servers, run};
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use support::command::run;
+use support::namespace::Servers;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 

@@ -8,12 +8,13 @@ mod bitnami;
 mod security;
 mod upkeep;
 
-use crate::support::{ANSWERS, Servers};
-use crate::whole_state::WholeState;
 use serde_json::{Value, json};
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
+use support::kustomize;
+use support::namespace::Servers;
+use support::whole_state::WholeState;
 
 /// The longest pause of writes in a planned step. A longer one means that the quorum was lost. The
 /// tests of `restarts` have a tighter limit, and run on a calmer machine.
@@ -45,14 +46,12 @@ impl Life {
     fn new(values: Value) -> Self {
         let mut servers = Servers::new(&[]);
         servers.write_every = WRITE_EVERY;
-        servers.write_timeout = ANSWERS;
         servers.sh(concat!("cp -R '", env!("CARGO_MANIFEST_DIR"), "/deploy' ."));
         let file = servers.directory.path().join("deploy/values.yaml");
         let mut defaults: Value =
             serde_saphyr::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
         for (value, variable) in [("conveneImage", "CONVENE_IMAGE"), ("image", "CONSUL_IMAGE")] {
-            let image = std::env::var(variable).unwrap();
-            let (repository, tag) = image.rsplit_once(':').unwrap();
+            let (repository, tag) = kustomize::image(variable);
             defaults[value]["repository"] = json!(repository);
             defaults[value]["tag"] = json!(tag);
         }
@@ -65,7 +64,7 @@ impl Life {
     }
 
     /// Takes one step, and checks the cluster afterwards. A failure names the step.
-    fn step(&mut self, name: &str, writes: Writes, take: impl FnOnce(&Self) + Send) {
+    fn step(&mut self, name: &str, writes: Writes, take: impl FnOnce(&Self)) {
         eprintln!("step: {name}");
         let begun = Instant::now();
         let checked = catch_unwind(AssertUnwindSafe(|| {
@@ -78,7 +77,7 @@ impl Life {
         eprintln!("{:.0?} for the step: {name}", begun.elapsed());
     }
 
-    fn take(&self, writes: Writes, take: impl FnOnce(&Self) + Send) {
+    fn take(&self, writes: Writes, take: impl FnOnce(&Self)) {
         let count = self.values["replicaCount"].as_u64().unwrap_or(3);
         let step = || {
             take(self);
@@ -89,12 +88,12 @@ impl Life {
         }
         let noticed = self.servers.under_writes(step);
         noticed.assert_kept();
-        assert!(writes == Writes::Pause || noticed.pause < MAX_PAUSE);
+        assert!(writes == Writes::Pause || noticed.pause() < MAX_PAUSE);
     }
 
     fn write_values(&self) {
-        let file = self.servers.directory.path().join("my-values.yaml");
-        fs::write(file, self.values.to_string()).unwrap();
+        self.servers
+            .write("my-values.yaml", &self.values.to_string());
     }
 
     /// Installs the chart as `install.md` says, but into the test's namespace.
@@ -117,24 +116,9 @@ impl Life {
         }
     }
 
-    /// Returns something that each server's agent says about itself.
-    fn of_each_agent(&self, pointer: &str) -> Vec<Value> {
-        let ips = self.servers.pod_addresses().into_iter();
-        ips.map(|ip| self.servers.get_from(ip, "/v1/agent/self"))
-            .map(|agent| agent.pointer(pointer).cloned().unwrap_or_default())
-            .collect()
-    }
-
     /// Returns the status code with which Consul answers a token: 200 if it knows the token.
     fn status_of(&self, token: &str) -> u16 {
-        let (ip, url) = (
-            self.servers.pod_addresses()[0],
-            "https://IP:8501/v1/acl/token/self",
-        );
-        self.servers.until("an answer for a token", || {
-            self.servers
-                .status(ip, url, Some(token))
-                .filter(|code| *code < 500)
-        })
+        let ip = self.servers.addresses()[0];
+        self.servers.status(ip, "/v1/acl/token/self", token)
     }
 }

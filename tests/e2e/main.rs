@@ -24,16 +24,12 @@ mod formation;
 mod helm;
 mod installed;
 mod life;
-mod manual;
 mod operations;
 mod recovery;
 mod rescue;
 mod restarts;
 mod secrets;
 mod strict;
-mod support;
 mod sync;
 mod tutorial;
 mod volumes;
-#[path = "../support/whole_state.rs"]
-mod whole_state;

@@ -1,10 +1,10 @@
 //! Tests that the commands of the runbook and of the pages on operations do what they say, and keep
 //! the cluster.
 
-use crate::support::{SERVERS, Servers};
-use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::json;
+use support::namespace::{SERVERS, Servers};
+use support::whole_state::Acls;
 
 #[test]
 fn every_command_of_the_runbook_works_and_keeps_the_cluster() {

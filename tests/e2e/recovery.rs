@@ -4,11 +4,12 @@
 mod after_init;
 mod copies;
 
-use crate::support::{SERVERS, Servers, Voter};
-use crate::whole_state::{Acls, WholeState};
 use reqwest::Method;
 use serde_json::json;
 use std::net::SocketAddr;
+use support::agent::{Voter, ids};
+use support::namespace::{SERVERS, Servers};
+use support::whole_state::{Acls, WholeState};
 
 const BOTH: &str = "--lost=consul-server-1,consul-server-2";
 
@@ -31,7 +32,7 @@ fn recover_with(servers: &Servers, components: &[&str], arguments: &[&str]) -> (
     let arguments = [&["recover"], arguments].concat();
     let patch = json!([{"op": "replace", "path": "/spec/containers/0/args", "value": arguments}]);
     let patches = json!([{"target": {"kind": "Pod"}, "patch": patch.to_string()}]);
-    servers.customize_with("recover", components, patches);
+    servers.customize("recover", components, patches);
     servers.sh("kubectl apply --warnings-as-errors -k .");
     let mut code = None;
     servers.wait_for("the recovery", || {
@@ -52,14 +53,8 @@ fn recover_with(servers: &Servers, components: &[&str], arguments: &[&str]) -> (
 }
 
 fn scale(servers: &Servers, replicas: usize) {
-    servers.kubectl(&format!(
-        "scale statefulset consul-server --replicas={replicas}"
-    ));
+    servers.scale(replicas);
     servers.wait_for("the Pods", || servers.pods(SERVERS).len() == replicas);
-}
-
-fn ids(voters: &[Voter]) -> Vec<&str> {
-    voters.iter().map(|voter| voter.id.as_str()).collect()
 }
 
 /// Empties two disks under their claims, and follows "Recover by hand".
@@ -67,11 +62,11 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter]) {
     for server in &before[1..] {
         servers.wipe(&server.name);
     }
-    servers.kubectl("delete pod consul-server-1 consul-server-2 --force --grace-period=0");
+    servers.kill(&[1, 2]);
     // Only this loss lasts, so that a test can wait for it. Ask Raft for the server's state: a
     // candidate can still name its old leader.
     servers.wait_for("the loss of the leader", || {
-        let agent = servers.ask(Method::GET, before[0].ip, "/v1/agent/self", "");
+        let agent = servers.agent(before[0].ip).get("/v1/agent/self");
         agent.is_some_and(|agent| agent["Stats"]["raft"]["state"] == "Candidate")
     });
     // The last command can end with an error, since the restart of the container closes the
@@ -95,7 +90,7 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter]) {
 fn a_server_with_data_leads_when_the_others_lost_theirs() {
     let (servers, before, state) = secure(&["secure"]);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
-    servers.kubectl("delete pod consul-server-1 consul-server-2 --force --grace-period=0");
+    servers.kill(&[1, 2]);
     let after = servers.formed(3);
     assert_eq!(after[0], before[0]);
     servers.assert_whole(&state);
@@ -109,7 +104,7 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
 #[test]
 fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     let (servers, before, state) = secure(&["secure"]);
-    servers.customize_with("recover", &[], json!([]));
+    servers.customize("recover", &[], json!([]));
     servers
         .run_commands("recovery.md", "The server's own container does not run")
         .unwrap();
@@ -141,18 +136,7 @@ fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
 
     let alone = json!([{"id": after[2].id, "address": SocketAddr::new(after[2].ip, 8300)}]);
     let write = format!("echo '{alone}' >/consul/data/raft/peers.json");
-    servers
-        .try_kubectl(&[
-            "exec",
-            "consul-server-2",
-            "-c",
-            "consul",
-            "--",
-            "sh",
-            "-c",
-            &write,
-        ])
-        .unwrap();
+    servers.exec("consul-server-2", &write).unwrap();
     servers.kubectl("delete pod consul-server-2");
     assert_eq!(servers.formed(3), after);
     servers.kubectl("exec consul-server-2 -c consul -- ls /consul/data/raft/peers.json.void");

@@ -1,10 +1,11 @@
 //! Tests `convene rescue` on servers that run without convene.
 
-use crate::support::{Servers, TOKEN};
-use crate::whole_state::{Acls, WholeState};
 use reqwest::Method;
 use serde_json::json;
 use std::process::Command;
+use support::agent::Agent;
+use support::namespace::{Servers, TOKEN};
+use support::whole_state::{Acls, WholeState};
 
 const MANIFEST: &str = include_str!("plain.yaml");
 
@@ -29,8 +30,7 @@ fn start(acls: Acls) -> (Servers, WholeState) {
     if acls == Acls::On {
         servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
     }
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
-    servers.apply_manifest(&MANIFEST.replace("CONSUL_IMAGE", &image));
+    servers.apply_manifest(MANIFEST);
     servers.formed(3);
     let state = servers.store_whole_state(acls);
     servers.assert_whole(&state);
@@ -40,9 +40,9 @@ fn start(acls: Acls) -> (Servers, WholeState) {
 /// Waits until no server has a leader, and then rescues the cluster.
 fn rescue(servers: &Servers, state: &WholeState) {
     servers.wait_for("the loss of the leader", || {
-        let leader = |ip| servers.ask(Method::GET, ip, "/v1/status/leader", "");
-        let leaders: Vec<_> = servers.addresses().into_iter().map(leader).collect();
-        !leaders.is_empty() && leaders.iter().all(|leader| *leader == Some(json!("")))
+        let agents = servers.agents();
+        let has_none = |agent: &Agent| agent.get("/v1/status/leader") == Some(json!(""));
+        !agents.is_empty() && agents.iter().all(has_none)
     });
     let rescued = Command::new(env!("CARGO_BIN_EXE_convene"))
         .args(["rescue", "--yes", "--namespace", &servers.namespace])
@@ -96,9 +96,7 @@ fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
     // After a week, Consul refuses to start, and advises to delete the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;
     for server in ["consul-1", "consul-2"] {
-        servers
-            .try_kubectl(&["exec", server, "--", "sh", "-c", old])
-            .unwrap();
+        servers.exec(server, old).unwrap();
     }
     servers.kubectl("scale statefulset/consul --replicas=1");
     rescue(&servers, &state);

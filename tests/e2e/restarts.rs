@@ -1,48 +1,20 @@
 //! Tests that the cluster keeps working, for every reason that Kubernetes has to stop a server.
 
-use crate::support::{SERVERS, Servers, Voter, Writes, is_ready};
-use serde_json::{Value, json};
-use std::process::Command;
-
-/// Disturbs the servers while a client writes. Asserts that the same servers vote afterwards.
-fn disturb(
-    servers: &Servers,
-    before: &[Voter],
-    what: &str,
-    disturb: impl Fn(&Servers) + Sync,
-) -> Writes {
-    eprintln!("{what}");
-    let mut after = Vec::new();
-    let writes = servers.under_writes(|| {
-        disturb(servers);
-        after = servers.formed(3);
-    });
-    assert_eq!(after, before, "{what}");
-    writes
-}
+use serde_json::Value;
+use support::namespace::{SERVERS, Servers, is_ready};
+use support::wait::in_parallel;
 
 /// Evicts two servers. Kubernetes allows the second eviction only when the first server has
 /// returned.
 fn drain(servers: &Servers) {
-    let evict = |name: &str| {
-        let file = servers.directory.path().join(name);
-        let eviction =
-            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-        std::fs::write(&file, eviction.to_string()).unwrap();
-        let path = format!(
-            "/api/v1/namespaces/{}/pods/{name}/eviction",
-            servers.namespace
-        );
-        servers.try_kubectl(&["create", "--raw", &path, "-f", file.to_str().unwrap()])
-    };
     let first = || servers.get("pod consul-server-0").remove(0);
     let before = first();
     // Kubernetes counts the server that became ready last only after a moment.
-    servers.wait_for("the first eviction", || evict("consul-server-0").is_ok());
+    servers.wait_for("the first eviction", || servers.evict(0).is_ok());
     // On a slow machine, the first server may be back already.
-    if let Err(refused) = evict("consul-server-1") {
+    if let Err(refused) = servers.evict(1) {
         assert!(refused.contains("disruption budget"), "{refused}");
-        servers.wait_for("the second eviction", || evict("consul-server-1").is_ok());
+        servers.wait_for("the second eviction", || servers.evict(1).is_ok());
     }
     let after = first();
     assert_ne!(after["metadata"]["uid"], before["metadata"]["uid"]);
@@ -51,17 +23,12 @@ fn drain(servers: &Servers) {
 
 /// Kills all agents at once, and waits until Kubernetes has restarted their containers.
 fn kill_agents(servers: &Servers) {
-    let kill = |number: u8| {
-        let pod = format!("consul-server-{number}");
-        let mut kubectl = Command::new("kubectl");
-        kubectl.args(["-n", &servers.namespace, "exec", &pod, "-c", "consul"]);
-        kubectl
-            .args(["--", "killall", "-9", "consul"])
-            .spawn()
-            .unwrap()
-    };
-    let killed: Vec<_> = (0..3).map(kill).collect();
-    killed.into_iter().for_each(|mut killed| _ = killed.wait());
+    // The container ends while the command runs, so the command can fail.
+    in_parallel(0..3, |ordinal| {
+        servers
+            .exec(&servers.pod(ordinal), "killall -9 consul")
+            .ok()
+    });
     servers.wait_for("restarted containers", || {
         let pods = servers.pods(SERVERS);
         pods.iter()
@@ -74,21 +41,17 @@ fn kill_agents(servers: &Servers) {
 #[test]
 fn whatever_stops_the_servers_they_stay_one_cluster() {
     let (servers, before) = Servers::formed_with(&[]);
-    let delete = format!("delete pod -l {SERVERS}");
-    disturb(&servers, &before, "a rollout", |servers| {
-        servers.kubectl("rollout restart statefulset/consul-server");
-    })
-    .assert_steady();
-    disturb(&servers, &before, "all Pods deleted", |servers| {
-        servers.kubectl(&delete);
-    })
-    .assert_steady();
-    disturb(&servers, &before, "a drain", drain).assert_steady();
-    disturb(&servers, &before, "all agents killed", kill_agents).assert_kept();
-    disturb(&servers, &before, "all Pods deleted by force", |servers| {
-        servers.kubectl(&format!("{delete} --force --grace-period=0"));
-    })
-    .assert_kept();
+    let disturb = |what: &str, disturb: &dyn Fn()| {
+        eprintln!("{what}");
+        let (writes, after) = servers.disturb(3, disturb);
+        assert_eq!(after, before, "{what}");
+        writes
+    };
+    disturb("a rollout", &|| servers.restart()).assert_steady();
+    disturb("all Pods deleted", &|| servers.delete(&[0, 1, 2])).assert_steady();
+    disturb("a drain", &|| drain(&servers)).assert_steady();
+    disturb("all agents killed", &|| kill_agents(&servers)).assert_kept();
+    disturb("all Pods deleted by force", &|| servers.kill(&[0, 1, 2])).assert_kept();
 }
 
 #[test]
@@ -97,9 +60,7 @@ fn replicas_alone_scale_a_cluster() {
     let (servers, three) = Servers::formed_with(&["one-node"]);
     let writes = servers.under_writes(|| {
         for count in [5, 3, 1, 3] {
-            servers.kubectl(&format!(
-                "scale statefulset consul-server --replicas={count}"
-            ));
+            servers.scale(count);
             let voters = servers.formed(count);
             let same = count.min(3);
             assert_eq!(voters[..same], three[..same]);

@@ -1,7 +1,7 @@
 //! Tests that the secrets of `deploy/components/secure` can be replaced.
 
-use crate::support::Servers;
 use serde_json::{Value, json};
+use support::namespace::Servers;
 
 #[test]
 fn replaced_secrets_stay_replaced() {
@@ -20,7 +20,7 @@ fn replaced_secrets_stay_replaced() {
     servers.rolled_out("daemonset/consul-client");
     servers.components = &["secure"];
 
-    let url = "https://IP:8501/v1/acl/token/self";
+    let path = "/v1/acl/token/self";
     let value = |name: &str, key: &str| servers.secret(name, key).unwrap();
     let old = value("consul-management-acl", "token");
     servers
@@ -31,10 +31,8 @@ fn replaced_secrets_stay_replaced() {
         servers.rolled_out("statefulset/consul-server");
         let new = value("consul-management-acl", "token");
         // A server that has just started knows no tokens for a moment.
-        servers.wait_for("the new token", || {
-            servers.status(ip, url, Some(&new)) == Some(200)
-        });
-        servers.answers(403, ip, url, Some(&old));
+        servers.wait_for("the new token", || servers.status(ip, path, &new) == 200);
+        assert_eq!(servers.status(ip, path, &old), 403);
     }
 
     let old = value("consul-gossip", "gossip.json");
@@ -63,7 +61,7 @@ const WITH_SCRIPT: &str = "108c6a7";
 #[test]
 fn secrets_that_the_earlier_script_made_stay_and_no_server_restarts() {
     let servers = Servers::new(&["secure"]);
-    servers.customize("server", json!([]));
+    servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");
     servers.sh(&format!(
         r#"mkdir earlier && git -C '{root}' archive {WITH_SCRIPT} deploy | tar x -C earlier
@@ -92,14 +90,12 @@ fn secrets_that_the_earlier_script_made_stay_and_no_server_restarts() {
     });
     writes.assert_kept();
     assert!(!before.0.is_empty() && contents() == before);
-    let ip = servers.pod_addresses()[0];
+    let ip = servers.addresses()[0];
     for name in ["management", "server", "client", "sync", "probe"] {
         let token = servers.secret(&format!("consul-{name}-acl"), "token");
-        servers.answers(
-            200,
-            ip,
-            "https://IP:8501/v1/acl/token/self",
-            token.as_deref(),
+        assert_eq!(
+            servers.status(ip, "/v1/acl/token/self", &token.unwrap()),
+            200
         );
     }
 }

@@ -1,12 +1,13 @@
 //! Tests that Kubernetes knows every field that `convene inject`, the chart and the kustomizations
 //! print. Server-side apply, Flux and Helm 4 refuse an unknown field, even if its value is null.
 
-use crate::existing::{MANIFEST, allow_root};
-use crate::support::{Servers, run};
+use crate::existing::MANIFEST;
 use convene_tools::inject::inject;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
+use support::command::run;
+use support::namespace::Servers;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
@@ -63,7 +64,7 @@ fn injected() -> [String; 2] {
 #[test]
 fn kubernetes_knows_every_field_that_is_printed() {
     let mut servers = Servers::new(&[]);
-    allow_root(&servers);
+    servers.allow_root();
     // Kubernetes accepts the Pod of `deploy/recover` only with this account.
     servers.kubectl("create serviceaccount consul-server");
     let mut manifests = Vec::from(injected());
@@ -74,7 +75,7 @@ fn kubernetes_knows_every_field_that_is_printed() {
     }
     for (base, components) in KUSTOMIZATIONS {
         servers.components = components;
-        servers.customize(base, json!([]));
+        servers.customize(base, servers.components, json!([]));
         manifests
             .push(servers.kubectl(&format!("kustomize {}", servers.directory.path().display())));
     }

@@ -1,10 +1,10 @@
 //! Tests that `convene sync` registers applications while they are ready, and that a rollout waits
 //! for the registration.
 
-use crate::support::{Servers, is_ready};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use support::namespace::{Servers, is_ready};
 
 const WEB: &str = "app.kubernetes.io/name=web";
 const REPLICAS: usize = 5;
@@ -63,12 +63,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     let (mut servers, _) = Servers::formed_with(&[]);
     servers.components = &["sync"];
     apply_clients(&servers);
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
-    let manifest =
-        include_str!("web.yaml").replace("image: hashicorp/consul", &format!("image: {image}"));
-    let file = servers.directory.path().join("web.yaml");
-    std::fs::write(&file, manifest).unwrap();
-    servers.kubectl(&format!("apply -f {}", file.display()));
+    servers.apply_manifest(include_str!("web.yaml"));
     servers.rolled_out("deployment/web");
     assert_eq!(pods(&servers).len(), REPLICAS);
     assert_eq!(instances(&servers), pods(&servers));

@@ -1,14 +1,14 @@
 //! Follows `docs/tutorial.md`.
 
-use crate::support::Servers;
 use reqwest::Method;
 use serde_json::{Value, json};
+use support::namespace::Servers;
 
 #[test]
 fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
     let servers = Servers::new(&["one-node"]);
     // This does what the section "Prepare" does, with the images of the test cluster.
-    servers.customize("server", json!([]));
+    servers.customize("server", servers.components, json!([]));
     let run = |heading: &str| servers.run_commands("tutorial.md", heading).unwrap();
     run("Install three servers");
     run("Write a key");

@@ -1,9 +1,8 @@
 //! Tests what happens to a cluster when its StatefulSet, some volumes or all volumes are deleted.
 
-use crate::support::Servers;
-use crate::whole_state::Acls;
-use reqwest::Method;
 use serde_json::json;
+use support::namespace::Servers;
+use support::whole_state::Acls;
 
 /// Deletes the StatefulSet of one cluster three times: alone, with one volume, and with all
 /// volumes.
@@ -44,7 +43,7 @@ fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
         third.iter().zip(&second).all(|(new, old)| new.id != old.id),
         "{third:?}"
     );
-    let kept = servers.ask(Method::GET, third[0].ip, "/v1/kv/whole/key", "");
+    let kept = servers.agent(third[0].ip).get("/v1/kv/whole/key");
     assert_eq!(kept, None);
 }
 

@@ -17,7 +17,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 100, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: web
-          image: hashicorp/consul
+          image: CONSUL_IMAGE
           # Accepts each connection, and closes it. The BusyBox of Consul's image has no httpd.
           command: [nc, -ll, -p, "8080", -e, /bin/true]
           ports: [{containerPort: 8080}]

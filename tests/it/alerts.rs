@@ -1,9 +1,9 @@
 //! Tests the alerts of `deploy/components/monitoring` with `promtool`.
 
-use crate::support::skip::skip;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
+use support::skip::skip;
 
 /// Reads the PrometheusRule object with the alerts. The object's `spec` has the format of a rule
 /// file for Prometheus.

@@ -3,15 +3,16 @@
 
 use super::documentation::find;
 use crate::inject::without_lists;
-use crate::support::kustomize::run;
-use crate::support::server::{Server, new_ip, until};
-use crate::support::skip::{needs_consul, skip};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use support::command::run;
+use support::server::{Server, new_ip};
+use support::skip::{needs_consul, skip};
+use support::wait::until;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/components/backup");
 const BACKUP: [&str; 3] = ["save.sh backup.snap", "test.sh", "upload.sh"];

@@ -1,13 +1,14 @@
 //! Tests the Helm chart in `deploy/` without a cluster. The kustomizations in `deploy/` must make the
 //! same objects, so the chart is compared with `kubectl kustomize`.
 
-use crate::support::kustomize::{relative_deploy, run};
-use crate::support::skip::{needs_helm, needs_kubectl};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use support::command::run;
+use support::kustomize::relative;
+use support::skip::{needs_helm, needs_kubectl};
 use tempfile::{NamedTempFile, TempPath};
 
 mod notes;
@@ -170,7 +171,7 @@ fn helm_makes_the_same_objects_as_kustomize() {
     run(Command::new("cp").args(["-r", DEPLOY, &chart])).unwrap();
     let own = include_str!("chart/kustomization.tpl");
     fs::write(path("chart/templates/kustomization.yaml"), own).unwrap();
-    let deploy = relative_deploy(directory.path());
+    let deploy = relative(directory.path(), "deploy");
 
     for values in COMPARED {
         let text = template(

@@ -2,16 +2,16 @@
 
 use crate::init::init;
 use crate::run::{ALONE, agent, fake};
-use crate::support::http::{accept, serve};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::{needs_consul, needs_unshare};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use support::http::{accept, serve};
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::{needs_consul, needs_unshare};
 
 /// How Consul refuses a token that it does not know, and one that lacks a right.
 const UNKNOWN: &str = "ACL not found";

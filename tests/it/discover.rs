@@ -4,11 +4,6 @@
 use crate::check::healthy;
 use crate::init::init;
 use crate::run::{ALONE, agent, fake};
-use crate::support::dns::serve_names;
-use crate::support::http::accept;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip, until};
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, socket,
 };
@@ -18,6 +13,12 @@ use std::net::{SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::mpsc::channel;
 use std::time::Duration;
+use support::dns::serve_names;
+use support::http::accept;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::wait::until;
 
 /// Runs `convene discover`, and returns the exit code and the output.
 fn discover(server: &mut Server, options: &[&str]) -> (i32, Value) {

@@ -2,13 +2,13 @@
 
 use crate::recover::recover;
 use crate::run::cluster::until_voters;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// Starts Consul without convene, as the child of another process. In Consul's image, that one is
 /// dumb-init.

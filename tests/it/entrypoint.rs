@@ -2,9 +2,9 @@
 //! `docker-entrypoint.sh`.
 
 use crate::run::{agent, fake};
-use crate::support::server::{BIN, Server};
-use crate::support::skip::needs_unshare;
 use std::process::Command;
+use support::server::{BIN, Server};
+use support::skip::needs_unshare;
 
 /// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` has
 /// the same files as in the image that `Dockerfile` builds.

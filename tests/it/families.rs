@@ -2,10 +2,10 @@
 
 use crate::init::init;
 use crate::run::{agent, fake};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::new_ip;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::server::new_ip;
 
 #[test]
 fn a_client_advertises_its_pod_if_that_has_only_ipv6() {

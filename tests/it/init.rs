@@ -3,16 +3,16 @@
 use crate::check::healthy;
 use crate::run::cluster::{certificates, until_ready};
 use crate::run::{ALONE, agent, fake};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// Starts `convene init OPTIONS -- AGENT`.
 fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {

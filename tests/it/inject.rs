@@ -1,8 +1,6 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
 use crate::manifests::check_grace_period;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
 use convene_report::Reason;
 use convene_tools::inject::{Injected, inject as inject_with};
 use json_patch::merge;
@@ -10,6 +8,8 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
 
 const IMAGE: &str = "registry.example/convene:0.1.0";
 

@@ -1,7 +1,7 @@
 //! Tests `convene install`, which copies the binary into a directory.
 
-use crate::support::server::Server;
 use std::fs;
+use support::server::Server;
 
 #[test]
 fn the_program_is_copied_and_runs() {

@@ -4,16 +4,16 @@ use crate::check::healthy;
 use crate::init::init;
 use crate::run::cluster::until_voters;
 use crate::run::{agent, fake};
-use crate::support::dns::serve_names;
-use crate::support::http::accept;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
+use support::dns::serve_names;
+use support::http::accept;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 const SELECTOR: &str = "--discover=k8s:app=consul";
 /// The same selector for Consul.

@@ -1,14 +1,15 @@
 //! Tests that `convene doctor` and `rescue` reach the Kubernetes API wherever the real `kubectl`
 //! does, and also without `kubectl`.
 
-use crate::support::http::Request;
-use crate::support::kubernetes::{Kubernetes, NAMESPACE};
-use crate::support::server::{Server, new_ip, until};
-use crate::support::skip::needs_kubectl;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use support::http::Request;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::server::{Server, new_ip};
+use support::skip::needs_kubectl;
+use support::wait::until;
 
 /// A person's machine, whose file `config` leads to a StatefulSet without servers.
 fn machine() -> (Server, Kubernetes) {

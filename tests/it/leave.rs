@@ -6,13 +6,13 @@ use crate::check::{healthy, serve_agent};
 use crate::init::init;
 use crate::run::setup::{api, one};
 use crate::run::{ALONE, agent, fake, write_file};
-use crate::support::http::serve;
-use crate::support::rpc::{serve_peer, serve_peer_while};
-use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use support::http::serve;
+use support::rpc::{serve_peer, serve_peer_while};
+use support::server::{Server, new_ip};
 
 /// Simulates an agent, and returns the paths of all requests to it that are not GET.
 fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>>> {

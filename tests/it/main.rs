@@ -9,9 +9,6 @@
     clippy::indexing_slicing
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod alerts;
 mod backup;
 mod chart;

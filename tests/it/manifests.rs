@@ -1,11 +1,12 @@
 //! Tests that kustomize can build every directory of `deploy/`, with each pair of its components
 //! and with all of them.
 
-use crate::support::kustomize::{relative_deploy, run};
-use crate::support::skip::needs_kubectl;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
+use support::command::run;
+use support::kustomize::relative;
+use support::skip::needs_kubectl;
 
 /// The directories that earlier versions had, which people name in their own kustomizations.
 const EARLIER: [&str; 27] = [
@@ -122,7 +123,7 @@ fn kustomize_builds_every_directory_with_its_components() {
         let all = (1_u32 << components.len()) - 1;
         for combination in (0..=all).filter(|chosen| chosen.count_ones() <= 2 || *chosen == all) {
             let name = format!("{}-{combination}", base.replace('/', "-"));
-            let deploy = relative_deploy(&directory.path().join(&name));
+            let deploy = relative(&directory.path().join(&name), "deploy");
             let chosen = components
                 .iter()
                 .enumerate()
@@ -173,7 +174,7 @@ fn kustomize_builds_every_directory_with_its_components() {
 /// Builds a directory of `deploy/` with these components.
 fn build(base: &str, components: &[&str]) -> String {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let deploy = relative_deploy(directory.path());
+    let deploy = relative(directory.path(), "deploy");
     let components: Vec<String> = components
         .iter()
         .map(|component| format!("{deploy}/components/{component}"))
@@ -265,7 +266,7 @@ fn two_installations_share_no_object() {
         .expect("docs/applications.md has the patches");
     let objects = |namespace: &str, more: &str| {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let deploy = relative_deploy(directory.path());
+        let deploy = relative(directory.path(), "deploy");
         let kustomization = format!(
             "namespace: {namespace}\nresources: [{deploy}/server, {deploy}/client]\ncomponents: [{deploy}/components/secure, {deploy}/components/sync]\n{}",
             more.replace("NAMESPACE", namespace)

@@ -3,13 +3,13 @@
 use crate::check::{healthy, serve_agent};
 use crate::run::cluster::three_formed;
 use crate::run::{ALONE, agent, fake};
-use crate::support::http::{accept, exchange, request, serve};
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use support::http::{accept, exchange, request, serve};
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 const RUNS: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
 

@@ -5,13 +5,13 @@ mod entries;
 mod scripted;
 
 use crate::run::cluster::{start, three, three_formed, until_voters};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// Runs `convene recover`. Returns the exit code, and the names of the preconditions that do not
 /// hold.

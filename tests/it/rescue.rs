@@ -1,10 +1,6 @@
 //! Tests `convene rescue` and `convene doctor` as programs: with a simulated Kubernetes API, simulated
 //! agents, and a scripted `kubectl`. The tests of the rules stand beside each rule.
 
-use crate::support::http::{Request, serve};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::kustomize::run;
-use crate::support::server::new_ip;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -12,6 +8,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use support::command::run;
+use support::http::{Request, serve};
+use support::kubernetes::Kubernetes;
+use support::server::new_ip;
 use tempfile::TempDir;
 
 /// Each server has a directory with its address and its files. Commands that only read files really run

@@ -20,9 +20,6 @@ mod unchanged;
 mod unknown;
 
 use crate::check::healthy;
-use crate::support::http::serve;
-use crate::support::server::{Server, descendants, has_ended, new_ip};
-use crate::support::skip::{needs_consul, needs_dumb_init, needs_unshare};
 use nix::sys::signal::{Signal, kill, killpg};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
@@ -34,6 +31,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use support::http::serve;
+use support::server::{Server, descendants, has_ended, new_ip};
+use support::skip::{needs_consul, needs_dumb_init, needs_unshare};
 
 /// With these flags a server bootstraps alone, so its agent starts at once.
 pub const ALONE: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];

@@ -3,17 +3,18 @@
 mod authorities;
 mod takeover;
 
-use crate::support::http::request;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::kustomize::run;
-use crate::support::server::{Server, new_ip, until};
-use crate::support::skip::needs_consul;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::command::run;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
+use support::wait::until;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 const MANAGEMENT: &str = "secrets/consul-management-acl";

@@ -4,17 +4,17 @@
 use crate::init::init;
 use crate::run::cluster::{start, three, until_voters};
 use crate::run::{ALONE, agent, fake};
-use crate::support::http::{accept, request};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::json;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use support::http::{accept, request};
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// With `auto_encrypt`, only Consul has the client's certificate.
 #[test]

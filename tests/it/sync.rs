@@ -2,14 +2,14 @@
 
 mod refusals;
 
-use crate::support::http::request;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 const NODE: &str = "node1";
 const GATE: &str = "convene.dev/registered";

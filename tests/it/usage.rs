@@ -1,10 +1,10 @@
 //! Tests convene's flags and environment variables.
 
 use crate::run::{ALONE, agent, fake};
-use crate::support::server::Server;
 use convene::cli;
 use std::fs;
 use std::net::SocketAddr;
+use support::server::Server;
 
 /// A secret that no output may contain.
 const SECRET: &str = "pUqJrVyVRj5jsiYEkM";

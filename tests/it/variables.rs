@@ -2,11 +2,11 @@
 
 use crate::init::init;
 use crate::run::{ALONE, agent, fake};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
 use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
 
 const LOCAL: &str = "CONSUL_LOCAL_CONFIG";
 const BIND: &str = "CONSUL_BIND_INTERFACE";

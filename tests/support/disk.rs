@@ -101,10 +101,7 @@ impl Drop for Frozen {
 }
 
 fn run(command: &mut Command) -> io::Result<()> {
-    let output = command.output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let error = String::from_utf8_lossy(&output.stderr);
-    Err(Error::other(format!("{command:?}: {}", error.trim())))
+    crate::command::run(command)
+        .map(drop)
+        .map_err(|error| Error::other(format!("{command:?}: {}", error.trim())))
 }

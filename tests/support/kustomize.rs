@@ -1,30 +1,54 @@
-//! Runs `kubectl kustomize` for directories of `deploy/`.
+//! Writes kustomizations for the manifests of this repository.
 
+use crate::command::{repository, variable};
+use serde_json::{Value, json};
+use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-/// Returns the path of `deploy/` relative to a directory, since kustomize accepts only relative
+/// Returns a path of the repository relative to a directory, since kustomize accepts only relative
 /// paths.
-pub fn relative_deploy(from: &Path) -> String {
+pub fn relative(from: &Path, path: &str) -> String {
     let up = "../".repeat(from.components().count() - 1);
-    format!(
-        "{up}{}/deploy",
-        env!("CARGO_MANIFEST_DIR").trim_start_matches('/')
-    )
+    let root = repository().strip_prefix("/").unwrap().display();
+    format!("{up}{root}/{path}")
 }
 
-/// Runs a command to its end.
-///
-/// # Errors
-/// What the command wrote to stderr.
-pub fn run(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .output()
-        .map_err(|error| format!("{command:?}: {error}"))?;
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    if output.status.success() {
-        Ok(text(output.stdout))
-    } else {
-        Err(text(output.stderr))
-    }
+/// Returns the repository and the tag of the image in a variable, such as `CONSUL_IMAGE`.
+pub fn image(name: &str) -> (String, String) {
+    let image = variable(name);
+    let (repository, tag) = image.rsplit_once(':').unwrap();
+    (repository.to_owned(), tag.to_owned())
+}
+
+/// Writes a kustomization with the images of the test cluster. `resource` is a path of the
+/// repository, and `components` are names in `deploy/components`.
+pub fn write(
+    directory: &Path,
+    namespace: &str,
+    resource: &str,
+    components: &[&str],
+    patches: Value,
+) {
+    let components: Vec<String> = components
+        .iter()
+        .map(|name| relative(directory, &format!("deploy/components/{name}")))
+        .collect();
+    let images = [
+        ("convene", image("CONVENE_IMAGE")),
+        ("hashicorp/consul", image("CONSUL_IMAGE")),
+    ]
+    .map(|(name, (new_name, tag))| json!({"name": name, "newName": new_name, "newTag": tag}));
+    let kustomization = json!({
+        "namespace": namespace,
+        "resources": [relative(directory, resource)],
+        "components": components,
+        "images": images,
+        "patches": patches,
+    });
+    fs::create_dir_all(directory).unwrap();
+    fs::write(
+        directory.join("kustomization.yaml"),
+        kustomization.to_string(),
+    )
+    .unwrap();
 }

@@ -1,26 +1,25 @@
 //! A Consul server or client that `convene` starts. Each has its own loopback address, volume and
 //! environment variables.
 
-use super::http::request;
-use super::kubernetes::{Kubernetes, NAMESPACE};
-use super::whole_state::{Acls, WholeState};
-use futures_util::FutureExt;
+use crate::agent::Agent;
+use crate::command::convene;
+use crate::kubernetes::{Kubernetes, NAMESPACE};
+use crate::wait::until;
+use crate::whole_state::{Acls, WholeState};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use reqwest::Method;
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
-/// A condition that takes longer than this fails the test. After a change of addresses, Consul needs
-/// up to 90 s, and longer on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(300);
+/// How long to wait for an answer. Without a leader, Consul holds a request back for 7 s.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Settings of Consul for tests: fast elections, fast leaves, and no ports that the tests do not
 /// need.
 const TUNING: &str = r#"
@@ -30,24 +29,9 @@ ports { dns = -1, grpc = -1, grpc_tls = -1, serf_wan = -1 }
 disable_update_check = true
 "#;
 /// The directory with fake agents and wrappers.
-pub const BIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/bin");
+pub const BIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bin");
 /// How many networks of 254 loopback addresses a test process has.
 const NETWORKS: u16 = 8;
-
-/// Waits until a condition returns a value, and returns that value.
-pub fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = condition() {
-            return found;
-        }
-        assert!(
-            begun.elapsed() < DEADLINE,
-            "not within {DEADLINE:?}: {what}"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 /// Returns a loopback address that no other test uses, not even in another process.
 pub fn new_ip() -> IpAddr {
@@ -134,7 +118,7 @@ impl Server {
         &self,
         words: impl IntoIterator<Item = W>,
     ) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
+        let mut command = Command::new(convene());
         command.args(words).stdin(Stdio::null()).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         // `kubectl` keeps its cache there.
@@ -274,6 +258,11 @@ impl Server {
         lines.filter(|line| names(line)).count()
     }
 
+    /// Whether the server's process runs.
+    pub fn runs(&self) -> bool {
+        self.process.is_some() && !has_ended(self.pid())
+    }
+
     pub fn pid(&self) -> Pid {
         Pid::from_raw(self.process.as_ref().unwrap().id().cast_signed())
     }
@@ -302,7 +291,7 @@ impl Server {
     /// without that line.
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
-            let runs = self.process.is_some() && !has_ended(self.pid());
+            let runs = self.runs();
             let line = self.logged(reason);
             assert!(
                 runs || line.is_some(),
@@ -331,69 +320,43 @@ impl Server {
         self.json("convene/agent.json")
     }
 
-    /// Sends a GET request to the agent. Returns null without an answer.
-    pub fn get(&self, path: &str) -> Value {
-        self.send(Method::GET, path, &Value::Null)
-            .unwrap_or_default()
+    /// Returns a client of this server's agent.
+    pub fn agent(&self) -> Agent {
+        Agent::new(self.ip, 8500, ANSWER_TIMEOUT)
     }
 
-    /// Sends a request to the agent. Returns `None` if it does not answer with success.
-    fn send(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
-        let body = if body.is_null() {
-            String::new()
-        } else {
-            body.to_string()
-        };
-        request(SocketAddr::new(self.ip, 8500), method.as_str(), path, &body)
-            .filter(|(status, _)| *status == 200)
-            .and_then(|(_, body)| serde_json::from_str(&body).ok())
+    /// Sends a GET request to the agent. Returns null without an answer.
+    pub fn get(&self, path: &str) -> Value {
+        self.agent().get(path).unwrap_or_default()
     }
 
     /// Stores one object of each kind.
     pub fn store_whole_state(&self) -> WholeState {
-        let send = async |method, path: &str, body: &Value| self.send(method, path, body);
         self.until("the whole state", || {
-            WholeState::store(Acls::Off, send).now_or_never()?
+            WholeState::store(Acls::Off, &self.agent())
         })
     }
 
-    /// Asserts that this server's own data has the whole state, once it has applied the leader's
-    /// log.
+    /// Asserts that this server's own data has the whole state.
     #[track_caller]
     pub fn assert_has(&self, state: &WholeState) {
-        static NUMBER: AtomicU16 = AtomicU16::new(0);
-        let last = format!("whole/applied/{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-        self.put(&last, "x");
-        self.until_key(&last);
-        let send = async |method, path: &str, body: &Value| self.send(method, path, body);
-        let missing = state.missing(send).now_or_never().unwrap();
-        assert_eq!(missing, [""; 0], "{}", self.name);
+        state.assert_on(&[self.agent()]);
     }
 
     /// Writes a key. Repeats the write until Consul acknowledges it, since an election can begin at
     /// any time on a busy machine.
     pub fn put(&self, key: &str, value: &str) {
-        let (address, path) = (SocketAddr::new(self.ip, 8500), format!("/v1/kv/{key}"));
-        self.until(&format!("a write of {key}"), || {
-            request(address, "PUT", &path, value).filter(|(status, _)| *status == 200)
-        });
+        self.until(key, || self.agent().put(key, value).then_some(()));
     }
 
     /// Waits until this server's own data has a key.
     pub fn until_key(&self, key: &str) {
-        self.until(key, || {
-            let found = self.get(&format!("/v1/kv/{key}?stale"));
-            (found[0]["Key"] == key).then_some(())
-        });
+        self.until(key, || self.agent().has(key).then_some(()));
     }
 
     /// Returns the address of the leader that this server knows.
     pub fn leader(&self) -> Option<IpAddr> {
-        self.get("/v1/status/leader")
-            .as_str()?
-            .parse::<SocketAddr>()
-            .ok()
-            .map(|leader| leader.ip())
+        self.agent().leader()
     }
 
     /// Waits until this server knows no leader.
@@ -406,17 +369,8 @@ impl Server {
     /// Returns the names of the voters in the leader's configuration, sorted. Waits while there is
     /// no leader.
     pub fn voters(&self) -> Vec<String> {
-        let servers = self.until("the leader's configuration", || {
-            let configuration = self.get("/v1/operator/raft/configuration");
-            configuration["Servers"].as_array().cloned()
-        });
-        let mut names: Vec<String> = servers
-            .iter()
-            .filter(|server| server["Voter"] == true)
-            .map(|server| server["Node"].as_str().unwrap_or_default().to_owned())
-            .collect();
-        names.sort();
-        names
+        let voters = self.until("the leader's configuration", || self.agent().voters());
+        voters.into_iter().map(|voter| voter.name).collect()
     }
 }
 
@@ -431,8 +385,13 @@ impl Drop for Server {
 
 /// Returns a process and all processes that it started.
 pub fn descendants(pid: Pid) -> Vec<Pid> {
-    let children =
-        fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    // Each thread has its own children.
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let children: String = threads
+        .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok())
+        .collect();
     let children = children
         .split_whitespace()
         .filter_map(|child| child.parse().ok())

@@ -88,7 +88,9 @@ fn needs(test: &str, command: &[&str], reason: &str) -> bool {
 
 /// Returns the path of the Consul binary for `test`. If there is none, reports the test as skipped.
 pub fn needs_consul(test: &str) -> Option<PathBuf> {
-    super::consul::find()
-        .map_err(|reason| skip(test, &reason))
-        .ok()
+    let consul = crate::command::consul();
+    if consul.is_none() {
+        skip(test, "there is no Consul");
+    }
+    consul
 }

@@ -1,9 +1,7 @@
 //! One object of each kind that Consul stores. A test that counts only keys misses a recovery that
 //! drops intentions.
-//!
-//! The caller sends the requests, so that this works for processes, Pods and benches alike. Its
-//! function gets a method, a path and a body, and returns the JSON of a successful answer.
 
+use crate::agent::Agent;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -33,10 +31,7 @@ struct Kind {
 
 impl WholeState {
     /// Stores each kind that is missing. Returns `None` if a request fails: then call it again.
-    pub async fn store(
-        acls: Acls,
-        send: impl AsyncFn(Method, &str, &Value) -> Option<Value>,
-    ) -> Option<Self> {
+    pub fn store(acls: Acls, agent: &Agent) -> Option<Self> {
         let mut stored: Vec<(Kind, Value)> = Vec::new();
         for mut kind in kinds(acls) {
             if kind.name == "lock" {
@@ -44,24 +39,33 @@ impl WholeState {
                 kind.write += sessions[0]["ID"].as_str()?;
             }
             let path = format!("{}?consistent", kind.read);
-            let read = async || send(Method::GET, &path, &Value::Null).await;
-            if read().await.is_none_or(|found| found == json!([])) {
-                send(kind.method.clone(), &kind.write, &kind.body).await?;
+            let read = || agent.get(&path).filter(|found| *found != json!([]));
+            if read().is_none() {
+                agent.ask(kind.method.clone(), &kind.write, &kind.body.to_string())?;
             }
-            let found = read().await.filter(|found| *found != json!([]))?;
-            stored.push((kind, found));
+            stored.push((kind, read()?));
         }
         Some(Self(stored))
     }
 
+    /// Asserts that the own data of each server has the whole state, once it has caught up.
+    #[track_caller]
+    pub fn assert_on(&self, agents: &[Agent]) {
+        assert!(!agents.is_empty());
+        for agent in agents {
+            agent.catch_up();
+            // On a busy machine, a single answer can be too late.
+            if !self.missing(agent).is_empty() {
+                assert_eq!(self.missing(agent), [""; 0], "{}", agent.address);
+            }
+        }
+    }
+
     /// Returns the kinds that one server's own data lacks, or has otherwise than they were stored.
-    pub async fn missing(
-        &self,
-        send: impl AsyncFn(Method, &str, &Value) -> Option<Value>,
-    ) -> Vec<&'static str> {
+    fn missing(&self, agent: &Agent) -> Vec<&'static str> {
         let mut missing = Vec::new();
         for (kind, stored) in &self.0 {
-            let found = send(Method::GET, &format!("{}?stale", kind.read), &Value::Null).await;
+            let found = agent.get(&format!("{}?stale", kind.read));
             if !found.is_some_and(|found| contains(&found, stored)) {
                 missing.push(kind.name);
             }

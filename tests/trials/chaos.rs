@@ -5,42 +5,29 @@
 //! must be in the same cluster as before, accept a write, and have every acknowledged write and one
 //! object of each kind in its own data. A planned step, such as a rollout or a scale-down, must
 //! hardly pause the writes. No agent may be restarted in place while its disk is well. Otherwise
-//! this program saves the servers' logs, keeps the namespace, and ends with exit code 1.
+//! this program saves the servers' logs, and fails.
 //!
 //! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
 //! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
-//! such as `restart,scale-1`. With different values of `CONVENE_CHAOS_NUMBER`, several runs can
-//! share a cluster, if they break no node.
+//! such as `restart,scale-1`. Several runs can share a cluster, if they break no node.
 //!
 //! With `CONVENE_CHAOS_NODE=2`, all servers run on that node, and get each other's addresses. The
 //! node takes no other Pods meanwhile, and no step breaks a node or the API server.
 
-#![allow(clippy::indexing_slicing, reason = "as in tests")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-#[allow(dead_code, reason = "the benches use the rest")]
-#[path = "../../benches/support/mod.rs"]
-mod support;
-#[allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "as in tests, which use the rest"
-)]
-#[path = "../support/whole_state.rs"]
-mod whole_state;
-
-use futures_util::future::try_join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
-use support::clients::{Clients, Load};
-use support::servers::Servers;
-use support::sides::Side;
-use support::{NODES, Result, choose, cluster, cut, exit_code, let_die, run, setting, sides};
-use tokio::time::sleep;
-use whole_state::{Acls, WholeState};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+use support::agent::Agent;
+use support::bench::sides::{self, Side};
+use support::bench::{choose, setting};
+use support::command::cluster;
+use support::namespace::{NODES, Servers, cut, let_die};
+use support::whole_state::Acls;
+use support::writer::Writes;
 
 /// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
 /// longer before each further restart of a container. And in a rollout of an example, each of five
@@ -64,11 +51,7 @@ const SERVERS: usize = 3;
 /// The highest number of servers. Some nodes then run two servers.
 const MORE_SERVERS: usize = 5;
 /// A light load, so that several runs fit on one machine.
-const LOAD: Load = Load {
-    clients: MORE_SERVERS,
-    write_every: Duration::from_millis(500),
-    ask_every: Duration::from_secs(3),
-};
+const WRITE_EVERY: Duration = Duration::from_millis(150);
 
 /// The kinds of disturbances that concern only the servers.
 const OF_SERVERS: [&str; 16] = [
@@ -113,7 +96,7 @@ enum Disturbance {
     Scale(usize),
     /// One change both scales to this number of servers, and starts a rollout.
     Apply(usize),
-    /// The server with the highest number becomes the leader, so a scale-down removes the leader.
+    /// The server with the last ordinal becomes the leader, so a scale-down removes the leader.
     LeadLast,
     /// The disks of servers hang for this many seconds.
     HangDisks(Vec<usize>, u64),
@@ -133,207 +116,193 @@ enum Disturbance {
     StopApi,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    exit_code(chaos().await.map(|()| true))
-}
-
-async fn chaos() -> Result<()> {
-    let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..))?;
+fn main() {
+    let seed = setting("CONVENE_CHAOS_SEED", fastrand::u64(..));
     println!("CONVENE_CHAOS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
-    let node = Some(setting("CONVENE_CHAOS_NODE", 0)?).filter(|node| *node > 0);
-    let all = match node {
+    let all = match only_node() {
         Some(_) => OF_SERVERS.to_vec(),
         None => [&OF_SERVERS[..], &OF_KUBERNETES].concat(),
     };
-    let kinds = kinds(&all, random.fork())?;
-    let side = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned())?)?;
-    let number = setting("CONVENE_CHAOS_NUMBER", 1)?;
-    let namespace = format!("chaos-{}-{number}", side.name);
-    let mut servers = side.servers_for_chaos(&namespace, node).await?;
-    // Only pauses are measured here, and each list costs CPU time.
-    servers.list_every = Duration::from_secs(1);
-    reserve(node, "cordon", "on").await?;
-    let result = disturb(&servers, side, kinds, random).await;
-    reserve(node, "uncordon", "off").await?;
-    if result.is_err() {
-        let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{namespace}.log"));
-        servers.save_logs(&file).await?;
-        eprintln!(
-            "namespace {namespace} stays; its logs are in {}",
-            file.display()
-        );
-        return result;
-    }
-    servers.remove().await
+    let kinds = kinds(&all, random.fork());
+    let side = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
+    let mut servers = side.servers();
+    servers.write_every = WRITE_EVERY;
+    servers.deadline = LIMIT;
+    // Only pauses are measured here, and each list of Pods costs CPU time.
+    servers.poll = Duration::from_secs(1);
+    let changes = [vec![servers.use_own_disks()], changes(side)].concat();
+    reserve_node(&servers, "cordon", "on");
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        servers.provide_volumes(SERVERS);
+        servers.apply_manifest(&side.manifest(&servers, &changes));
+        disturb(&servers, side, kinds, random);
+    }));
+    reserve_node(&servers, "uncordon", "off");
+    result.unwrap_or_else(|panic| resume_unwind(panic));
+    servers.remove();
 }
 
-/// Keeps other Pods off a node and lets it reuse addresses, or ends that.
-async fn reserve(node: Option<usize>, cordon: &str, reuse: &str) -> Result<()> {
-    let Some(node) = node else { return Ok(()) };
-    run("kubectl", &[cordon, &format!("node{node}")], "").await?;
-    cluster(&["reuse", &node.to_string(), reuse]).await
+/// Returns the node on which all servers run.
+fn only_node() -> Option<usize> {
+    Some(setting("CONVENE_CHAOS_NODE", 0)).filter(|node| *node > 0)
+}
+
+/// Keeps other Pods off that node and lets it reuse addresses, or ends that.
+fn reserve_node(servers: &Servers, cordon: &str, reuse: &str) {
+    if let Some(node) = only_node() {
+        servers.kubectl(&format!("{cordon} node{node}"));
+        cluster(&["reuse", &node.to_string(), reuse]);
+    }
+}
+
+/// Returns a JSON patch for servers that may be more than the nodes, and can be paused.
+fn changes(side: &Side) -> Vec<Value> {
+    let set = |field: &str, value| json!({"op": "add", "path": format!("/spec/template/spec/{field}"), "value": value});
+    let term = json!({
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": {"matchLabels": {"app.kubernetes.io/component": "server"}},
+    });
+    let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [
+        {"weight": 100, "podAffinityTerm": term},
+    ]});
+    let mut changes = vec![
+        set("affinity/podAntiAffinity", preferred),
+        // The first process of a container would ignore SIGSTOP.
+        set("shareProcessNamespace", json!(true)),
+    ];
+    if side.has_convene_run() {
+        // A few writes fill one of these files of the log.
+        let small = "-hcl=raft_logstore { wal { segment_size_mb = 1 } }";
+        changes.push(set("containers/0/args/-", json!(small)));
+    }
+    if let Some(node) = only_node() {
+        let selector = json!({"kubernetes.io/hostname": format!("node{node}")});
+        let cordon = json!({"key": "node.kubernetes.io/unschedulable", "operator": "Exists"});
+        changes.extend([
+            set("nodeSelector", selector),
+            set("tolerations", json!([cordon])),
+        ]);
+    }
+    changes
 }
 
 /// Returns the kinds of the disturbances: the given steps, or random ones until the time is up.
 fn kinds(
     all: &[&'static str],
     mut random: fastrand::Rng,
-) -> Result<Box<dyn Iterator<Item = &'static str>>> {
-    if !setting("CONVENE_CHAOS_STEPS", String::new())?.is_empty() {
-        return Ok(Box::new(choose("CONVENE_CHAOS_STEPS", all)?.into_iter()));
+) -> Box<dyn Iterator<Item = &'static str>> {
+    if !setting("CONVENE_CHAOS_STEPS", String::new()).is_empty() {
+        return Box::new(choose("CONVENE_CHAOS_STEPS", all).into_iter());
     }
-    let end = Instant::now() + Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600)?);
-    let kinds = choose("CONVENE_CHAOS_ONLY", all)?;
+    let end = Instant::now() + Duration::from_secs(setting("CONVENE_CHAOS_SECONDS", 600));
+    let kinds = choose("CONVENE_CHAOS_ONLY", all);
     let chosen = std::iter::from_fn(move || random.choice(&kinds).copied());
-    Ok(Box::new(chosen.take_while(move |_| Instant::now() < end)))
+    Box::new(chosen.take_while(move |_| Instant::now() < end))
 }
 
-async fn disturb(
+fn disturb(
     servers: &Servers,
     side: &Side,
     kinds: impl Iterator<Item = &'static str>,
     mut random: fastrand::Rng,
-) -> Result<()> {
-    servers.provide_volumes(SERVERS).await?;
-    servers.apply().await?;
-    servers
-        .wait_until_well(SERVERS, &BTreeSet::new(), LIMIT)
-        .await?;
-    let cluster_id = cluster_id(servers, 0).await?;
-    let state = WholeState::store(Acls::Off, sender(servers, 0)).await;
-    let state = state.ok_or("could not store one object of each kind")?;
-    let clients = Clients::with(LOAD, servers);
-    let begun = Instant::now();
+) {
+    servers.formed(SERVERS);
+    let first_cluster = cluster_id(servers, &servers.agents()[0]);
+    let state = servers.store_whole_state(Acls::Off);
+    let mut all_writes = Writes::default();
     let (mut replicas, mut count) = (SERVERS, 0);
     for kind in kinds {
         let disturbance = Disturbance::new(kind, replicas, &mut random);
         let Some(disturbance) = disturbance.filter(|it| !it.is_beyond(side, replicas)) else {
             continue;
         };
-        println!(
-            "{:4} s  {disturbance:?} with {replicas} servers",
-            begun.elapsed().as_secs()
+        let seconds = all_writes.begun.elapsed().as_secs();
+        println!("{seconds:4} s  {disturbance:?} with {replicas} servers");
+        servers.provide_volumes(MORE_SERVERS - SERVERS + 2);
+        let unwell = disturbance.disks(servers);
+        let after = disturbance.replicas_after(replicas);
+        let (writes, _) = servers.disturb(after, || disturbance.run(servers, replicas));
+        println!("        well after {writes}");
+        assert!(
+            !disturbance.is_planned(side, replicas) || writes.pause() <= MAX_PAUSE,
+            "a planned step paused writes for more than {MAX_PAUSE:?}"
         );
-        servers.provide_volumes(MORE_SERVERS - SERVERS + 2).await?;
-        let (disturbed, unwell) = (Instant::now(), disturbance.disks(servers).await?);
-        let ((), noticed) = clients
-            .write_during(disturbance.run(servers, replicas))
-            .await?;
-        println!(
-            "        well after {:.1} s, {noticed}",
-            noticed.end.as_secs_f32()
-        );
-        if disturbance.is_planned(side, replicas) && noticed.pause() > MAX_PAUSE {
-            return Err(format!("a planned step paused writes for more than {MAX_PAUSE:?}").into());
+        let agents = servers.agents();
+        for agent in &agents {
+            assert_eq!(cluster_id(servers, agent), first_cluster, "two clusters");
         }
-        replicas = disturbance.replicas_after(replicas);
-        for server in 0..replicas {
-            let id = self::cluster_id(servers, server).await?;
-            if id != cluster_id {
-                return Err(format!(
-                    "two clusters: server {server} is in {id}, and it was in {cluster_id}"
-                )
-                .into());
-            }
-            let lacks = clients.missing_on(server).await?;
-            if !lacks.is_empty() {
-                return Err(format!("server {server} lacks acknowledged writes: {lacks:?}").into());
-            }
-            let mut lacks = state.missing(sender(servers, server)).await;
-            // On a busy machine, a single answer can be too late.
-            if !lacks.is_empty() {
-                lacks = state.missing(sender(servers, server)).await;
-            }
-            if !lacks.is_empty() {
-                return Err(format!("server {server} lacks these kinds: {lacks:?}").into());
-            }
-        }
-        check_restarts(servers, replicas, disturbed, &unwell).await?;
-        count += 1;
+        all_writes.acknowledged.extend(writes.acknowledged);
+        all_writes.compare_with(&agents);
+        assert!(all_writes.lost.is_empty(), "lost: {:?}", all_writes.lost);
+        state.assert_on(&agents);
+        check_restarts(servers, after, writes.begun, &unwell);
+        (replicas, count) = (after, count + 1);
     }
     println!(
         "{count} disturbances, {} acknowledged writes, none lost, one cluster",
-        clients.acknowledged()
+        all_writes.acknowledged.len()
     );
-    Ok(())
-}
-
-/// Returns the function that sends the requests of [`WholeState`] to one server.
-fn sender(servers: &Servers, server: usize) -> impl AsyncFn(Method, &str, &Value) -> Option<Value> {
-    async move |method, path, body| servers.send(server, method, path, body).await
 }
 
 /// Fails if convene has restarted an agent since `begun`, unless its disk was `unwell`.
-async fn check_restarts(
-    servers: &Servers,
-    replicas: usize,
-    begun: Instant,
-    unwell: &[usize],
-) -> Result<()> {
+fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[usize]) {
     // Servers that get each other's addresses can forget the leader, and must restart too.
-    let may_forget = setting("CONVENE_CHAOS_NODE", 0)? > 0;
+    let may_forget = only_node().is_some();
     for server in 0..replicas {
-        let log = servers.log(server, begun.elapsed()).await?;
+        let (pod, since) = (servers.pod(server), begun.elapsed().as_millis());
+        let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}ms"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
-            if !unwell.contains(&server) && !may_forget {
-                return Err(format!("the disk of server {server} is well, but: {line}").into());
-            }
+            assert!(
+                unwell.contains(&server) || may_forget,
+                "the disk of server {server} is well, but: {line}"
+            );
             println!("        the agent of server {server} was restarted");
         }
     }
-    Ok(())
+}
+
+/// Stops a server's agent for this many seconds.
+fn pause(servers: &Servers, server: usize, seconds: u64) {
+    let pod = servers.pod(server);
+    servers.exec(&pod, "killall -STOP consul").unwrap();
+    sleep(Duration::from_secs(seconds));
+    // Ignore an error: a liveness probe may be restarting the container.
+    let _ = servers.exec(&pod, "killall -CONT consul");
 }
 
 /// Makes the disks of some servers hang for this many seconds.
-async fn hang(servers: &Servers, some: &[usize], seconds: u64) -> Result<()> {
-    let disks = try_join_all(some.iter().map(|server| servers.disk(*server))).await?;
-    let frozen: std::io::Result<Vec<_>> = disks.iter().map(|disk| disk.freeze()).collect();
-    let _frozen = frozen?;
-    sleep(Duration::from_secs(seconds)).await;
-    Ok(())
+fn hang(servers: &Servers, some: &[usize], seconds: u64) {
+    let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
+    let _frozen: Vec<_> = disks.iter().map(|disk| disk.freeze().unwrap()).collect();
+    sleep(Duration::from_secs(seconds));
 }
 
 /// Fills the disks of some servers until their logs are sealed, and gives them space one after the
 /// other. Waits until they store writes again, since they are Ready meanwhile.
-async fn fill(servers: &Servers, some: &[usize]) -> Result<()> {
-    let disks = try_join_all(some.iter().map(|server| servers.disk(*server))).await?;
+fn fill(servers: &Servers, some: &[usize]) {
+    let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
+    let agents = servers.agents();
     for disk in &disks {
-        disk.fill(NO_ROOM)?;
+        disk.fill(NO_ROOM).unwrap();
     }
-    let large = json!("x".repeat(400_000));
     for _ in 0..4 {
-        servers.send(0, Method::PUT, "/v1/kv/large", &large).await;
+        agents[0].ask(Method::PUT, "/v1/kv/large", &"x".repeat(400_000));
     }
     for disk in &disks {
-        sleep(AWAY).await;
-        disk.make_space()?;
+        sleep(AWAY);
+        disk.make_space().unwrap();
     }
-    let path = format!("/v1/kv/filled-{}", fastrand::u64(..));
-    let begun = Instant::now();
     for server in some {
-        while servers
-            .ask(*server, Method::GET, &format!("{path}?stale"))
-            .await
-            .is_none()
-        {
-            if begun.elapsed() > LIMIT {
-                return Err(
-                    format!("server {server} stores nothing, although it has space").into(),
-                );
-            }
-            servers.ask(*server, Method::PUT, &path).await;
-            sleep(servers.list_every).await;
-        }
+        agents[*server].catch_up();
     }
-    Ok(())
 }
 
 /// Returns the trust domain of Connect's certificate authority. The first leader of a cluster
 /// creates a new trust domain, so each cluster has a different one.
-async fn cluster_id(servers: &Servers, server: usize) -> Result<Value> {
-    Ok(servers.wait_for(server, "/v1/connect/ca/roots").await?["TrustDomain"].take())
+fn cluster_id(servers: &Servers, agent: &Agent) -> Value {
+    let roots = servers.until("the authority", || agent.get("/v1/connect/ca/roots"));
+    roots.get("TrustDomain").unwrap().clone()
 }
 
 impl Disturbance {
@@ -380,12 +349,12 @@ impl Disturbance {
     }
 
     /// Returns the servers whose disks this disturbs.
-    async fn disks(&self, servers: &Servers) -> Result<Vec<usize>> {
-        Ok(match self {
+    fn disks(&self, servers: &Servers) -> Vec<usize> {
+        match self {
             Self::HangDisks(some, _) | Self::FillDisks(some) => some.clone(),
-            Self::HangLeader(_) => vec![servers.leader().await?],
+            Self::HangLeader(_) => vec![servers.leader()],
             _ => Vec::new(),
-        })
+        }
     }
 
     fn replicas_after(&self, replicas: usize) -> usize {
@@ -395,11 +364,11 @@ impl Disturbance {
         }
     }
 
-    /// Whether the manual names this as a limit of the setup. Without rights, a scale-down to one
+    /// Whether the manual names this as a limit of the setup. Without a Role, a scale-down to one
     /// that also replaces server 0 looks like a stop of all servers. Only `convene run` restarts an
     /// agent whose disk was full.
     fn is_beyond(&self, side: &Side, replicas: usize) -> bool {
-        !side.reads_stateful_set && *self == Self::Apply(1) && replicas > 1
+        !side.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
             || !side.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
 
@@ -407,8 +376,8 @@ impl Disturbance {
     fn is_planned(&self, side: &Side, replicas: usize) -> bool {
         match self {
             Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
-            // Without rights, servers that stop together with server 0 keep their votes.
-            Self::Delete(some) if !side.reads_stateful_set && some.contains(&0) => {
+            // Without a Role, servers that stop together with server 0 keep their votes.
+            Self::Delete(some) if !side.reads_stateful_set() && some.contains(&0) => {
                 2 * some.len() < replicas
             }
             Self::Delete(some) => some.len() < replicas,
@@ -418,68 +387,55 @@ impl Disturbance {
         }
     }
 
-    /// Disturbs the servers, and waits until all are Ready and vote again.
-    async fn run(&self, servers: &Servers, replicas: usize) -> Result<()> {
-        let all: Vec<usize> = (0..replicas).collect();
-        let mut gone = BTreeSet::new();
+    fn run(&self, servers: &Servers, replicas: usize) {
         match self {
-            Self::Delete(some) | Self::Kill(some) => {
-                gone = servers.uids(some);
-                servers.delete(some, matches!(self, Self::Kill(_))).await?;
-            }
-            Self::Restart => {
-                gone = servers.uids(&all);
-                servers.restart().await?;
-            }
+            Self::Delete(some) => servers.delete(some),
+            Self::Kill(some) => servers.kill(some),
+            Self::Restart => servers.restart(),
             Self::Wipe(one) => {
-                gone = servers.uids(&[*one]);
-                servers.wipe(*one).await?;
+                servers.kubectl(&format!(
+                    "delete pvc data-{} --wait=false",
+                    servers.pod(*one)
+                ));
+                servers.delete(&[*one]);
             }
-            Self::Pause(one, seconds) => servers.pause(*one, Duration::from_secs(*seconds)).await?,
+            Self::Pause(one, seconds) => pause(servers, *one, *seconds),
             Self::StopAllLoseDisk(one) => {
-                gone = servers.uids(&all);
-                servers.scale(0).await?;
-                servers.wait_until_well(0, &gone, LIMIT).await?;
-                servers.delete_claim(*one, "--wait=true").await?;
-                servers.scale(replicas).await?;
+                servers.scale(0);
+                servers.formed(0);
+                servers.kubectl(&format!("delete pvc data-{}", servers.pod(*one)));
+                servers.scale(replicas);
             }
             Self::UpAndDown => {
-                servers.scale(MORE_SERVERS).await?;
-                servers.wait_until_well(MORE_SERVERS, &gone, LIMIT).await?;
-                servers.scale(replicas).await?;
+                servers.scale(MORE_SERVERS);
+                servers.formed(MORE_SERVERS);
+                servers.scale(replicas);
             }
-            Self::Scale(count) => servers.scale(*count).await?,
+            Self::Scale(count) => servers.scale(*count),
             Self::Apply(count) => {
-                gone = servers.uids(&all);
-                servers.scale_and_restart(*count).await?;
+                let now = humantime::format_rfc3339(SystemTime::now()).to_string();
+                let annotations = json!({"kubectl.kubernetes.io/restartedAt": now});
+                let template = json!({"metadata": {"annotations": annotations}});
+                servers.patch(json!({"replicas": count, "template": template}));
             }
-            Self::LeadLast => {
-                let last = format!("{}-{}", servers.name, replicas - 1);
-                servers.make_leader(&last).await?;
-            }
+            Self::LeadLast => servers.make_leader(replicas - 1),
             Self::HangDisks(_, seconds) | Self::HangLeader(seconds) => {
-                hang(servers, &self.disks(servers).await?, *seconds).await?;
+                hang(servers, &self.disks(servers), *seconds);
             }
-            Self::FillDisks(some) => fill(servers, some).await?,
-            Self::Drain(one) => servers.drain(*one, DRAINED).await?,
-            Self::Cut(one, other) => away(cut(*one, *other)).await?,
-            Self::KillNode(node) => away(cluster(&["kill-node", &node.to_string()])).await?,
-            Self::DeadNode(node) => away(let_die(*node)).await?,
-            Self::StopApi => away(cluster(&["stop", "apiserver"])).await?,
+            Self::FillDisks(some) => fill(servers, some),
+            Self::Drain(one) => servers.drain(*one, DRAINED),
+            Self::Cut(one, other) => away(|| cut(*one, *other)),
+            Self::KillNode(node) => away(|| cluster(&["kill-node", &node.to_string()])),
+            Self::DeadNode(node) => away(|| let_die(*node)),
+            Self::StopApi => away(|| cluster(&["stop", "apiserver"])),
         }
-        servers
-            .wait_until_well(self.replicas_after(replicas), &gone, LIMIT)
-            .await
-            .map(drop)
     }
 }
 
 /// Breaks a part of the test cluster, and repairs it after a while.
-async fn away(break_it: impl Future<Output = Result<()>>) -> Result<()> {
-    let broken = break_it.await;
-    // Sleep for a fixed time, since the failure must last this long.
-    sleep(AWAY).await;
-    cluster(&["heal"]).await?;
-    cluster(&["up"]).await?;
-    broken
+fn away(break_it: impl FnOnce()) {
+    break_it();
+    sleep(AWAY);
+    cluster(&["heal"]);
+    cluster(&["up"]);
 }

@@ -1,11 +1,12 @@
 //! The servers of Bitnami's chart give way to new ones, which then become secure.
 
 use super::{Life, Writes};
-use crate::manual::block;
-use crate::support::SERVERS;
-use crate::whole_state::Acls;
 use serde_json::json;
 use std::fs;
+use support::command::variable;
+use support::namespace::SERVERS;
+use support::namespace::manual::block;
+use support::whole_state::Acls;
 
 /// The labels of the old servers.
 const OLD: &str = "app.kubernetes.io/instance=consul";
@@ -18,7 +19,7 @@ fn commands(text: &str) -> String {
 fn servers_move_from_bitnamis_chart_with_all_data() {
     let mut life = Life::new(json!({}));
     install_old_release(&life);
-    life.servers.selector = OLD;
+    life.servers.selector = OLD.to_owned();
     life.servers.all_vote(3);
     life.state = life.servers.store_whole_state(Acls::Off);
 
@@ -31,7 +32,7 @@ fn servers_move_from_bitnamis_chart_with_all_data() {
     });
     writes.assert_kept();
 
-    life.servers.selector = SERVERS;
+    life.servers.selector = SERVERS.to_owned();
     life.step("the old servers leave", Writes::Continue, |life| {
         life.servers.sh(&commands("kubectl scale"));
         life.servers.sh(&commands("helm uninstall"));
@@ -51,7 +52,7 @@ fn install_old_release(life: &Life) {
     fs::create_dir_all(chart.join("templates")).unwrap();
     let about = json!({"apiVersion": "v2", "name": "consul", "version": "11.4.27"});
     fs::write(chart.join("Chart.yaml"), about.to_string()).unwrap();
-    let image = std::env::var("CONSUL_IMAGE").unwrap();
+    let image = variable("CONSUL_IMAGE");
     let manifest = include_str!("bitnami.yaml").replace("CONSUL_IMAGE", &image);
     fs::write(chart.join("templates/all.yaml"), manifest).unwrap();
     life.servers.sh("helm install consul ./old --wait");

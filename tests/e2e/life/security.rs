@@ -2,10 +2,10 @@
 //! without convene.
 
 use super::{Life, Writes};
-use crate::manual::block;
-use crate::support::SERVERS;
-use crate::whole_state::Acls;
 use serde_json::json;
+use support::namespace::SERVERS;
+use support::namespace::manual::block;
+use support::whole_state::Acls;
 
 #[test]
 fn open_servers_become_secure_and_change_with_all_data() {
@@ -46,12 +46,9 @@ fn turn_on_security(life: &mut Life) {
 
 fn refuse_strangers(life: &Life) {
     let servers = &life.servers;
-    for ip in servers.pod_addresses() {
-        servers.answers(403, ip, "https://IP:8501/v1/kv/whole/key", None);
-        assert_eq!(
-            servers.status(ip, "http://IP:8500/v1/status/leader", None),
-            None
-        );
+    for ip in servers.addresses() {
+        assert_eq!(servers.status(ip, "/v1/kv/whole/key", ""), 403);
+        assert!(!servers.has_plain_http(ip));
     }
     let console = "kubectl exec deployment/consul-secure --";
     let write = format!("{console} env -u CONSUL_HTTP_TOKEN_FILE consul kv put a b");
@@ -70,7 +67,7 @@ fn refuse_strangers(life: &Life) {
 }
 
 fn change_and_roll_back(life: &mut Life) {
-    let log_levels = |life: &Life| life.of_each_agent("/DebugConfig/Logging/LogLevel");
+    let log_levels = |life: &Life| life.servers.of_each_agent("/DebugConfig/Logging/LogLevel");
     let before = log_levels(life);
     life.values = json!({"extraConfig": {"log_level": "warn"}});
     life.step("change a value", Writes::Continue, Life::apply_values);

@@ -2,15 +2,15 @@
 //! their backups in an encrypted bucket.
 
 use super::{Life, Writes};
-use crate::manual::block;
-use crate::support::{SERVERS, Servers, consul_upgrade};
-use crate::whole_state::Acls;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
+use support::namespace::manual::block;
+use support::namespace::{SERVERS, Servers, consul_upgrade};
+use support::whole_state::Acls;
 
-/// The pause between two looks that each start programs.
+/// The pause between two checks that each start programs.
 const POLL: Duration = Duration::from_secs(5);
 /// The most operations that Consul accepts in one transaction.
 const TRANSACTION: usize = 64;
@@ -54,7 +54,7 @@ fn secure_servers_are_kept_up_and_return_from_their_backups() {
         life.run("upgrade.md", "Upgrade Consul", &[("IMAGE", &new)]);
         life.apply_values();
     });
-    for version in life.of_each_agent("/Config/Version") {
+    for version in life.servers.of_each_agent("/Config/Version") {
         let version = version.as_str().unwrap();
         assert!(tag(&new).starts_with(version) || version.starts_with(&tag(&new)));
     }
@@ -110,7 +110,7 @@ fn renew_certificate(life: &Life) {
                 "openssl s_client -connect '{address}' </dev/null | openssl x509 -noout -serial"
             ))
         };
-        servers.pod_addresses().into_iter().map(serial).collect()
+        servers.addresses().into_iter().map(serial).collect()
     };
     let (old, containers) = (serials(), servers.containers());
     life.run("security.md", "A new certificate or agent's token", &[]);
@@ -149,13 +149,9 @@ fn back_up(life: &Life) {
     let value = "A".repeat(200);
     let set =
         |number| json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}});
-    let ip = servers.pod_addresses()[0];
     for first in (0..many()).step_by(TRANSACTION) {
         let operations: Value = (first..many().min(first + TRANSACTION)).map(set).collect();
-        let body = operations.to_string();
-        servers.until("a transaction", || {
-            servers.ask(Method::PUT, ip, "/v1/txn", &body)
-        });
+        servers.ask_any(Method::PUT, "/v1/txn", &operations.to_string());
     }
     servers.ask_any(Method::PUT, "/v1/kv/app/last", "x");
     life.run("backups.md", "Back up", &[]);

@@ -2,12 +2,12 @@
 //! `peers.json`.
 
 use super::{BOTH, lose_two_disks_and_recover_by_hand, recover_with, scale, secure};
-use crate::manual::block;
-use crate::support::Servers;
-use crate::whole_state::{Acls, WholeState};
 use reqwest::Method;
 use std::collections::BTreeSet;
 use std::fs;
+use support::namespace::Servers;
+use support::namespace::manual::block;
+use support::whole_state::{Acls, WholeState};
 
 const COMPONENTS: &[&str] = &["secure", "init-container"];
 
@@ -111,21 +111,12 @@ fn split_off_the_last_server(servers: &Servers) -> WholeState {
     let script = r#"cd /consul/data && mkdir old && mv raft serf node-id convene/state.json old &&
         jq '.bootstrap_expect = 1 | .retry_join = []' convene/agent.json >new.json &&
         mv new.json convene/agent.json && consul leave"#;
-    let exec = [
-        "exec",
-        "consul-server-2",
-        "-c",
-        "consul",
-        "--",
-        "sh",
-        "-c",
-        script,
-    ];
     // The container ends while the command runs.
-    let _ = servers.try_kubectl(&exec);
-    let ip = servers.pod_addresses()[2];
-    servers.wait_for("a second cluster", || {
-        servers.voters(ip).is_some_and(|voters| voters.len() == 1)
-    });
-    servers.store_whole_state_at(ip, Acls::On)
+    let _ = servers.exec("consul-server-2", script);
+    let ip = servers.addresses()[2];
+    servers.until("a second cluster with the whole state", || {
+        let agent = servers.agent(ip);
+        agent.own_voters().filter(|voters| voters.len() == 1)?;
+        WholeState::store(Acls::On, &agent)
+    })
 }

@@ -1,9 +1,10 @@
 //! Volumes that were moved to new claims, or copied into another namespace.
 
 use super::{recover, scale, secure};
-use crate::support::Servers;
 use serde_json::json;
 use std::path::Path;
+use support::command::variable;
+use support::namespace::Servers;
 
 #[test]
 fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
@@ -95,7 +96,7 @@ fn on_claim(servers: &Servers, number: usize, command: &str) {
                 "seccompProfile": {"type": "RuntimeDefault"},
             },
             "containers": [{
-                "name": "copy", "image": std::env::var("CONSUL_IMAGE").unwrap(),
+                "name": "copy", "image": variable("CONSUL_IMAGE"),
                 "command": ["sleep", "600"],
                 "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
                 "volumeMounts": [{"name": "data", "mountPath": "/data"}],

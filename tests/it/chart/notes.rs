@@ -2,9 +2,9 @@
 //! still accepts them.
 
 use super::{copy_with_notes, render_notes};
-use crate::support::skip::needs_helm;
 use serde_json::{Value, json};
 use std::fs;
+use support::skip::needs_helm;
 
 const OPEN: &[&str] = &["OpenApi"];
 const LOST: &[&str] = &["DataNotPersistent"];

@@ -1,9 +1,9 @@
 //! Tests that the chart ignores no value of HashiCorp's or Bitnami's chart in silence.
 
 use super::{DEPLOY, copy_with_notes, render_notes, template};
-use crate::support::skip::needs_helm;
 use std::fs;
 use std::path::Path;
+use support::skip::needs_helm;
 use tempfile::TempDir;
 
 /// Values that the chart once accepted, and their counterparts.

@@ -2,12 +2,12 @@
 //! API.
 
 use super::{CLIENTS, DEPLOY, SERVERS, objects, template};
-use crate::support::http::serve;
-use crate::support::server::new_ip;
-use crate::support::skip::needs_helm;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use support::http::serve;
+use support::server::new_ip;
+use support::skip::needs_helm;
 
 /// Returns the objects of a release with these values, after all Pods have started.
 fn release(values: &str) -> BTreeMap<String, Value> {

@@ -2,11 +2,11 @@
 //! are in `values.yaml`.
 
 use super::{DEPLOY, objects, template};
-use crate::support::skip::needs_helm;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use support::skip::needs_helm;
 
 #[derive(Deserialize)]
 struct Values {

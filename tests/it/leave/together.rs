@@ -5,12 +5,12 @@ use crate::run::cluster::{start, three, until_all_ready, until_ready, until_vote
 use crate::run::pods::{Pods, TOKEN, make_leader, status};
 use crate::run::setup::stop_all;
 use crate::run::until_printed;
-use crate::support::server::{Server, descendants};
-use crate::support::skip::needs_consul;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Output, Stdio};
+use support::server::{Server, descendants};
+use support::skip::needs_consul;
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 /// As by default, the agent first leaves the WAN, which takes 5 s.

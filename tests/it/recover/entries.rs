@@ -3,12 +3,12 @@
 use super::recover;
 use crate::init::{init, start_agent};
 use crate::run::cluster::{three, until_ready, until_voters};
-use crate::support::server::{Server, descendants};
-use crate::support::skip::needs_consul;
-use crate::support::whole_state::WholeState;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
+use support::server::{Server, descendants};
+use support::skip::needs_consul;
+use support::whole_state::WholeState;
 
 /// How convene starts an agent.
 #[derive(Debug, Clone, Copy)]

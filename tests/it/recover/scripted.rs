@@ -3,10 +3,6 @@
 use super::{recover, refused};
 use crate::check::serve_agent;
 use crate::run::agent;
-use crate::support::http::serve;
-use crate::support::kubernetes::{Kubernetes, NAMESPACE};
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -15,6 +11,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
+use support::http::serve;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 

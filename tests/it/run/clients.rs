@@ -2,10 +2,10 @@
 
 use super::cluster::start;
 use super::{ALONE, until_printed};
-use crate::support::server::Server;
-use crate::support::skip::needs_consul;
 use nix::sys::signal::Signal;
 use std::time::Duration;
+use support::server::Server;
+use support::skip::needs_consul;
 
 /// Serf's status of a member that is alive.
 const ALIVE: u64 = 1;

@@ -3,14 +3,14 @@
 use super::pods::KEEPS_VOTERS;
 use super::setup::{api, stop_all};
 use crate::settings::until_certificate_missed;
-use crate::support::http::request;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::http::request;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// Returns three servers that do not run yet, and the flags by which they find each other.
 pub fn three() -> ([Server; 3], [String; 2]) {

@@ -3,9 +3,9 @@
 
 use super::cluster::until_voters;
 use super::{ALONE, agent, agent_with, fake, run_unshared, trapping, until_printed, until_up};
-use crate::support::server::Server;
-use crate::support::skip::{needs_consul, needs_unshare};
 use std::fs;
+use support::server::Server;
+use support::skip::{needs_consul, needs_unshare};
 
 /// Runs an agent with this configuration file and these flags, and returns the exit code. In the
 /// file, `DIR` stands for the server's directory.

@@ -2,14 +2,14 @@
 
 use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
-use crate::support::disk::Disk;
-use crate::support::http::request;
-use crate::support::server::{Server, has_ended};
-use crate::support::skip::{needs_consul, needs_disk};
 use nix::sys::signal::Signal;
 use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
+use support::disk::Disk;
+use support::http::request;
+use support::server::{Server, has_ended};
+use support::skip::{needs_consul, needs_disk};
 
 const PROBE_PORT: u16 = 8510;
 /// With slow elections, leadership stays where it is, also on a busy machine.

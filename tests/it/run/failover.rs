@@ -4,11 +4,11 @@
 use super::setup::api;
 use super::{fake, run_fake};
 use crate::check::{healthy, serve_agent};
-use crate::support::kubernetes::{Kubernetes, NAMESPACE};
-use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::server::{Server, new_ip};
 
 const SERVER_PORT: u16 = 8300;
 

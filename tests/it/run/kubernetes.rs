@@ -7,16 +7,16 @@ use super::setup::{
 };
 use super::{ALONE, RUNS, agent, fake, run_fake, write_file};
 use crate::check::{healthy, serve_agent};
-use crate::support::http::request;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{descendants, new_ip};
-use crate::support::skip::needs_consul;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{descendants, new_ip};
+use support::skip::needs_consul;
 
 /// Whether the cluster marker says that a cluster exists.
 fn has_formed(kubernetes: &Kubernetes) -> bool {

@@ -10,8 +10,8 @@
 //! leader.
 
 use super::cluster::{retry_joins, sort_leader_first, start, start_plain, three};
-use crate::support::server::Server;
-use crate::support::skip::needs_consul;
+use support::server::Server;
+use support::skip::needs_consul;
 
 /// A function that starts a server, with convene or without it.
 type Start<'a> = &'a dyn Fn(&mut Server);
@@ -41,7 +41,7 @@ fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
 fn keeps_x(a: &Server, c: &Server) -> bool {
     let has_x = |server: &Server| {
         let address = std::net::SocketAddr::new(server.ip, 8500);
-        match crate::support::http::request(address, "GET", "/v1/kv/x?consistent", "")?.0 {
+        match support::http::request(address, "GET", "/v1/kv/x?consistent", "")?.0 {
             200 => Some(true),
             404 => Some(false),
             _ => None,

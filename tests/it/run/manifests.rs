@@ -3,15 +3,15 @@
 use super::setup::api;
 use super::{ALONE, agent, agent_with, fake, run_unshared, write_file};
 use crate::check::healthy;
-use crate::support::http::{accept, serve};
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::skip;
 use nix::unistd::{Gid, Uid, chown, geteuid};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use support::http::{accept, serve};
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::skip;
 
 #[test]
 fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
@@ -200,7 +200,7 @@ fn a_server_is_asked_at_the_address_that_the_cluster_lists() {
 #[test]
 fn a_read_only_volume_keeps_no_server_with_data_from_starting() {
     let test = "a_read_only_volume_keeps_no_server_with_data_from_starting";
-    if !crate::support::skip::needs_unshare(test) {
+    if !support::skip::needs_unshare(test) {
         return;
     }
     for (has_data, code, script) in [

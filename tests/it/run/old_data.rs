@@ -7,16 +7,16 @@ use super::pods::TOKEN;
 use super::setup::{
     LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale, start,
 };
-use crate::support::http::request;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 const GRACE_PERIOD: &str = "60s";
 

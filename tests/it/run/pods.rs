@@ -3,14 +3,14 @@
 
 use super::cluster::{until_all_ready, until_ready, until_voters};
 use crate::init::init;
-use crate::support::http::request;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use support::http::request;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 /// Otherwise autopilot would remove a server that is away, sooner or later on a busy machine.
 pub const KEEPS_VOTERS: &str = "-hcl=autopilot { cleanup_dead_servers = false }";

@@ -2,12 +2,12 @@
 
 use super::cluster::{start_with, until_all_ready};
 use super::fake;
-use crate::support::kubernetes::Kubernetes;
-use crate::support::server::{Server, new_ip};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
 
 pub const SET: &str = "statefulsets/consul-server";
 pub const MARKER: &str = "configmaps/consul-server-cluster";

@@ -2,11 +2,11 @@
 
 use super::cluster::{start_with, three_formed};
 use super::{ALONE, agent, fake};
-use crate::support::skip::needs_consul;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use std::fs;
 use std::net::TcpStream;
+use support::skip::needs_consul;
 
 #[test]
 fn a_server_keeps_the_entries_that_arrive_before_its_api_is_up() {

@@ -4,12 +4,12 @@ use super::cluster::{retry_joins, start_with, until_voters};
 use super::setup::{LOCK, api, delete, delete_all, form, installed, scale, stateful_set};
 use super::{RUNS, fake, run_fake, write_file};
 use crate::check::{healthy, serve_agent};
-use crate::support::kubernetes::Kubernetes;
-use crate::support::rpc::serve_peer;
-use crate::support::server::{Server, new_ip};
-use crate::support::skip::needs_consul;
 use serde_json::json;
 use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 
 const GRACE_PERIOD: &str = "80s";
 

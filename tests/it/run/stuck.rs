@@ -2,9 +2,6 @@
 
 use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
 use super::{ALONE, run_unshared};
-use crate::support::http::request;
-use crate::support::server::Server;
-use crate::support::skip::{needs_consul, needs_firewall, needs_unshare};
 use convene_consul::gossip::{Encryption, Member, State, exchange};
 use convene_consul::log::Logged;
 use std::fs::{self, File};
@@ -13,6 +10,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
+use support::http::request;
+use support::server::Server;
+use support::skip::{needs_consul, needs_firewall, needs_unshare};
 use tokio::net::TcpStream;
 
 /// Tells `server` that another member has failed at the address of `leader`. Consul then forgets

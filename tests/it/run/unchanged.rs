@@ -3,14 +3,14 @@
 //! `/v1/agent/self`.
 
 use super::cluster::certificates;
-use crate::support::server::Server;
-use crate::support::skip::needs_consul;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::scope;
+use support::server::Server;
+use support::skip::needs_consul;
 
 /// A command to test, with its files and environment variables. `IP` stands for the server's
 /// address, and `DIR` for the server's directory.

@@ -3,8 +3,8 @@
 
 use super::cluster::{retry_joins, start, start_plain, three, until_voters};
 use super::setup::{delete, delete_all, form, formed, installed, owners, scale};
-use crate::support::server::Server;
-use crate::support::skip::needs_consul;
+use support::server::Server;
+use support::skip::needs_consul;
 
 /// Server 0 is lost with its disk. Then somebody scales to 1, so that both servers with data stop.
 /// Their claims must keep the marker: otherwise Kubernetes deletes it together with the lost claim,

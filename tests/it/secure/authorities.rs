@@ -1,11 +1,11 @@
 //! Tests the certificates themselves.
 
-use crate::support::kustomize::run;
-use crate::support::skip::needs_consul;
 use convene_controllers::secrets::authority::{self, Authority, is_accepted};
 use std::fs;
 use std::process::Command;
 use std::time::SystemTime;
+use support::command::run;
+use support::skip::needs_consul;
 
 /// Authorities that people bring have names and keys of other kinds.
 #[test]

@@ -2,12 +2,12 @@
 //! before, Secrets that somebody has created, and Consul's configuration.
 
 use super::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
-use crate::support::server::until;
-use crate::support::skip::needs_consul;
 use convene_controllers::secrets::authority::is_accepted;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};
+use support::skip::needs_consul;
+use support::wait::until;
 
 /// The Secrets of a cluster that the script, `secure.sh`, has made.
 const OF_SCRIPT: &str = include_str!("of-script.json");

@@ -1,12 +1,12 @@
 //! Tests `convene sync` with a simulated agent and a simulated Kubernetes API that refuse calls.
 
 use super::{NODE, Node};
-use crate::support::http::{Request, serve};
-use crate::support::server::{Server, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use support::http::{Request, serve};
+use support::server::{Server, new_ip};
 
 /// Creates a node with a simulated agent. `answer` returns a status code and a body. For `None`, the
 /// agent answers as if it had no services.

@@ -1,17 +1,14 @@
 //! Runs the commands of the manual, as they stand in `docs/`.
 
-use crate::support::{Servers, run};
-use std::path::Path;
+use super::Servers;
+use crate::command::{convene, repository, run};
 use std::process::Command;
 use std::sync::Mutex;
 
 /// Returns the blocks with the mark `run` below a heading of a page.
 #[track_caller]
 fn blocks(page: &str, heading: &str) -> Vec<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("docs")
-        .join(page);
-    let page = std::fs::read_to_string(page).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
     let mut sections = page.split("\n## ");
     let section = sections.find(|section| section.lines().next() == Some(heading));
     let blocks = section.expect(heading).split("```sh run\n").skip(1);
@@ -85,9 +82,9 @@ impl Servers {
             ]);
             run(kubectl.env("KUBECONFIG", &settings))?;
         }
-        let convene = Path::new(env!("CARGO_BIN_EXE_convene"));
+        let convene = convene();
         if script.contains("./convene rescue") {
-            let _ = std::os::unix::fs::symlink(convene, self.directory.path().join("convene"));
+            let _ = std::os::unix::fs::symlink(&convene, self.directory.path().join("convene"));
         }
         let path = std::env::var("PATH").unwrap();
         run(Command::new("bash")

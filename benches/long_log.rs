@@ -1,0 +1,122 @@
+//! `make bench-long-log`: restarts three servers one after the other, while clients write and read.
+//!
+//! Before that, it writes 1 GB since the last Raft snapshot, or `CONVENE_BENCH_MB`. A server needs
+//! seconds to apply such a log after its start. The exit code is 1 if, with convene, an answer of a
+//! Ready server lacked data, a server became unready, or writes paused for more than 0.3 s.
+
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
+
+use convene_network::dns::Dns;
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::Duration;
+use support::bench::{conclude, setting, sides};
+use support::namespace::{SERVERS, Servers, address, is_ready};
+use support::wait::{in_parallel, repeat_during, runtime};
+
+/// Consul's limit for a value is 512 KB. With smaller values, Consul would save a snapshot after
+/// 16384 entries.
+const VALUE_KB: usize = 500;
+const LONGEST_PAUSE: Duration = Duration::from_millis(300);
+const READ_EVERY: Duration = Duration::from_millis(50);
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// What a reader has noticed. Pods are known by their UIDs.
+#[derive(Default)]
+struct Reads {
+    answers: usize,
+    without_data: usize,
+    were_ready: BTreeSet<String>,
+    /// The Pods that became unready, although they were not stopped.
+    unready: BTreeSet<String>,
+}
+
+fn main() -> ExitCode {
+    println!(
+        "| | rolling restart s | longest write pause s | answers without data | became unready |"
+    );
+    println!("|---|--:|--:|--:|--:|");
+    let mut missed = Vec::new();
+    for side in sides::chosen(&["chart-shaped", "convene"]) {
+        let servers = side.servers();
+        servers.apply_manifest(&side.manifest(&servers, &[]));
+        servers.formed(3);
+        write_long_log(&servers);
+        let mut reads = Reads::default();
+        let (writes, _) = repeat_during(
+            READ_EVERY,
+            || reads.read(&servers),
+            || servers.disturb(3, || servers.restart()),
+        );
+        writes.assert_kept();
+        println!(
+            "| {} | {:.1} | {:.2} | {} of {} | {} |",
+            side.name,
+            writes.seconds(),
+            writes.pause().as_secs_f64(),
+            reads.without_data,
+            reads.answers,
+            reads.unready.len()
+        );
+        let is_steady = reads.unready.is_empty() && writes.pause() <= LONGEST_PAUSE;
+        if side.has_convene_run() && (reads.without_data > 0 || !is_steady) {
+            missed.push("clients notice nothing".to_owned());
+        }
+        servers.remove();
+    }
+    conclude(&missed)
+}
+
+fn write_long_log(servers: &Servers) {
+    let value = "x".repeat(VALUE_KB * 1000);
+    for number in 0..setting("CONVENE_BENCH_MB", 1000) * 1000 / VALUE_KB {
+        servers.ask_any(
+            Method::PUT,
+            &format!("/v1/kv/large/{}", number % 20),
+            &value,
+        );
+    }
+    let web = json!({"Node": "external", "Address": "192.0.2.1", "Service": {"Service": "web"}});
+    servers.ask_any(Method::PUT, "/v1/catalog/register", &web.to_string());
+    servers.ask_any(Method::PUT, "/v1/kv/last", "1");
+    sleep(SETTLE);
+}
+
+impl Reads {
+    /// Asks each Ready server for what was there before the restart.
+    fn read(&mut self, servers: &Servers) {
+        let uid = |pod: &Value| pod["metadata"]["uid"].to_string();
+        let (ready, others): (Vec<_>, Vec<_>) =
+            servers.pods(SERVERS).into_iter().partition(is_ready);
+        let running = others
+            .iter()
+            .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        self.unready
+            .extend(running.map(uid).filter(|uid| self.were_ready.contains(uid)));
+        self.were_ready.extend(ready.iter().map(uid));
+        let answers = in_parallel(ready.iter().filter_map(address), |ip| has_data(servers, ip));
+        for has_data in answers.into_iter().flatten().flatten() {
+            self.answers += 1;
+            self.without_data += usize::from(!has_data);
+        }
+    }
+}
+
+/// Returns whether a server's own data has the key, and whether its DNS has the service. `None`
+/// stands for no answer.
+fn has_data(servers: &Servers, ip: IpAddr) -> [Option<bool>; 2] {
+    let key = match servers.agent(ip).status("/v1/kv/last?stale") {
+        Some(200) => Some(true),
+        Some(404) => Some(false),
+        _ => None,
+    };
+    let records = runtime().block_on(async {
+        let dns = Dns::new(&[SocketAddr::new(ip, 8600)]);
+        dns.addresses("web.service.consul.").await
+    });
+    [key, records.ok().map(|records| !records.is_empty())]
+}

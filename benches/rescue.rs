@@ -1,0 +1,106 @@
+//! `make bench-rescue`: three plain servers lose two disks. How long does it take until Consul
+//! writes again, and until all vote?
+//!
+//! Measures `convene rescue --yes` beside the steps of HashiCorp's guide, which a script types
+//! without a pause and without saving anything. It fails if a key is lost.
+//!
+//! `CONVENE_BENCH_RUNS` is the number of runs of each (default: 3). With `CONVENE_BENCH_MB`, the
+//! keys also have so many megabytes of random text.
+
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
+
+use serde_json::json;
+use std::iter::repeat_with;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use support::agent::Agent;
+use support::bench::{Spread, conclude, setting};
+use support::namespace::Servers;
+use support::wait::within;
+
+const VALUE_BYTES: usize = 500_000;
+const KEYS: usize = 50;
+/// After HashiCorp's steps, a server can stay outside of the cluster. That counts as infinite after
+/// this time.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(180);
+
+type Repair = fn(&Servers);
+
+fn main() -> ExitCode {
+    let repairs: [(&str, Repair); 2] = [
+        ("`convene rescue --yes`", by_rescue),
+        ("HashiCorp's steps", by_hand),
+    ];
+    let rounds: Vec<_> = (0..setting("CONVENE_BENCH_RUNS", 3))
+        .map(|_| repairs.map(|(_, repair)| measure(repair)))
+        .collect();
+    println!("| | first write s | all vote s |\n|---|--:|--:|");
+    for (row, (name, _)) in repairs.iter().enumerate() {
+        let [wrote, voted] =
+            [0, 1].map(|column| Spread::of(rounds.iter().map(|round| round[row][column])).unwrap());
+        println!("| {name} | {wrote} | {voted} |");
+    }
+    conclude(&[])
+}
+
+fn by_rescue(servers: &Servers) {
+    servers.sh("convene rescue --yes");
+}
+
+/// Writes `peers.json` with the first server alone, and restarts its agent.
+fn by_hand(servers: &Servers) {
+    let id = servers
+        .exec("consul-0", "cat /consul/data/node-id")
+        .unwrap();
+    let address = format!("{}:8300", servers.addresses()[0]);
+    let peers = json!([{"id": id, "address": address, "non_voter": false}]);
+    let write = format!("echo '{peers}' >/consul/data/raft/peers.json");
+    servers.exec("consul-0", &write).unwrap();
+    // The container ends while the command runs.
+    let _ = servers.exec("consul-0", "kill $(pidof consul)");
+}
+
+/// Returns the seconds until the first write, and until all servers vote.
+fn measure(repair: Repair) -> [f64; 2] {
+    let mut servers = Servers::new(&[]);
+    servers.name = "consul".to_owned();
+    servers.poll = Duration::from_millis(100);
+    let survivor = lose_two_disks(&servers);
+    let begun = Instant::now();
+    let seconds = || begun.elapsed().as_secs_f64();
+    let times = std::thread::scope(|scope| {
+        scope.spawn(|| repair(&servers));
+        let wrote = servers.until("a write", || survivor.put("after", "x").then(seconds));
+        let voted = within(VOTE_TIMEOUT, servers.poll, || {
+            (survivor.voters()?.len() == 3).then(seconds)
+        });
+        [wrote, voted.unwrap_or(f64::INFINITY)]
+    });
+    assert_eq!(survivor.keys("before/").len(), KEYS);
+    eprintln!("{times:.1?}");
+    servers.remove();
+    times
+}
+
+/// Starts a cluster with keys, and breaks it. Returns the server that keeps its data.
+fn lose_two_disks(servers: &Servers) -> Agent {
+    servers.apply_manifest(include_str!("../tests/e2e/plain.yaml"));
+    servers.formed(3);
+    let first = servers.agents().swap_remove(0);
+    for key in 0..KEYS {
+        servers.wait_for("a write", || first.put(&format!("before/{key}"), "x"));
+    }
+    let value: String = repeat_with(fastrand::alphanumeric)
+        .take(VALUE_BYTES)
+        .collect();
+    for key in 0..setting("CONVENE_BENCH_MB", 0) * 1_000_000 / VALUE_BYTES {
+        servers.wait_for("a write", || first.put(&format!("large/{key}"), &value));
+    }
+    servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
+    servers.kill(&[1, 2]);
+    servers.wait_for("three servers without a leader", || {
+        let has_none = |agent: &&Agent| agent.get("/v1/status/leader") == Some(json!(""));
+        servers.agents().iter().filter(has_none).count() == 3
+    });
+    first
+}

@@ -1,0 +1,85 @@
+//! The setups that the benches compare.
+
+use super::choose;
+use crate::namespace::Servers;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+pub struct Side {
+    pub name: &'static str,
+    /// A file or a kustomization, relative to the repository's root.
+    resource: &'static str,
+    components: &'static [&'static str],
+}
+
+const SIDES: [Side; 8] = [
+    Side::of_deploy("convene", &[]),
+    Side::of_deploy("fast-failover", &["fast-failover"]),
+    Side::of_deploy("init-container", &["init-container"]),
+    Side::of_deploy("locks", &["locks"]),
+    Side::of("entrypoint-dns", "deploy/examples/entrypoint-dns.yaml"),
+    Side::of(
+        "init-container-selector",
+        "deploy/examples/init-container-selector.yaml",
+    ),
+    Side::of("chart-shaped", "benches/chart-shaped.yaml"),
+    Side::of("chart-shaped-fast", "benches/chart-shaped-fast"),
+];
+
+/// Returns the setups with these names, or those of them that `CONVENE_BENCH_SIDES` selects.
+pub fn chosen(names: &[&'static str]) -> Vec<&'static Side> {
+    let names = choose("CONVENE_BENCH_SIDES", names);
+    names.into_iter().map(named).collect()
+}
+
+/// Returns the setup with this name.
+pub fn named(name: &str) -> &'static Side {
+    let side = SIDES.iter().find(|side| side.name == name);
+    let names = SIDES.map(|side| side.name).join(", ");
+    side.unwrap_or_else(|| panic!("the setup {name:?} is none of {names}"))
+}
+
+impl Side {
+    const fn of(name: &'static str, resource: &'static str) -> Self {
+        Self {
+            name,
+            resource,
+            components: &[],
+        }
+    }
+
+    const fn of_deploy(name: &'static str, components: &'static [&'static str]) -> Self {
+        Self {
+            components,
+            ..Self::of(name, "deploy/server")
+        }
+    }
+
+    /// Whether convene runs, and may read the StatefulSet.
+    pub fn reads_stateful_set(&self) -> bool {
+        self.resource == "deploy/server"
+    }
+
+    /// Whether `convene run` supervises the agents.
+    pub fn has_convene_run(&self) -> bool {
+        !self.name.starts_with("init-container") && !self.name.starts_with("chart-shaped")
+    }
+
+    /// Creates an empty namespace for this setup.
+    pub fn servers(&self) -> Servers {
+        let mut servers = Servers::new(&[]);
+        servers.allow_root();
+        servers.poll = Duration::from_millis(200);
+        if self.resource.starts_with("deploy/examples/") {
+            servers.name = "consul".to_owned();
+        }
+        servers
+    }
+
+    /// Returns the objects of this setup. `changes` is a JSON patch for the StatefulSet.
+    pub fn manifest(&self, servers: &Servers, changes: &[Value]) -> String {
+        let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
+        let patches = Vec::from_iter((!changes.is_empty()).then_some(patch));
+        servers.render(self.resource, self.components, json!(patches))
+    }
+}

@@ -1,0 +1,62 @@
+//! Finds programs, and runs them.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+
+/// Returns the root of the repository.
+pub fn repository() -> &'static Path {
+    let this_crate = Path::new(env!("CARGO_MANIFEST_DIR"));
+    this_crate.ancestors().nth(2).unwrap()
+}
+
+/// Returns the convene that Cargo has built for this test or bench, which is in `debug/deps`.
+pub fn convene() -> PathBuf {
+    let this_program = std::env::current_exe().unwrap();
+    this_program.ancestors().nth(2).unwrap().join("convene")
+}
+
+/// Returns `target/tmp`.
+pub fn scratch_directory() -> PathBuf {
+    convene().ancestors().nth(2).unwrap().join("tmp")
+}
+
+/// Returns the path that the script `find-consul` prints. The script runs only once in each
+/// process, and says on stderr why it finds no Consul.
+pub fn consul() -> Option<PathBuf> {
+    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let search = || {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/find-consul");
+        let path = run(Command::new(script).stderr(Stdio::inherit())).ok()?;
+        Some(path.trim().into())
+    };
+    FOUND.get_or_init(search).clone()
+}
+
+/// Returns one of the variables that `tests/e2e/images` prints, such as `CONSUL_IMAGE`.
+#[track_caller]
+pub fn variable(name: &str) -> String {
+    std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set: see tests/e2e/images"))
+}
+
+/// Runs the program that manages the test cluster, which must succeed.
+#[track_caller]
+pub fn cluster(arguments: &[&str]) {
+    run(Command::new(variable("CLUSTER")).args(arguments)).unwrap();
+}
+
+/// Runs a command to its end, and returns what it printed.
+///
+/// # Errors
+/// What the command wrote to stderr.
+pub fn run(command: &mut Command) -> Result<String, String> {
+    let output = command
+        .output()
+        .map_err(|error| format!("{command:?}: {error}"))?;
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    if output.status.success() {
+        Ok(text(output.stdout))
+    } else {
+        Err(text(output.stderr))
+    }
+}

@@ -1,0 +1,385 @@
+//! Consul servers in their own namespace on Kubernetes. This needs the variables that
+//! `tests/e2e/images` prints.
+//!
+//! Every namespace enforces the Pod Security level `restricted`. After a panic, the servers' logs
+//! stay in `target/tmp`.
+
+mod consul;
+mod disturb;
+pub mod manual;
+mod volumes;
+
+pub use disturb::{NODES, cut, let_die};
+pub use volumes::Volumes;
+
+use crate::agent::{Token, Voter};
+use crate::command::{run, scratch_directory, variable};
+use crate::wait::{DEADLINE, runtime, within};
+use crate::writer::WRITE_EVERY;
+use crate::{kustomize, new_number};
+use convene_kubernetes::{Kube, Object};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use serde_json::{Value, json};
+use std::fs;
+use std::net::IpAddr;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+/// The management token in tests with ACLs, but without the component `secure`.
+pub const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
+/// The label of the servers' objects.
+pub const SERVERS: &str = "app.kubernetes.io/component=server";
+
+/// Consul servers in their own namespace.
+pub struct Servers {
+    pub namespace: String,
+    /// The directory for the test's files, with the test's main kustomization.
+    pub directory: tempfile::TempDir,
+    /// The components of `deploy/components` for everything that is applied from now on.
+    pub components: &'static [&'static str],
+    /// The name of the StatefulSet.
+    pub name: String,
+    /// The labels of the servers' Pods.
+    pub selector: String,
+    /// How often the client of [`Self::under_writes`] writes.
+    pub write_every: Duration,
+    /// How often a condition is checked. No measured time is more exact than this.
+    pub poll: Duration,
+    /// A condition that takes longer than this is a failure.
+    pub deadline: Duration,
+    /// Set if the servers have disks that can hang and fill.
+    pub volumes: Option<Volumes>,
+    token: Mutex<Arc<Token>>,
+    kube: Kube,
+    runtime: Runtime,
+}
+
+impl Servers {
+    /// Creates the namespace. `components` are the components of `deploy/components` that the
+    /// servers use.
+    pub fn new(components: &'static [&'static str]) -> Self {
+        offer_volumes();
+        convene_network::tls::choose_provider();
+        let namespace = format!("e2e-{}-{}", std::process::id(), new_number());
+        let runtime = runtime();
+        let kube = runtime.block_on(Kube::new(Some(&namespace), false));
+        let servers = Self {
+            namespace,
+            directory: tempfile::tempdir_in(scratch_directory()).unwrap(),
+            components,
+            name: "consul-server".to_owned(),
+            selector: SERVERS.to_owned(),
+            write_every: WRITE_EVERY,
+            poll: Duration::from_millis(500),
+            deadline: DEADLINE,
+            volumes: None,
+            token: Mutex::default(),
+            kube: kube.unwrap(),
+            runtime,
+        };
+        servers.kubectl(&format!("create namespace {}", servers.namespace));
+        servers.set_pod_security("restricted");
+        servers
+    }
+
+    /// Creates three servers that have formed a cluster. Returns their voters too.
+    pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<Voter>) {
+        let servers = Self::new(components);
+        servers.apply("server", json!([]));
+        let voters = servers.formed(3);
+        (servers, voters)
+    }
+
+    /// Allows containers to run as root and to use ports of their nodes, as most manifests do.
+    pub fn allow_root(&self) {
+        self.set_pod_security("privileged");
+    }
+
+    fn set_pod_security(&self, level: &str) {
+        self.kubectl(&format!(
+            "label --overwrite namespace {} pod-security.kubernetes.io/enforce={level} \
+             pod-security.kubernetes.io/warn={level}",
+            self.namespace
+        ));
+    }
+
+    /// Deletes the namespace, and waits until it is gone.
+    pub fn remove(self) {
+        self.kubectl(&format!("delete namespace {}", self.namespace));
+    }
+
+    /// Runs `kubectl` in the namespace.
+    ///
+    /// # Errors
+    /// What `kubectl` wrote to stderr.
+    pub fn try_kubectl(&self, arguments: &[&str]) -> Result<String, String> {
+        run(Command::new("kubectl")
+            .args(["-n", &self.namespace])
+            .args(arguments))
+    }
+
+    /// Runs `kubectl`, which must succeed. No argument may contain a space.
+    #[track_caller]
+    pub fn kubectl(&self, arguments: &str) -> String {
+        let arguments: Vec<&str> = arguments.split_whitespace().collect();
+        self.try_kubectl(&arguments)
+            .unwrap_or_else(|error| panic!("kubectl {arguments:?}: {error}"))
+    }
+
+    /// Runs a script in the container `consul` of a Pod.
+    ///
+    /// # Errors
+    /// What `kubectl` wrote to stderr.
+    pub fn exec(&self, pod: &str, script: &str) -> Result<String, String> {
+        self.try_kubectl(&["exec", pod, "-c", "consul", "--", "sh", "-c", script])
+    }
+
+    /// Returns the Pods with these labels as JSON.
+    #[track_caller]
+    pub fn pods(&self, labels: &str) -> Vec<Value> {
+        self.list::<Pod>(labels)
+    }
+
+    /// Returns objects as JSON. `what` is for example `service consul`. Asks again if the Kubernetes
+    /// API is too busy to answer.
+    #[track_caller]
+    pub fn get(&self, what: &str) -> Vec<Value> {
+        let arguments = format!("get {what} -o json");
+        let arguments: Vec<&str> = arguments.split_whitespace().collect();
+        let found = self.repeat(what, || {
+            let found = self.try_kubectl(&arguments);
+            assert!(
+                !matches!(&found, Err(error) if error.contains("NotFound")),
+                "{found:?}"
+            );
+            found
+        });
+        let found: Value = serde_json::from_str(&found).unwrap();
+        found["items"]
+            .as_array()
+            .cloned()
+            .unwrap_or_else(|| vec![found])
+    }
+
+    /// Returns the objects of one kind with these labels, by a direct call of the Kubernetes API.
+    /// Starting `kubectl` each time would take most of the tests' CPU time.
+    #[track_caller]
+    fn list<K: Object>(&self, labels: &str) -> Vec<Value> {
+        let found = self.until("the Kubernetes API", || {
+            self.runtime.block_on(self.kube.list::<K>(labels, "")).ok()
+        });
+        found.iter().map(|object| json!(object)).collect()
+    }
+
+    /// Returns a value of a Secret, or `None` if there is no such Secret or key.
+    pub fn secret(&self, name: &str, key: &str) -> Option<String> {
+        let secret = self.runtime.block_on(self.kube.get::<Secret>(name));
+        String::from_utf8(secret.ok()??.data?.remove(key)?.0).ok()
+    }
+
+    /// Applies a directory of `deploy/` with this test's components and images, and these patches.
+    /// Fails if Kubernetes prints a warning.
+    #[track_caller]
+    pub fn apply(&self, base: &str, patches: Value) {
+        self.customize(base, self.components, patches);
+        self.kubectl(&format!(
+            "apply --warnings-as-errors -k {}",
+            self.directory.path().display()
+        ));
+    }
+
+    /// Writes a kustomization for a directory of `deploy/`, with this test's images. The test's main
+    /// kustomization then contains only this one.
+    pub fn customize(&self, base: &str, components: &[&str], patches: Value) {
+        let base = format!("deploy/{base}");
+        let directory = self.directory.path().join(&base);
+        kustomize::write(&directory, &self.namespace, &base, components, patches);
+        self.write(
+            "kustomization.yaml",
+            &json!({"resources": [base]}).to_string(),
+        );
+    }
+
+    /// Returns a file or a kustomization of the repository as YAML, with this test's images.
+    pub fn render(&self, resource: &str, components: &[&str], patches: Value) -> String {
+        let directory = self.directory.path().join("rendered");
+        kustomize::write(&directory, &self.namespace, resource, components, patches);
+        self.kubectl(&format!(
+            "kustomize --load-restrictor=LoadRestrictionsNone {}",
+            directory.display()
+        ))
+    }
+
+    /// Writes a file into the test's directory, and returns its path.
+    pub fn write(&self, name: &str, content: &str) -> String {
+        let file = self.directory.path().join(name);
+        fs::write(&file, content).unwrap();
+        file.display().to_string()
+    }
+
+    /// Applies objects that a test has written itself. `CONSUL_IMAGE` stands for that image.
+    #[track_caller]
+    pub fn apply_manifest(&self, manifest: &str) {
+        self.with_manifest("apply", manifest);
+    }
+
+    /// Deletes these objects, but not the volumes. Waits until the servers' Pods are gone: a new
+    /// StatefulSet that meets an old Pod can back off for minutes.
+    #[track_caller]
+    pub fn delete_manifest(&self, manifest: &str) {
+        self.with_manifest("delete", manifest);
+        self.formed(0);
+    }
+
+    #[track_caller]
+    fn with_manifest(&self, command: &str, manifest: &str) {
+        let manifest = manifest.replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
+        let file = self.write("manifest.yaml", &manifest);
+        self.kubectl(&format!("{command} -f {file}"));
+    }
+
+    /// Waits until Kubernetes has updated all Pods of a workload, such as `deployment/consul`.
+    #[track_caller]
+    pub fn rolled_out(&self, workload: &str) {
+        let seconds = self.deadline.as_secs();
+        self.kubectl(&format!("rollout status {workload} --timeout={seconds}s"));
+    }
+
+    /// Waits until the rollout is complete, and all `count` servers agree that each of them votes.
+    /// Returns the voters, sorted by name.
+    #[track_caller]
+    pub fn formed(&self, count: usize) -> Vec<Voter> {
+        self.wait_for("servers that are ready", || self.are_ready(count));
+        self.all_vote(count)
+    }
+
+    fn are_ready(&self, count: usize) -> bool {
+        let (sets, pods) = (self.list::<StatefulSet>(""), self.pods(&self.selector));
+        let is_updated = |pod: &Value| {
+            let revision = &pod["metadata"]["labels"]["controller-revision-hash"];
+            sets.iter().any(|set| {
+                set["status"]["observedGeneration"] == set["metadata"]["generation"]
+                    && set["status"]["updateRevision"] == *revision
+            })
+        };
+        pods.len() == count && pods.iter().all(|pod| is_ready(pod) && is_updated(pod))
+    }
+
+    /// Returns the addresses of the servers' Pods, in the order of the Pods' names.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        let pods = self.pods(&self.selector);
+        pods.iter().filter_map(address).collect()
+    }
+
+    /// Returns the IDs of the servers' containers. A restart changes them.
+    pub fn containers(&self) -> Vec<Value> {
+        let pods = self.pods(&self.selector);
+        let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+        pods.iter().map(id).collect()
+    }
+
+    /// Waits for a condition.
+    #[track_caller]
+    pub fn wait_for(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+        self.until(what, || is_so().then_some(()));
+    }
+
+    /// Waits for a value.
+    #[track_caller]
+    pub fn until<T>(&self, what: &str, find: impl FnMut() -> Option<T>) -> T {
+        match within(self.deadline, self.poll, find) {
+            Some(found) => found,
+            None => panic!("not within {:?}: {what}", self.deadline),
+        }
+    }
+
+    /// Repeats a step until it succeeds. Prints each error.
+    #[track_caller]
+    pub fn repeat<T>(&self, what: &str, mut step: impl FnMut() -> Result<T, String>) -> T {
+        self.until(what, || step().map_err(|error| eprintln!("{error}")).ok())
+    }
+
+    /// Returns the logs and Events of all Pods.
+    pub fn logs_and_events(&self) -> String {
+        let mut text = self.kubectl("get events -o yaml");
+        for pod in self.pods("") {
+            let name = pod["metadata"]["name"].as_str().unwrap();
+            // A container that has not started must not hide the logs of those before it.
+            let logs = [
+                "logs",
+                name,
+                "--all-containers",
+                "--prefix",
+                "--ignore-errors",
+            ];
+            text += &self.try_kubectl(&logs).unwrap_or_else(|error| error);
+            text += &self
+                .try_kubectl(&[&logs[..], &["--previous"]].concat())
+                .unwrap_or_default();
+        }
+        text
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let file = scratch_directory().join(format!("{}.log", self.namespace));
+            let state = self
+                .try_kubectl(&["get", "all,pvc,configmaps,leases", "-o", "wide"])
+                .unwrap_or_else(|error| error);
+            let _ = fs::write(&file, state + &self.logs_and_events());
+            eprintln!("logs and Events are in {}", file.display());
+        }
+        let _ = self.try_kubectl(&["delete", "namespace", &self.namespace, "--wait=false"]);
+    }
+}
+
+/// Returns the address of a Pod or a Service in the family that convene uses: IPv4, if there is one.
+pub fn address(object: &Value) -> Option<IpAddr> {
+    addresses(object).into_iter().min()
+}
+
+/// Returns the addresses of a Pod or a Service, one for each IP family.
+pub fn addresses(object: &Value) -> Vec<IpAddr> {
+    let of_pod = items(&object["status"]["podIPs"]).map(|entry| &entry["ip"]);
+    of_pod
+        .chain(items(&object["spec"]["clusterIPs"]))
+        .filter_map(|ip| ip.as_str()?.parse().ok())
+        .collect()
+}
+
+/// Returns the items of a list that may be missing.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns whether a Pod is Ready and is not being deleted.
+pub fn is_ready(pod: &Value) -> bool {
+    let ready = items(&pod["status"]["conditions"])
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    ready && pod["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// Returns the last upgrade of `CONSUL_UPGRADES`: the old image, and the new one. Secure servers
+/// need Consul 1.17, so without such an old image, both are the new one.
+pub fn consul_upgrade() -> (String, String) {
+    let images = variable("CONSUL_UPGRADES");
+    let mut images = images.rsplit(' ');
+    let new = images.next().unwrap();
+    let old = images
+        .next()
+        .filter(|old| !old.contains(":1.15") && !old.contains(":1.16"));
+    (old.unwrap_or(new).to_owned(), new.to_owned())
+}
+
+/// Makes the volumes of deleted claims available again, without their data.
+pub fn offer_volumes() {
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_AT_A_TIME.lock();
+    // Ignore an error: the command can fail if another program runs it at the same moment.
+    let _ = run(Command::new(variable("CLUSTER")).arg("volumes"));
+}

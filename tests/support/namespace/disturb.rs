@@ -1,0 +1,97 @@
+//! What happens to servers on Kubernetes. No function waits until the servers have returned.
+
+use super::Servers;
+use crate::command::cluster;
+use serde_json::{Value, json};
+use std::thread::sleep;
+use std::time::Duration;
+
+/// The numbers of the test cluster's nodes, whose names are `node1` and so on.
+pub const NODES: [usize; 3] = [1, 2, 3];
+
+impl Servers {
+    /// Returns the name of a server's Pod.
+    pub fn pod(&self, ordinal: usize) -> String {
+        format!("{}-{ordinal}", self.name)
+    }
+
+    /// Begins a rollout.
+    pub fn restart(&self) {
+        self.kubectl(&format!("rollout restart statefulset/{}", self.name));
+    }
+
+    /// Changes the specification of the StatefulSet.
+    pub fn patch(&self, spec: Value) {
+        let change = json!({ "spec": spec });
+        self.kubectl(&format!("patch statefulset/{} -p {change}", self.name));
+    }
+
+    pub fn scale(&self, count: usize) {
+        self.patch(json!({ "replicas": count }));
+    }
+
+    /// Deletes Pods, which get their grace period.
+    pub fn delete(&self, ordinals: &[usize]) {
+        self.delete_pods(ordinals, "");
+    }
+
+    /// Deletes Pods without a grace period.
+    pub fn kill(&self, ordinals: &[usize]) {
+        self.delete_pods(ordinals, "--force --grace-period=0");
+    }
+
+    fn delete_pods(&self, ordinals: &[usize], flags: &str) {
+        let pods: Vec<_> = ordinals.iter().map(|ordinal| self.pod(*ordinal)).collect();
+        self.kubectl(&format!(
+            "delete pod {} --wait=false {flags}",
+            pods.join(" ")
+        ));
+    }
+
+    /// Deletes the data of a server that runs. Tries again if the server has just created a file.
+    #[track_caller]
+    pub fn wipe(&self, pod: &str) {
+        self.repeat("an empty volume", || {
+            self.exec(pod, "busybox rm -rf /consul/data/*")
+        });
+    }
+
+    /// Asks Kubernetes to evict a server, as a drain does.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub fn evict(&self, ordinal: usize) -> Result<String, String> {
+        let name = self.pod(ordinal);
+        let eviction =
+            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+        let file = self.write(&name, &eviction.to_string());
+        let namespace = &self.namespace;
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
+        self.try_kubectl(&["create", "--raw", &path, "-f", &file])
+    }
+
+    /// Drains the node of one server, and lets Pods start there again after `delay`.
+    pub fn drain(&self, ordinal: usize, delay: Duration) {
+        let pod = self.pod(ordinal);
+        let node = self.kubectl(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"));
+        self.kubectl(&format!(
+            "drain {node} --ignore-daemonsets --delete-emptydir-data --force"
+        ));
+        sleep(delay);
+        self.kubectl(&format!("uncordon {node}"));
+    }
+}
+
+/// Drops all packets between the Pods of two nodes, until `cluster heal`.
+pub fn cut(node: usize, other: usize) {
+    cluster(&["cut", &node.to_string(), &other.to_string()]);
+}
+
+/// Lets a node die without a word, until `cluster heal` and `cluster up`. After `kill-node` alone,
+/// its addresses would still refuse connections.
+pub fn let_die(node: usize) {
+    for other in NODES.into_iter().filter(|other| *other != node) {
+        cut(node, other);
+    }
+    cluster(&["kill-node", &node.to_string()]);
+}

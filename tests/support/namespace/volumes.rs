@@ -1,0 +1,77 @@
+//! Volumes that can hang and fill. This needs root, and nodes that run on this machine.
+
+use super::Servers;
+use crate::command::run;
+use crate::disk::Disk;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use tempfile::TempDir;
+
+/// The size of each volume in bytes. Only what is written takes space.
+const SIZE: u64 = 1 << 30;
+
+/// The PersistentVolumes of one namespace, each on a disk of its own. Their StorageClass and their
+/// label `of` have the namespace's name.
+pub struct Volumes {
+    selector: String,
+    disks: Mutex<BTreeMap<String, Arc<Disk>>>,
+    directory: TempDir,
+}
+
+impl Servers {
+    /// Returns the operation of a JSON patch that gives a StatefulSet such volumes.
+    pub fn use_own_disks(&mut self) -> Value {
+        self.volumes = Some(Volumes {
+            selector: format!("--selector=of={}", self.namespace),
+            disks: Mutex::default(),
+            directory: tempfile::tempdir().unwrap(),
+        });
+        let path = "/spec/volumeClaimTemplates/0/spec/storageClassName";
+        json!({"op": "add", "path": path, "value": self.namespace})
+    }
+
+    /// Adds volumes until `count` new claims can get one.
+    pub fn provide_volumes(&self, count: usize) {
+        let volumes = self.volumes.as_ref().unwrap();
+        let phases = self.kubectl(&format!(
+            "get pv {} --output=jsonpath={{.items[*].status.phase}}",
+            volumes.selector
+        ));
+        let mut disks = volumes.disks.lock().unwrap();
+        for _ in phases.matches("Available").count()..count {
+            let name = format!("{}-{}", self.namespace, disks.len());
+            let path = volumes.directory.path().join(&name);
+            std::fs::create_dir(&path).unwrap();
+            let volume = json!({
+                "apiVersion": "v1",
+                "kind": "PersistentVolume",
+                "metadata": {"name": name, "labels": {"of": self.namespace}},
+                "spec": {
+                    "capacity": {"storage": SIZE},
+                    "accessModes": ["ReadWriteOnce"],
+                    "storageClassName": self.namespace,
+                    "hostPath": {"path": path},
+                },
+            });
+            disks.insert(name, Arc::new(Disk::mount(&path, SIZE).unwrap()));
+            self.apply_manifest(&volume.to_string());
+        }
+    }
+
+    /// Returns the disk of a server.
+    pub fn disk(&self, ordinal: usize) -> Arc<Disk> {
+        let volume = self.kubectl(&format!(
+            "get pvc data-{} --output=jsonpath={{.spec.volumeName}}",
+            self.pod(ordinal)
+        ));
+        self.volumes.as_ref().unwrap().disks.lock().unwrap()[&volume].clone()
+    }
+}
+
+impl Drop for Volumes {
+    fn drop(&mut self) {
+        let _ = run(Command::new("kubectl").args(["delete", "pv", "--wait=false", &self.selector]));
+    }
+}
