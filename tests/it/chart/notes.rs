@@ -1,9 +1,8 @@
 //! Tests that the chart's notes warn of values that open Consul or lose its data, and that the chart
 //! still accepts them.
 
-use super::{copy_with_notes, render_notes};
+use super::{copy_with_notes, render_notes, values_file};
 use serde_json::{Value, json};
-use std::fs;
 use support::skip::needs_helm;
 
 const OPEN: &[&str] = &["OpenApi"];
@@ -14,8 +13,7 @@ fn warnings(values: &Value) -> Vec<String> {
     let directory = tempfile::tempdir().unwrap();
     let chart = directory.path().join("chart");
     copy_with_notes(&chart);
-    let file = directory.path().join("values.json");
-    fs::write(&file, values.to_string()).unwrap();
+    let file = values_file(values);
     let output = render_notes(&chart, &["-f", file.to_str().unwrap()]);
     let output = output.unwrap_or_else(|error| panic!("{values}: {error}"));
     let named = output.lines().filter_map(|line| {

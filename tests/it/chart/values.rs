@@ -1,11 +1,10 @@
 //! Tests that each value of the chart reaches the objects, alone and together with others. The values
 //! are in `values.yaml`.
 
-use super::{DEPLOY, objects, template};
+use super::{DEPLOY, objects, template, values_file};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use support::skip::needs_helm;
 
 #[derive(Deserialize)]
@@ -31,9 +30,8 @@ fn values() -> Values {
 
 /// Renders the chart with values from a file.
 fn render(values: &Value) -> BTreeMap<String, Value> {
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(values.to_string().as_bytes()).unwrap();
-    let text = template(DEPLOY, &["-f", file.path().to_str().unwrap()]);
+    let file = values_file(values);
+    let text = template(DEPLOY, &["-f", file.to_str().unwrap()]);
     objects(&text.unwrap_or_else(|error| panic!("{values}: {error}")))
 }
 
