@@ -170,6 +170,7 @@ pub async fn run(
                 RestartCause::ClientSeesNoLeader { .. }
                 | RestartCause::GossipEnded
                 | RestartCause::ServerMissesLeader { .. }
+                | RestartCause::ReplicationStuck
                 | RestartCause::VolumeHasSpace,
             ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
             Next::Restart(RestartCause::DiskHangs { .. }) => {
@@ -252,7 +253,9 @@ async fn run_once(
             storage.set_failure(Some(Failure::new(Reason::DiskHangs, message.clone())));
             context.events.warn(restart.reason(), &message).await;
         }
-        RestartCause::ServerMissesLeader { .. } | RestartCause::VolumeHasSpace => {
+        RestartCause::ServerMissesLeader { .. }
+        | RestartCause::ReplicationStuck
+        | RestartCause::VolumeHasSpace => {
             context.events.warn(restart.reason(), &message).await;
         }
         _ => warn!(reason = %restart.reason(), "{message}"),
@@ -270,6 +273,7 @@ async fn run_once(
         RestartCause::DiskHangs { .. } => agent.until_exited().await,
         RestartCause::ExpectChanged { .. }
         | RestartCause::ServerMissesLeader { .. }
+        | RestartCause::ReplicationStuck
         | RestartCause::VolumeHasSpace => {
             agent.stop_without_leave(context).await;
         }

@@ -117,7 +117,8 @@ impl Agent {
 
     /// Whether this server's own data has a key.
     pub fn has(&self, key: &str) -> bool {
-        self.get(&format!("/v1/kv/{key}?stale")).is_some()
+        // An agent that has not heard from a leader yet passes a stale read on.
+        self.leader().is_some() && self.get(&format!("/v1/kv/{key}?stale")).is_some()
     }
 
     /// Returns the address of the leader that this agent knows.

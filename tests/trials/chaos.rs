@@ -253,8 +253,10 @@ fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[
         let (pod, since) = (servers.pod(server), begun.elapsed().as_millis());
         let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}ms"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
+            // Consul's leader can stop sending its log to a server whose disk was full.
+            let starves_another = !unwell.is_empty() && log.contains("ReplicationStuck");
             assert!(
-                unwell.contains(&server) || may_forget,
+                unwell.contains(&server) || starves_another || may_forget,
                 "the disk of server {server} is well, but: {line}"
             );
             println!("        the agent of server {server} was restarted");

@@ -267,9 +267,13 @@ reasons! {
     /// To do: Nothing: Consul sometimes hangs when it stops. Killing the agent then loses no data.
     AgentKilled => TryAgain,
     /// Only a restart of the agent helps: it has lost the cluster, its volume was full, it leads
-    /// while its disk hangs, or its leave broke off. To do: If convene restarts the agent again and
-    /// again, see the agent's log.
+    /// while its disk hangs or its replication is stuck, or its leave broke off.
+    /// To do: If convene restarts the agent again and again, see the agent's log.
     AgentRestarted => TryAgain,
+    /// The leader has stopped sending its log to a server whose volume was full. So it transfers
+    /// leadership, or restarts its agent.
+    /// To do: Nothing.
+    ReplicationStuck => TryAgain,
     /// The server's own Service was created again, and has another address. So the agent restarts
     /// with the new address, as soon as the other servers have a majority without this server.
     /// To do: Nothing.

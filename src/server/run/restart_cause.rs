@@ -16,6 +16,8 @@ pub(super) enum RestartCause {
     ServerMissesLeader { waited_s: u64 },
     /// A server has stored nothing since its volume was full.
     VolumeHasSpace,
+    /// A leader sends nothing to a follower, and could not transfer leadership.
+    ReplicationStuck,
     /// A leader stores nothing, and cannot transfer leadership: that needs its disk too.
     DiskHangs { waited_s: u64 },
     /// The StatefulSet was scaled before a cluster had formed.
@@ -30,6 +32,7 @@ impl RestartCause {
             | Self::GossipEnded
             | Self::ServerMissesLeader { .. }
             | Self::DiskHangs { .. }
+            | Self::ReplicationStuck
             | Self::VolumeHasSpace => Reason::AgentRestarted,
             Self::ExpectChanged { .. } => Reason::ExpectChanged,
         }
@@ -60,6 +63,10 @@ impl fmt::Display for RestartCause {
             Self::VolumeHasSpace => f.write_str(
                 "restarting the agent: it has stored nothing since its volume was full, although \
                  there is space again",
+            ),
+            Self::ReplicationStuck => f.write_str(
+                "restarting the agent: only after an election does Consul send its log to all \
+                 servers again",
             ),
             Self::DiskHangs { waited_s } => write!(
                 f,

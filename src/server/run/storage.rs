@@ -11,14 +11,16 @@ use super::disk::Disk;
 use super::restart_cause::RestartCause;
 use super::threads::Threads;
 use crate::server::context::Context;
+use crate::server::keep_up::majority_keeps_up;
 use crate::server::ready::stall::{fail_unless_needed, own_log_end, own_ports};
+use crate::server::stop::leadership::{NextLeader, transfer};
 use crate::settings::Role;
 use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::SEGMENT;
 use convene_consul::{AgentClient, Error};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
-use rules::{Action, History, Observation, Position};
+use rules::{Action, History, Observation, Position, Stored};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -30,6 +32,8 @@ use tracing::{info, warn};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check the agent otherwise.
 const CALM_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a leader checks that it still sends its log to all followers.
+const FOLLOWERS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the volume or a server may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,6 +52,10 @@ struct Known {
     own: Vec<SocketAddr>,
     /// Why this server does not count, until it stores writes again.
     failure: Option<Failure>,
+    /// What the agent had stored when it was last restarted for a full volume.
+    sealed: Option<Stored>,
+    /// See [`History::starved_at`].
+    starved_at: Option<LogEnd>,
 }
 
 /// The watch over one run of the agent.
@@ -58,6 +66,7 @@ struct Watch<'a> {
     history: History,
     /// Whether an Event has said that the disk hangs.
     is_hang_told: bool,
+    followers_checked: Instant,
 }
 
 impl Storage {
@@ -85,6 +94,10 @@ impl Storage {
         known.map(|known| known.own.clone()).unwrap_or_default()
     }
 
+    fn starved_at(&self) -> Option<LogEnd> {
+        self.known.lock().ok()?.starved_at
+    }
+
     /// Watches the agent until it must be ended, and returns why. An agent whose volume was full is
     /// not restarted before `earliest`.
     pub(super) async fn watch(&self, context: &Arc<Context>, earliest: Instant) -> RestartCause {
@@ -98,6 +111,7 @@ impl Storage {
             volume_thread: Threads::new(1),
             history: History::new(Instant::now(), earliest),
             is_hang_told: false,
+            followers_checked: Instant::now(),
         };
         let mut observed = Instant::now();
         loop {
@@ -164,17 +178,59 @@ impl Watch<'_> {
         }
         let stalled = self.history.stalled_for(now).as_secs();
         METRICS.log_stalled.set(stalled.cast_signed());
+        if let Ok(mut known) = self.storage.known.lock() {
+            known.starved_at = self.history.starved_at(known.sealed, now);
+        }
         match self.history.decide(disk.waited(), disk.timeout, now) {
             Action::EndLeader if self.others_can_elect(&own).await => {
                 let waited_s = disk.waited().as_secs();
                 return Some(RestartCause::DiskHangs { waited_s });
             }
-            Action::Restart => return Some(RestartCause::VolumeHasSpace),
+            Action::Restart => {
+                self.storage.known.lock().ok()?.sealed = self.history.stored();
+                return Some(RestartCause::VolumeHasSpace);
+            }
             Action::Withdraw { leader, still } => self.withdraw(leader, &own, still).await,
             Action::EndLeader | Action::Nothing => {}
         }
         self.report_hang().await;
-        None
+        let follower = self.starved_follower(&own).await?;
+        self.give_up_leadership(follower, &own).await
+    }
+
+    /// Returns a follower to which this leader has stopped sending its log.
+    async fn starved_follower(&mut self, own: &[SocketAddr]) -> Option<SocketAddr> {
+        let (now, disk_waited) = (Instant::now(), self.storage.disk.waited());
+        let term = self.history.term_to_give_up(disk_waited, now)?;
+        if now - self.followers_checked < FOLLOWERS_INTERVAL {
+            return None;
+        }
+        self.followers_checked = now;
+        witnesses::starved_follower(self.context, self.storage.probe_port?, own, term).await
+    }
+
+    /// Transfers leadership, or else asks for a restart. A transfer pauses no writes, but needs
+    /// `operator:write`, and a majority that keeps up.
+    async fn give_up_leadership(
+        &self,
+        follower: SocketAddr,
+        own: &[SocketAddr],
+    ) -> Option<RestartCause> {
+        let Context { config, events, .. } = &**self.context;
+        let agent = &config.agent_client;
+        let message = format!(
+            "giving up leadership: Consul has sent nothing to the server at {follower} since that \
+             server's volume was full"
+        );
+        events.warn(Reason::ReplicationStuck, &message).await;
+        if majority_keeps_up(agent, *own.first()?, &[], ANSWER_TIMEOUT).await {
+            let own = own.iter().copied().collect();
+            if let Err(error) = transfer(None, agent, &own, NextLeader::FirstOrdinal).await {
+                info!(%error, "leadership was not transferred");
+            }
+        }
+        let still_leads = own.contains(&agent.leader().await.ok()??);
+        still_leads.then_some(RestartCause::ReplicationStuck)
     }
 
     /// Whether the other voters can replace this leader, and its disk still hangs after they have

@@ -4,7 +4,7 @@ use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
 use nix::sys::signal::Signal;
 use std::net::SocketAddr;
-use std::thread::sleep;
+use std::thread::{scope, sleep};
 use std::time::Duration;
 use support::disk::Disk;
 use support::http::request;
@@ -16,6 +16,7 @@ const PROBE_PORT: u16 = 8510;
 const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
 /// A few writes fill one of these files of the log.
 const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
+const LOGS_PIPELINES: &str = "-log-level=info";
 /// Less space than one of these files needs.
 const NO_ROOM: u64 = 600_000;
 
@@ -28,6 +29,11 @@ struct Cluster {
 impl Cluster {
     /// Returns `None` if this machine cannot run `test`.
     fn formed(test: &str, size: usize, disk_timeout: &str) -> Option<Self> {
+        Self::formed_with(test, size, ("CONVENE_DISK_TIMEOUT", disk_timeout))
+    }
+
+    /// Sets this variable for each server.
+    fn formed_with(test: &str, size: usize, (name, value): (&str, &str)) -> Option<Self> {
         let consul = needs_consul(test).filter(|_| needs_disk(test))?;
         let acls = format!(
             r#"-hcl=acl {{
@@ -35,14 +41,21 @@ impl Cluster {
                 tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}
             }}"#
         );
-        let flags = [CALM, SMALL_FILES, KEEPS_VOTERS, STAYS_ALIVE, &acls];
+        let flags = [
+            CALM,
+            SMALL_FILES,
+            KEEPS_VOTERS,
+            STAYS_ALIVE,
+            LOGS_PIPELINES,
+            &acls,
+        ];
         let mut disks = Vec::new();
         let pods = Pods::formed_with(consul, size, &flags, |server| {
             disks.push(Disk::mount(&server.data, 200 << 20).unwrap());
             let probes = SocketAddr::new(server.ip, PROBE_PORT);
             server
                 .set("CONVENE_PROBE_PORT", &probes.to_string())
-                .set("CONVENE_DISK_TIMEOUT", disk_timeout)
+                .set(name, value)
                 .set("CONVENE_LEAVE", "never")
                 .set("CONVENE_GRACE_PERIOD", "1h");
         });
@@ -65,6 +78,56 @@ impl Cluster {
         }
     }
 
+    /// Fills the disks of these followers while many clients write, and gives them space again.
+    /// Returns whether the leader has stopped sending its log to one of them.
+    fn fill_under_load(&self, followers: &[usize]) -> bool {
+        let servers = &self.pods.servers;
+        for follower in followers {
+            self.disks[*follower].fill(NO_ROOM).unwrap();
+            servers[*follower].until_logged("VolumeNotWritable");
+        }
+        let api = SocketAddr::new(servers[0].ip, 8500);
+        let (path, value) = (format!("/v1/kv/load?token={TOKEN}"), "x".repeat(4_000));
+        let write = || request(api, "PUT", &path, &value).is_some_and(|(status, _)| status == 200);
+        // Together, these writes fill two files of the log.
+        scope(|scope| {
+            for _ in 0..16 {
+                scope.spawn(|| (0..32).all(|_| write()));
+            }
+        });
+        for follower in followers {
+            until_sealed(&servers[*follower], &servers[0]);
+        }
+        let is_stuck = self.is_replication_stuck(followers);
+        // If the agents restarted together, the leader would lose its majority, and resign.
+        for follower in followers {
+            self.disks[*follower].make_space().unwrap();
+            servers[*follower].until_logged("AgentRestarted");
+        }
+        is_stuck
+    }
+
+    /// Whether the leader has failed to end its pipeline to one of these followers, whose logs are
+    /// sealed. That is a race in Raft, which a test can only make likely.
+    fn is_replication_stuck(&self, followers: &[usize]) -> bool {
+        // The leader ends a pipeline at the first refusal, or never.
+        sleep(Duration::from_secs(2));
+        let log = self.pods.servers[0].output();
+        followers.iter().any(|follower| {
+            let peer = format!(" {}:8300}}", self.pods.servers[*follower].ip);
+            log.lines()
+                .rfind(|line| line.contains(&peer) && line.contains("pipelin"))
+                .is_some_and(|line| line.contains("pipelining replication"))
+        })
+    }
+
+    /// The leader may restart once if its replication `is_stuck`. Any other election helps too.
+    fn assert_restarts(&self, is_stuck: bool, followers: [usize; 2]) {
+        let restarts = self.restarts();
+        assert!(restarts[0] <= usize::from(is_stuck), "{restarts:?}");
+        assert_eq!(restarts[1..], followers);
+    }
+
     fn restarts(&self) -> Vec<usize> {
         let servers = self.pods.servers.iter();
         servers.map(|it| it.count("AgentRestarted")).collect()
@@ -84,6 +147,8 @@ fn try_large_write(server: &Server) -> bool {
 
 fn until_key(server: &Server, key: &str) {
     server.until(key, || {
+        // An agent that has not heard from the leader yet passes a stale read on.
+        server.leader()?;
         let found = server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"));
         (found[0]["Key"] == key).then_some(())
     });
@@ -238,9 +303,36 @@ fn a_follower_whose_disk_was_full_gets_all_writes() {
     until_sealed(full, leader);
     put(leader, "meanwhile", "value");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
+    let is_stuck = cluster.is_replication_stuck(&[2]);
     cluster.disks[2].make_space().unwrap();
     cluster.until_whole("meanwhile");
+    cluster.assert_restarts(is_stuck, [0, 1]);
+}
+
+#[test]
+fn a_leader_that_starves_a_follower_transfers_leadership() {
+    let test = "a_leader_that_starves_a_follower_transfers_leadership";
+    let Some(cluster) = Cluster::formed_with(test, 3, ("CONSUL_HTTP_TOKEN", TOKEN)) else {
+        return;
+    };
+    let leader = &cluster.pods.servers[0];
+    let is_stuck = cluster.fill_under_load(&[2]);
+    put(leader, "meanwhile", "value");
+    cluster.until_whole("meanwhile");
+    assert!(leader.count("ReplicationStuck") <= usize::from(is_stuck));
     assert_eq!(cluster.restarts(), [0, 0, 1]);
+}
+
+#[test]
+fn a_leader_that_starves_the_majority_restarts() {
+    let test = "a_leader_that_starves_the_majority_restarts";
+    let Some(cluster) = Cluster::formed(test, 3, "20s") else {
+        return;
+    };
+    let is_stuck = cluster.fill_under_load(&[1, 2]);
+    put(&cluster.pods.servers[0], "after", "value");
+    cluster.until_whole("after");
+    cluster.assert_restarts(is_stuck, [1, 1]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! | leads, and its disk hangs | end the agent | if its log or a snapshot has grown meanwhile, or if the others could not elect |
 //! | had a full volume, and is behind or without a leader | restart the agent | while the volume is full, the disk is slow or a snapshot grows, or if the log has grown since |
 //! | stands still behind the leader | make it unready | while a snapshot grows, or if no majority keeps up without it |
+//! | leads, and sends nothing to a follower that was restarted for a full volume | give up leadership | while its own volume is full or slow, if that follower has stored anything since, or if it stopped in an earlier term |
 //!
 //! The caller asks the other servers.
 
@@ -22,6 +23,9 @@ use tokio::time::Instant;
 const SEALED_AFTER: Duration = Duration::from_secs(15);
 /// A disk that needs this long for a write explains by itself why a log stands still.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
+
+/// What a server has stored: the end of its log, and the size of its snapshots.
+pub type Stored = (LogEnd, u64);
 
 /// How this server's log compares with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +157,31 @@ impl History {
     /// How long the log has stood still behind the leader's.
     pub fn stalled_for(&self, now: Instant) -> Duration {
         self.behind.map_or(Duration::ZERO, |since| now - since)
+    }
+
+    /// `None` while a part of it is unknown.
+    pub fn stored(&self) -> Option<Stored> {
+        self.log_end.zip(self.snapshot_bytes)
+    }
+
+    /// Returns where this follower's log ends, if only a new leader can help it. Its last agent had
+    /// stored `sealed` when it was restarted for a full volume, and the new agent gets nothing.
+    pub fn starved_at(&self, sealed: Option<Stored>, now: Instant) -> Option<LogEnd> {
+        let (log_end, _) = sealed?;
+        let is_starved = self.stored() == sealed
+            && self.volume == Volume::Harmless
+            && self.stalled_for(now) >= SEALED_AFTER;
+        is_starved.then_some(log_end)
+    }
+
+    /// Returns this leader's term, if its agent may be restarted for the sake of a follower.
+    pub fn term_to_give_up(&self, disk_waited: Duration, now: Instant) -> Option<u64> {
+        let (term, _) = self.last.log_end?;
+        let may_restart = self.last.position == Position::Leads
+            && !self.is_full()
+            && disk_waited < SLOW_WRITE
+            && now >= self.earliest_restart;
+        may_restart.then_some(term)
     }
 
     /// `disk_waited` is how long convene's own write has been waiting for the disk.

@@ -52,6 +52,13 @@ impl Second {
 
 /// Returns the first second of five minutes in which the rules choose a `wanted` action.
 fn first(case: Case, timeout: Option<Duration>, wanted: fn(Action) -> bool) -> Option<u64> {
+    first_second(case, |history, disk_waited, now| {
+        wanted(history.decide(disk_waited, timeout, now))
+    })
+}
+
+/// Returns the first second of five minutes in which a condition `holds`.
+fn first_second(case: Case, holds: impl Fn(&History, Duration, Instant) -> bool) -> Option<u64> {
     let begun = Instant::now();
     let mut history = History::new(begun, begun);
     (0..300).find(|second| {
@@ -63,7 +70,7 @@ fn first(case: Case, timeout: Option<Duration>, wanted: fn(Action) -> bool) -> O
             position: server.position,
         };
         history.note(seen, now);
-        wanted(history.decide(Duration::from_secs(server.disk), timeout, now))
+        holds(&history, Duration::from_secs(server.disk), now)
     })
 }
 
@@ -250,4 +257,63 @@ fn a_server_that_must_not_restart_yet_becomes_unready_meanwhile() {
         Action::Withdraw { .. }
     ));
     assert_eq!(action(earliest_restart), Action::Restart);
+}
+
+#[test]
+fn a_follower_is_starved_only_if_its_new_agent_gets_nothing() {
+    let sealed = Some(((1, 1), 0));
+    let cases: [(&str, Case, Option<u64>); 9] = [
+        ("nothing arrives", |_| IDLE.at(BEHIND), Some(15)),
+        ("an idle cluster", |_| IDLE, None),
+        ("it applies a long log", |_| IDLE.at(BEHIND).log(2), None),
+        (
+            "the leader tries again after 10 s",
+            |s| IDLE.at(BEHIND).log(1 + u64::from(s > 10)),
+            None,
+        ),
+        (
+            "it receives a snapshot, and loads it",
+            |s| IDLE.at(BEHIND).snapshot(Some(s.min(60))),
+            None,
+        ),
+        (
+            "the volume was full again",
+            |s| IDLE.at(BEHIND).full(s == 5),
+            None,
+        ),
+        ("it is cut off", |_| IDLE.at(NoLeader), None),
+        ("its log is unknown", |_| IDLE.at(BEHIND).log(0), None),
+        (
+            "its snapshots are unknown",
+            |_| IDLE.at(BEHIND).snapshot(None),
+            None,
+        ),
+    ];
+    for (name, case, expected) in cases {
+        let starved = first_second(case, |history, _, now| {
+            history.starved_at(sealed, now).is_some()
+        });
+        assert_eq!(starved, expected, "{name}");
+        let never_full = first_second(case, |history, _, now| {
+            history.starved_at(None, now).is_some()
+        });
+        assert_eq!(never_full, None, "{name}, without a full volume");
+    }
+}
+
+#[test]
+fn only_a_leader_that_can_start_again_gives_up_leadership() {
+    let cases: [(&str, Case, Option<u64>); 5] = [
+        ("a leader", |_| IDLE.at(Leads), Some(0)),
+        ("a follower", |_| IDLE, None),
+        ("its volume is full", |_| IDLE.at(Leads).full(true), None),
+        ("its disk is slow", |_| IDLE.at(Leads).disk(2), None),
+        ("its log is unknown", |_| IDLE.at(Leads).log(0), None),
+    ];
+    for (name, case, expected) in cases {
+        let gives_up = first_second(case, |history, disk_waited, now| {
+            history.term_to_give_up(disk_waited, now) == Some(1)
+        });
+        assert_eq!(gives_up, expected, "{name}");
+    }
 }
