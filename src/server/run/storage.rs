@@ -194,19 +194,14 @@ impl Watch<'_> {
             Action::EndLeader | Action::Nothing => {}
         }
         self.report_hang().await;
-        let follower = self.starved_follower(&own).await?;
-        self.give_up_leadership(follower, &own).await
-    }
-
-    /// Returns a follower to which this leader has stopped sending its log.
-    async fn starved_follower(&mut self, own: &[SocketAddr]) -> Option<SocketAddr> {
-        let (now, disk_waited) = (Instant::now(), self.storage.disk.waited());
-        let term = self.history.term_to_give_up(disk_waited, now)?;
+        let term = self.history.term_to_give_up(disk.waited(), now)?;
         if now - self.followers_checked < FOLLOWERS_INTERVAL {
             return None;
         }
         self.followers_checked = now;
-        witnesses::starved_follower(self.context, self.storage.probe_port?, own, term).await
+        let port = self.storage.probe_port?;
+        let follower = witnesses::starved_follower(self.context, port, &own, term).await?;
+        self.give_up_leadership(follower, &own, term).await
     }
 
     /// Transfers leadership, or else asks for a restart. A transfer pauses no writes, but needs
@@ -215,6 +210,7 @@ impl Watch<'_> {
         &self,
         follower: SocketAddr,
         own: &[SocketAddr],
+        term: u64,
     ) -> Option<RestartCause> {
         let Context { config, events, .. } = &**self.context;
         let agent = &config.agent_client;
@@ -229,7 +225,9 @@ impl Watch<'_> {
                 info!(%error, "leadership was not transferred");
             }
         }
-        let still_leads = own.contains(&agent.leader().await.ok()??);
+        // Any election helps, even one that this server has won.
+        let (last_term, _) = own_log_end(agent, own).await?;
+        let still_leads = last_term == term && own.contains(&agent.leader().await.ok()??);
         still_leads.then_some(RestartCause::ReplicationStuck)
     }
 
