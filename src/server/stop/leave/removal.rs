@@ -17,6 +17,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
+/// How often to ask the leader again to remove this server.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 /// Whether a server has left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::server::stop) enum HasLeft {
@@ -180,7 +182,7 @@ impl Shutdown<'_> {
         // election, so it is repeated.
         if !is_removed
             && !answers.is_empty()
-            && begun.elapsed() >= REMOVED_AFTER * (forced.requests + 1)
+            && begun.elapsed() >= REMOVED_AFTER + REQUEST_INTERVAL * forced.requests
             && let Some(id) = &forced.id
         {
             remove_from(&self.agent, &others.know_leader, id).await;
