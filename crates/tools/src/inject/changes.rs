@@ -21,8 +21,8 @@ impl Changes {
             return;
         }
         // convene replaces whole probes.
-        let is_healthy = path.ends_with("Probe");
-        let (false, Some(old), Some(new)) = (is_healthy, fields(before), fields(after)) else {
+        let is_probe = path.ends_with("Probe");
+        let (false, Some(old), Some(new)) = (is_probe, fields(before), fields(after)) else {
             return self.changed.push(path.to_owned());
         };
         let place = |name: &str| match path {
