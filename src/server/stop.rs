@@ -8,6 +8,9 @@
 //! 2. If the plan is to leave, [`leave::rules`] watches the other servers. The server stays after
 //!    all if the leave would harm the cluster.
 //!
+//! The agent stops in any case. Before a restart or a leave, the server takes the **restart lock**,
+//! a Lease that lets one server go at a time. Without Kubernetes' rights, there is no lock.
+//!
 //! Clients need neither decision: see `by_itself`.
 
 mod by_itself;

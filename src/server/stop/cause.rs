@@ -8,13 +8,16 @@
 //! | The whole StatefulSet stops, and voters outside of it continue the cluster. | Leave |
 //! | The whole StatefulSet stops, and with it the cluster. | Stop |
 //! | The Pod is deleted, and the server's address is that of the Pod. | Leave |
-//! | The Pod is deleted, and the server keeps its address, as that of its own Service. | Restart |
+//! | The Pod is deleted, and the server has a stable address, such as its own Service's. | Restart |
 //! | Only the container restarts. | Stop |
 //! | The server's own Service has a new address. | Restart |
 //! | The Kubernetes API does not answer. | Restart |
 //!
-//! If convene may not read its Pod, it assumes that the Pod is deleted. `--leave=always` makes the
-//! plan Leave, except for a new address of the Service. With `--leave=never`, no plan is Leave.
+//! Stop and Restart both keep the vote, but only Restart waits for the other servers.
+//!
+//! If convene may not read its Pod or StatefulSet, a scale-down looks like a deleted Pod. A server
+//! with a stable address then keeps its vote. `--leave=always` makes the plan Leave, except for a
+//! new address of the Service. With `--leave=never`, no plan is Leave.
 
 use crate::server::context::Context;
 use crate::settings::args::Leave;
@@ -102,8 +105,9 @@ pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
         // they have a quorum.
         (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => Plan::Restart,
         (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => Plan::Leave,
-        // A server that returns at another address must leave: otherwise its old Raft peer would
-        // stay as a dead voter.
+        // A server that returns at another address should leave, or its old address remains as a
+        // dead voter. If all servers stop, they stay anyway, and their next start repairs the
+        // addresses.
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => Plan::Restart,
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => Plan::Leave,
     }

@@ -51,7 +51,7 @@ impl Shutdown<'_> {
         let request = LeaveRequest {
             grace_period: self.grace_period,
             is_in_pod: self.context.config.namespace.is_some(),
-            may_stay: !self.cause.is_final() && leave == Leave::Auto,
+            is_expected_back: !self.cause.is_final() && leave == Leave::Auto,
             external_voters: self.external_voters.clone(),
         };
         let observer = Observer::new(self, &request, &peers).await;

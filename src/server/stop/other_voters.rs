@@ -50,7 +50,7 @@ pub async fn other_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> Ot
     }
 }
 
-/// Works like [`other_voters`], and also finds out which of them store no writes.
+/// Works like [`other_voters`], and also finds the voters that lag behind the leader's log.
 pub async fn storing_voters(agent: &AgentClient, own: &BTreeSet<SocketAddr>) -> OtherVoters {
     let (mut others, leader) = tokio::join!(other_voters(agent, own), agent.leader());
     if let Ok(Some(leader)) = leader {

@@ -30,8 +30,9 @@ struct Holder {
 }
 
 impl Shutdown<'_> {
-    /// Takes the restart lock. Without a leader, nobody needs the lock, and the server that
-    /// holds it may wait for this one. The server releases the lock after its next start: see
+    /// Takes the restart lock, and takes it over from a server that holds it for half the grace
+    /// period. Skips it if there is no leader for a while, since the holder might be waiting for
+    /// this server. The server releases the lock after its next start: see
     /// [`crate::server::cluster::confirm`].
     pub(super) async fn take_lock(&mut self, until: Instant) -> Lock {
         let Some(lock) = restart_lock(self.context) else {

@@ -177,7 +177,7 @@ impl World {
         let request = LeaveRequest {
             grace_period: Duration::from_secs(GRACE_PERIOD),
             is_in_pod: true,
-            may_stay: true,
+            is_expected_back: true,
             external_voters: BTreeSet::new(),
         };
         self.pods[server].stop = Some(Stop {

@@ -46,7 +46,7 @@ impl Observer {
         let others = peers.iter().filter(|peer| !stop.own.contains(peer));
         Self {
             others: others.copied().collect(),
-            check: if request.may_stay {
+            check: if request.is_expected_back {
                 choose_check(stop, peers).await
             } else {
                 SiblingCheck::None
@@ -98,7 +98,7 @@ impl Observer {
 
     async fn siblings(&self, stop: &Shutdown<'_>) -> Siblings {
         match &self.check {
-            SiblingCheck::Pods(names) if do_all_stop(stop.context, names).await => {
+            SiblingCheck::Pods(names) if are_all_terminating(stop.context, names).await => {
                 Siblings::AllStop
             }
             SiblingCheck::Pods(_) | SiblingCheck::None => Siblings::MayRun,
@@ -184,7 +184,7 @@ async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
 }
 
 /// Whether all of these Pods are being deleted, or are gone.
-async fn do_all_stop(context: &Context, names: &[String]) -> bool {
+async fn are_all_terminating(context: &Context, names: &[String]) -> bool {
     let Some(kube) = &context.kube else {
         return false;
     };

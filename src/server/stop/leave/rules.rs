@@ -16,8 +16,9 @@
 //! | | This server still leads, and has no lock. | Let the others leave first. |
 //! | | None of these applies. | Leave. |
 //!
-//! The rules with * apply only to a server that may stay: see [`LeaveRequest::may_stay`]. The
-//! server keeps its vote after each of stay, restart and give up.
+//! The rules with * apply only to a server that [is expected back](LeaveRequest::is_expected_back).
+//! Only the last step removes the server. The three other ends keep its vote: "stay" stops now,
+//! "restart" first waits for a quorum without this server, and "give up" reports a failure.
 //!
 //! # The first ordinal
 //!
@@ -29,7 +30,7 @@
 //! | this server | step |
 //! |---|---|
 //! | has the first ordinal | Keep the vote: transfer leadership, and restart. |
-//! | sees the first ordinal stop | Stay. Do not wait for it, or autopilot would remove it. |
+//! | sees the first ordinal stop | Stay. If this server ran on, the cluster would keep a leader, whose autopilot would remove the first ordinal. |
 //! | sees the first ordinal run for some seconds | Go on with the rules above, and so leave. |
 //!
 //! # Several servers leave at once
@@ -69,8 +70,8 @@ pub struct LeaveRequest {
     pub grace_period: Duration,
     /// Only a Pod gets requests from Services.
     pub is_in_pod: bool,
-    /// False if the server is known not to return, as in a scale-down, or with `--leave=always`.
-    pub may_stay: bool,
+    /// Turns the rules with * on. False in a scale-down, and with `--leave=always`.
+    pub is_expected_back: bool,
     /// The voters outside of this StatefulSet, if the whole StatefulSet stops and they continue the
     /// cluster. Otherwise empty.
     pub external_voters: BTreeSet<SocketAddr>,
@@ -302,12 +303,12 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
         return LeaveStep::Wait;
     }
     let Some((lock, locked_at)) = facts.lock else {
-        if request.may_stay && observed.siblings == Siblings::AllStop {
+        if request.is_expected_back && observed.siblings == Siblings::AllStop {
             return LeaveStep::Stay(WhyStay::AllStop);
         }
         return LeaveStep::TakeLock;
     };
-    if request.may_stay && lock == Lock::HeldByAnother {
+    if request.is_expected_back && lock == Lock::HeldByAnother {
         return LeaveStep::Restart(WhyRestart::LockHeld);
     }
     if let Some(step) = by_external_voters(facts, locked_at) {
@@ -316,7 +317,7 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
     let leaves_last = observed.leader == Leader::This
         && lock != Lock::Taken
         && may_let_others_leave(facts)
-        && !do_all_stay(facts);
+        && !is_nobody_else_leaving(facts);
     match by_quorum(facts) {
         // A server that leaves stops answering before it is removed. So the quorum seems to be lost
         // for a moment, which must not end the leader's wait.
@@ -331,7 +332,7 @@ pub fn next_step(facts: &LeaveFacts) -> LeaveStep {
 /// other rules decide.
 fn by_first_ordinal(facts: &LeaveFacts) -> Option<LeaveStep> {
     let observed = &facts.observed;
-    if !facts.request.may_stay || observed.others.voters.len() < VOTERS_FOR_RESTART {
+    if !facts.request.is_expected_back || observed.others.voters.len() < VOTERS_FOR_RESTART {
         return None;
     }
     match observed.siblings {
@@ -356,7 +357,7 @@ fn may_first_still_stop(facts: &LeaveFacts) -> bool {
     may_serve || may_have_waited && facts.may_wait()
 }
 
-/// Returns the next step of the server that has the first ordinal. That server never leaves.
+/// Returns the next step of the first ordinal, if it may not read its StatefulSet. It keeps its vote.
 fn as_first_ordinal(facts: &LeaveFacts) -> LeaveStep {
     let observed = &facts.observed;
     // Servers that have begun to leave need this server's vote for their removal.
@@ -425,8 +426,8 @@ fn may_let_others_leave(facts: &LeaveFacts) -> bool {
     waited < STOP_SKEW + REMOVED_AFTER && !facts.has_at_most(REMOVED_AFTER + STOP_RESERVE)
 }
 
-/// Whether each server that stops at the same time would have begun to leave by now, and none has.
-fn do_all_stay(facts: &LeaveFacts) -> bool {
+/// Whether no other voter has begun to leave, although this server has waited for [`STOP_SKEW`].
+fn is_nobody_else_leaving(facts: &LeaveFacts) -> bool {
     let has_waited = facts
         .others_first
         .is_some_and(|begun| facts.since(begun) >= STOP_SKEW);

@@ -31,7 +31,7 @@ fn in_pod() -> LeaveRequest {
     LeaveRequest {
         grace_period: Duration::from_secs(30),
         is_in_pod: true,
-        may_stay: true,
+        is_expected_back: true,
         external_voters: BTreeSet::new(),
     }
 }
@@ -183,7 +183,7 @@ fn a_short_grace_period_leaves_time_for_the_leave() {
 #[test]
 fn a_server_that_must_leave_ignores_who_else_stops() {
     let must_leave = LeaveRequest {
-        may_stay: false,
+        is_expected_back: false,
         ..in_pod()
     };
     let all_stop: Change = |it| it.siblings = AllStop;
@@ -245,7 +245,7 @@ fn leadership_is_offered_once_each_time_that_it_comes() {
 #[test]
 fn a_server_leaves_for_external_voters_only_if_they_go_on() {
     let replaced = LeaveRequest {
-        may_stay: false,
+        is_expected_back: false,
         external_voters: at(&[0, 1]),
         ..in_pod()
     };
