@@ -106,8 +106,8 @@ pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
         (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => Plan::Restart,
         (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => Plan::Leave,
         // A server that returns at another address should leave, or its old address remains as a
-        // dead voter. If all servers stop, they stay anyway, and their next start repairs the
-        // addresses.
+        // dead voter. If all servers stop, they stay anyway, and gossip tells Raft their new
+        // addresses later.
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => Plan::Restart,
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => Plan::Leave,
     }

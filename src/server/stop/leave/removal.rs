@@ -19,6 +19,7 @@ use tracing::info;
 
 /// How often to ask the leader again to remove this server.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Whether a server has left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::server::stop) enum HasLeft {

@@ -357,7 +357,7 @@ fn may_first_still_stop(facts: &LeaveFacts) -> bool {
     may_serve || may_have_waited && facts.may_wait()
 }
 
-/// Returns the next step of the first ordinal, if it may not read its StatefulSet. It keeps its vote.
+/// Returns the next step of a first ordinal that may not read its StatefulSet. It keeps its vote.
 fn as_first_ordinal(facts: &LeaveFacts) -> LeaveStep {
     let observed = &facts.observed;
     // Servers that have begun to leave need this server's vote for their removal.
