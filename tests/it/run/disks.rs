@@ -149,9 +149,12 @@ fn until_key(server: &Server, key: &str) {
     server.until(key, || {
         // An agent that has not heard from the leader yet passes a stale read on.
         server.leader()?;
-        let found = server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"));
-        (found[0]["Key"] == key).then_some(())
+        has_key(server, key).then_some(())
     });
+}
+
+fn has_key(server: &Server, key: &str) -> bool {
+    server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
 }
 
 /// Returns the status of a probe, and the first word of its answer.
@@ -382,6 +385,6 @@ fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
     until_refused(survivor, "/ready", "NoLeader");
     // A sealed log would be restarted after 15 s.
     sleep(Duration::from_secs(20));
-    until_key(survivor, "after");
+    survivor.until("the key", || has_key(survivor, "after").then_some(()));
     assert_eq!(survivor.count("AgentRestarted"), 0);
 }
