@@ -35,12 +35,12 @@ fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
     servers.formed(3);
     assert_eq!(warnings().len(), 1);
     servers.sh("kubectl exec consul-server-0 -c consul -- \
-         sh -c 'tar c -C /consul/data/convene/archive/* raft' >old.tar");
+         sh -c 'tar cz -C /consul/data/convene/archive/* raft' >old.tar.gz");
     servers.run_block(
         "runbook.md",
         "Use saved data",
         "ARCHIVE",
-        &[("ARCHIVE", "old.tar")],
+        &[("ARCHIVE", "old.tar.gz")],
     );
     let heading = "Intentions are missing after a recovery";
     servers.run_commands("runbook.md", heading).unwrap();

@@ -9,13 +9,14 @@ use support::namespace::Servers;
 #[test]
 fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
     let (servers, before, state) = secure(&["secure"]);
-    let archive = |number: usize| servers.directory.path().join(format!("{number}.tar"));
+    let archive = |number: usize| servers.directory.path().join(format!("{number}.tar.gz"));
     let move_volumes = |numbers: &[usize]| {
         // A server knows that its volume is a copy by the claims that it has seen.
         servers.wait_for("the claims of all servers", || knows_all_claims(&servers));
         scale(&servers, 0);
         for &number in numbers {
-            let save = format!("tar c -C /data . >{}", archive(number).display());
+            // `kubectl exec` can lose the end of megabytes. Most of Consul's log file is empty.
+            let save = format!("tar cz -C /data . >{}", archive(number).display());
             on_claim(&servers, number, &save);
             servers.kubectl(&format!("delete pvc data-consul-server-{number}"));
             create_claim(&servers, number, &archive(number));
@@ -80,7 +81,7 @@ fn create_claim(servers: &Servers, number: usize, archive: &Path) {
     on_claim(
         servers,
         number,
-        &format!("tar x -C /data <{}", archive.display()),
+        &format!("tar xz -C /data <{}", archive.display()),
     );
 }
 
