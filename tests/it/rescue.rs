@@ -36,9 +36,14 @@ case "$*" in
     # As in a terminal, Ctrl-C reaches the whole process group.
     [ ! -e interrupt ] || { kill -INT "-$PPID"; exec sleep 600; }
     [ ! -e pasted ] || exec tar c -C "$pod" raft
-    # At first, all or a part is lost without an error.
+    # At first, all or a part is lost, without an error and then with one.
     echo >>saved
-    case $(wc -l <saved) in 1) ;; 2) tar c -C "$pod" raft | head -c 300;; *) tar c -C "$pod" raft;; esac;;
+    case $(wc -l <saved) in
+      1) ;;
+      2) tar c -C "$pod" raft | head -c 300;;
+      3) tar c -C "$pod" raft | head -c 300; exit 1;;
+      *) tar c -C "$pod" raft;;
+    esac;;
   *'raft/peers.json'*) [ ! -e interrupt-change ] || kill -INT "-$PPID"; touch led; exit 137;;
 esac
 "#;

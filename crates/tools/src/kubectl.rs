@@ -166,9 +166,10 @@ pub async fn finish(command: &mut Command, limit: Duration) -> io::Result<Output
     let child = command
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run kubectl: {error}")))?;
+    let text = format!("no answer within {} s", limit.as_secs());
     timeout(limit, child.wait_with_output())
         .await
-        .map_err(|_| io::Error::other(format!("no answer within {} s", limit.as_secs())))?
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text))?
 }
 
 /// Returns what a `kubectl` that failed has said, in one line.

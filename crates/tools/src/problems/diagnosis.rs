@@ -124,7 +124,7 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
     let save = format!(
         "# first save the keys and the data, and delete no Pod while its disk is full. Once there is space, \
          an agent may need a restart: docs/runbook.md#the-disk-is-full\n{} >{name}-keys.json\n{} \
-         >{name}.tar",
+         >{name}.tar && tar tf {name}.tar >/dev/null",
         view.manage(name, "consul kv export -stale"),
         view.exec(name, &format!("tar c -C {data} raft")),
     );

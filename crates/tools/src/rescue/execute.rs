@@ -171,22 +171,39 @@ fn free_space() -> Option<u64> {
 /// A file that is removed, also if Ctrl-C ends the save, unless it has been renamed.
 struct Incomplete(PathBuf);
 
+impl Incomplete {
+    fn has_data(&self) -> bool {
+        fs::metadata(&self.0).is_ok_and(|file| file.len() > 0)
+    }
+}
+
 impl Drop for Incomplete {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// `kubectl exec` can lose a part of the data, without an error.
+/// `kubectl exec` can lose the end of the data, with or without an error. The slower the connection,
+/// the more often it does (kubernetes/kubernetes#124571).
 async fn save(archive: &Archive) -> io::Result<()> {
     let incomplete = Incomplete(archive.incomplete());
+    let mut cause = String::new();
     for _ in 0..TRIES {
-        run(&archive.arguments, None, Some(&incomplete.0)).await?;
-        if content_of(&incomplete.0).await.is_ok() {
-            return fs::rename(&incomplete.0, &archive.file);
+        match run(&archive.arguments, None, Some(&incomplete.0)).await {
+            Ok(()) if content_of(&incomplete.0).await.is_ok() => {
+                return fs::rename(&incomplete.0, &archive.file);
+            }
+            Ok(()) => {}
+            Err(error) if error.kind() != io::ErrorKind::TimedOut && incomplete.has_data() => {
+                cause = format!(" ({error})");
+            }
+            Err(error) => return Err(error),
         }
     }
-    Err(stays_incomplete(&archive.file))
+    Err(io::Error::other(format!(
+        "{}{cause}. If the connection is slow, run the rescue on a machine near the cluster",
+        stays_incomplete(&archive.file)
+    )))
 }
 
 async fn snapshot(api: &Remote, file: &Path) -> Result<(), Failed> {
