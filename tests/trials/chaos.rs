@@ -250,8 +250,9 @@ fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[
     // Servers that get each other's addresses can forget the leader, and must restart too.
     let may_forget = only_node().is_some();
     for server in 0..replicas {
-        let (pod, since) = (servers.pod(server), begun.elapsed().as_millis());
-        let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}ms"));
+        // Kubernetes takes only whole seconds, and refuses 0.
+        let (pod, since) = (servers.pod(server), begun.elapsed().as_secs() + 1);
+        let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}s"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
             // Consul's leader can stop sending its log to a server whose disk was full.
             let starves_another = !unwell.is_empty() && log.contains("ReplicationStuck");
