@@ -33,8 +33,9 @@ impl Resolve for Resolver {
 }
 
 /// Builds a client that follows no redirect, uses no proxy, and trusts no certificate until the
-/// caller adds authorities. `tls` has convene's own certificate, for an agent that demands one.
-pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
+/// caller adds authorities. `identity` has convene's own certificate and its key, for an agent that
+/// demands one.
+pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
     convene_network::tls::choose_provider();
     let builder = Client::builder()
         .redirect(redirect::Policy::none())
@@ -44,53 +45,46 @@ pub(super) fn builder(tls: Option<&Tls>) -> Result<ClientBuilder, Error> {
         // Otherwise reqwest would load the system's root certificates, even for http. That fails in
         // an image without such files.
         .tls_certs_only([]);
-    let Some((cert, pem)) = tls.map(identity).transpose()?.flatten() else {
+    let Some(pem) = identity else {
         return Ok(builder);
     };
-    Ok(builder
-        .identity(Identity::from_pem(&pem).map_err(|error| file_error(cert, innermost(&error)))?))
+    Ok(builder.identity(Identity::from_pem(pem).map_err(not_prepared)?))
 }
 
-/// Returns the path of convene's own certificate, and the certificate with its key.
-fn identity(tls: &Tls) -> Result<Option<(&Path, Vec<u8>)>, Error> {
-    let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) else {
-        return Ok(None);
-    };
-    let pem = [read(cert)?, b"\n".to_vec(), read(key)?].concat();
-    Ok(Some((cert, pem)))
+/// Prepares a client for calls to this server's agent.
+pub(super) fn local(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
+    // The agent is in the same Pod. With auto-encryption, only Consul knows its authority.
+    Ok(builder(identity)?.tls_danger_accept_invalid_certs(true))
 }
 
 /// Returns the client for calls to this server's agent over TLS. It keeps its connections, since a
 /// handshake costs more than most calls. A new certificate gets a new client.
-pub(super) fn shared(tls: &Tls) -> Result<Client, Error> {
+pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
     static LAST: Mutex<Option<(Option<Vec<u8>>, Client)>> = Mutex::new(None);
-    let pem = identity(tls)?.map(|(_, pem)| pem);
     if let Ok(last) = LAST.lock()
         && let Some((known, client)) = &*last
-        && *known == pem
+        && known.as_deref() == identity
     {
         return Ok(client.clone());
     }
-    let builder = builder(Some(tls))?
-        // The agent is in the same Pod. With auto-encryption, only Consul knows its authority.
-        .tls_danger_accept_invalid_certs(true)
+    let builder = local(identity)?
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT);
     let client = build(builder)?;
     if let Ok(mut last) = LAST.lock() {
-        *last = Some((pem, client.clone()));
+        *last = Some((identity.map(Vec::from), client.clone()));
     }
     Ok(client)
 }
 
 /// Returns the client for calls to an agent on another host over TLS.
-pub(super) fn remote(tls: &Tls) -> Result<Client, Error> {
+pub(super) fn remote(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
     let mut roots = Vec::new();
     for file in authorities(tls)? {
         let found = Certificate::from_pem_bundle(&read(&file)?);
         roots.extend(found.map_err(|error| file_error(&file, innermost(&error)))?);
     }
-    let builder = builder(Some(tls))?;
+    let builder = builder(identity)?;
     if roots.is_empty() || tls.unverified {
         // The user has set no authority, or has turned the verification off.
         return build(builder.tls_danger_accept_invalid_certs(true));
@@ -101,9 +95,13 @@ pub(super) fn remote(tls: &Tls) -> Result<Client, Error> {
 }
 
 pub(super) fn build(builder: ClientBuilder) -> Result<Client, Error> {
-    builder.build().map_err(|error| Error::Tls {
+    builder.build().map_err(not_prepared)
+}
+
+fn not_prepared(error: reqwest::Error) -> Error {
+    Error::Tls {
         reason: innermost(&error),
-    })
+    }
 }
 
 /// The files with the certificates of the trusted authorities. As for Consul, `ca_path` counts only

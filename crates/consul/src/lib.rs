@@ -10,6 +10,7 @@ pub mod agent_command;
 pub mod agent_config;
 mod answers;
 pub mod api;
+mod certificates;
 mod client;
 pub mod entrypoint;
 pub mod gossip;
@@ -23,21 +24,18 @@ mod services;
 pub mod sockets;
 pub mod source;
 pub mod survivors;
+mod transport;
 
 pub use access::AgentClient;
 pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
 pub use answers::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
 
-use access::{Endpoint, HTTP_PORT};
-use api::Api;
-use convene_network::dns::Host;
 use log::Logged;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use reqwest::{Client, Method};
+use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use sockets::Listeners;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -353,60 +351,6 @@ impl AgentClient {
 
     async fn call(&self, method: Method, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
         self.send(method, path, String::new(), within).await
-    }
-
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: String,
-        within: Duration,
-    ) -> Result<Vec<u8>, Error> {
-        let url = self.url()?;
-        let api = Api {
-            token: self.token.clone(),
-            basic_auth: self.basic_auth.clone(),
-            ..Api::new(self.client()?, url)
-        };
-        api.send(method, path, body.into(), within).await
-    }
-
-    fn url(&self) -> Result<String, Error> {
-        Ok(match (&self.local, &self.listener_of) {
-            (Endpoint::Unix(_), _) => format!("http://127.0.0.1:{HTTP_PORT}"),
-            (Endpoint::Tcp { tls, host, prefix }, Some(data_dir)) => {
-                let port = host.port.unwrap_or(HTTP_PORT);
-                let ip = Listeners::find(port, data_dir).only();
-                let ip = ip.ok_or_else(|| Error::NotOpen {
-                    data_dir: data_dir.clone(),
-                    port,
-                })?;
-                let host = Host {
-                    name: ip.to_string(),
-                    port: Some(port),
-                };
-                Endpoint::tcp(*tls, host, prefix).to_string()
-            }
-            (tcp, None) => tcp.to_string(),
-        })
-    }
-
-    /// Reads the certificates again for each call, since they may be rotated. All calls without TLS
-    /// share one client.
-    fn client(&self) -> Result<Client, Error> {
-        static PLAIN: std::sync::OnceLock<Client> = std::sync::OnceLock::new();
-        match &self.local {
-            Endpoint::Unix(path) => {
-                client::build(client::builder(None)?.unix_socket(path.as_path()))
-            }
-            Endpoint::Tcp { tls: false, .. } => match PLAIN.get() {
-                Some(client) => Ok(client.clone()),
-                None => client::build(client::builder(None)?)
-                    .map(|client| PLAIN.get_or_init(|| client).clone()),
-            },
-            Endpoint::Tcp { .. } if self.is_remote => client::remote(&self.tls),
-            Endpoint::Tcp { .. } => client::shared(&self.tls),
-        }
     }
 }
 

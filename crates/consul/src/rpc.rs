@@ -5,7 +5,8 @@
 //! header and the arguments. The answer consists of a header and the result (1.22.6). Most calls
 //! need no token.
 
-use crate::access::{AgentClient, Secret};
+use crate::access::{AgentClient, Secret, Tls};
+use crate::certificates::{Certificates, LastWorking};
 use crate::server_tls::{Verifier, client_config, tls_config, tls_error};
 use crate::{CaRoots, Error, RaftConfiguration, RaftServer, client};
 use rustls::ClientConfig;
@@ -44,6 +45,8 @@ pub type DataEnd = [u64; 2];
 /// A key and a node that do not exist. For them, Consul returns the index of the last change of any
 /// key or health check.
 const NOTHING: &str = "convene/nothing";
+
+static CERTIFICATES: LastWorking = LastWorking::new(None);
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -161,17 +164,45 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
 impl Connection {
     /// Connects to the server port at `address`, over TLS if this agent's configuration says so.
     pub async fn connect(access: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
-        let mut this = Self::open(address, ANSWER_TIMEOUT).await?;
-        this.datacenter = access.datacenter().to_owned();
-        if let Some(tls) = &access.servers_tls {
-            this = this
-                .start_tls(tls_config(tls)?, &access.servers_name)
-                .await?;
-            if let Some(token) = access.token.as_ref().filter(|_| !tls.unverified) {
-                this.token = client::token_text(token)?;
+        let mut this = match &access.servers_tls {
+            Some(tls) => {
+                let open = |files| Self::open_with_tls(access, address, tls, files);
+                let opened = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
+                // No file is needed to see that nothing listens.
+                if let Err(Error::File { .. }) = opened {
+                    Self::open(address, ANSWER_TIMEOUT).await?;
+                }
+                opened?
             }
-        }
+            None => {
+                let mut this = Self::open(address, ANSWER_TIMEOUT).await?;
+                this.write(&[CALLS]).await?;
+                this
+            }
+        };
+        this.datacenter = access.datacenter().to_owned();
+        Ok(this)
+    }
+
+    async fn open_with_tls(
+        access: &AgentClient,
+        address: SocketAddr,
+        tls: &Tls,
+        certificates: Certificates,
+    ) -> Result<Self, Error> {
+        let mut this = Self::open(address, ANSWER_TIMEOUT)
+            .await?
+            .start_tls(tls_config(tls, &certificates)?, &access.servers_name)
+            .await?;
         this.write(&[CALLS]).await?;
+        // With TLS 1.3, only the first answer shows whether the server accepts a new certificate.
+        if CERTIFICATES.other_than(Some(&certificates)).is_some() {
+            this.leader().await?;
+        }
+        if let Some(token) = access.token.as_ref().filter(|_| !tls.unverified) {
+            // Most calls need no token, so an unreadable file must not prevent them.
+            this.token = client::token_text(token).ok().flatten();
+        }
         Ok(this)
     }
 

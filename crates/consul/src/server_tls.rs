@@ -1,7 +1,8 @@
 //! TLS for calls at a server's port.
 
+use crate::Error;
 use crate::access::Tls;
-use crate::{Error, client};
+use crate::certificates::Certificates;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -22,16 +23,12 @@ pub(super) enum Verifier {
 
 /// Verifies other servers as Consul does: always the certificate authority, but the name only with
 /// `verify_server_hostname`.
-pub(super) fn tls_config(tls: &Tls) -> Result<ClientConfig, Error> {
+pub(super) fn tls_config(tls: &Tls, certificates: &Certificates) -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
-    for file in client::authorities(tls)? {
-        for certificate in CertificateDer::pem_slice_iter(&client::read(&file)?) {
-            let certificate =
-                certificate.map_err(|error| client::file_error(&file, error.to_string()))?;
-            roots
-                .add(certificate)
-                .map_err(|error| client::file_error(&file, error.to_string()))?;
-        }
+    for certificate in CertificateDer::pem_slice_iter(&certificates.authorities) {
+        roots
+            .add(certificate.map_err(tls_error)?)
+            .map_err(tls_error)?;
     }
     let provider = Arc::new(convene_network::tls::provider());
     let authority = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
@@ -42,13 +39,7 @@ pub(super) fn tls_config(tls: &Tls) -> Result<ClientConfig, Error> {
     } else {
         Verifier::AuthorityAndName(authority)
     };
-    let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) else {
-        return client_config(verifier, None);
-    };
-    let identity = [client::read(cert)?, b"\n".to_vec(), client::read(key)?].concat();
-    client_config(verifier, Some(&identity)).map_err(|error| Error::Tls {
-        reason: format!("{} and {}: {error}", cert.display(), key.display()),
-    })
+    client_config(verifier, certificates.identity.as_deref())
 }
 
 /// `identity` has a certificate and its key, in the format PEM.

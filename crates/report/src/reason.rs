@@ -247,6 +247,9 @@ reasons! {
     /// `CONSUL_HTTP_ADDR` is the address of another server's agent.
     /// To do: Remove this variable, or set it to the address of this Pod's agent.
     AgentNotLocal => Usage,
+    /// The files of the certificates are missing or do not work. convene uses the last certificate
+    /// that worked, or none. To do: Repair the files before the agent restarts.
+    CertificateUnusable => Unavailable,
     /// The Kubernetes API does not answer.
     /// To do: Repair the API. A server with data starts anyway.
     KubernetesUnavailable => Unavailable,
