@@ -42,7 +42,7 @@ pub struct SecretsArgs {
         env = "CONVENE_INTERVAL",
         value_name = "DURATION",
         default_value = "60s",
-        value_parser = humantime::parse_duration
+        value_parser = crate::settings::args::duration
     )]
     pub interval: Duration,
 }

@@ -6,6 +6,8 @@ use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 
 const DNS_PORT: u16 = 53;
+/// A longer duration could overflow when it is added to a time.
+const MAX_DURATION: Duration = Duration::from_millis(u64::MAX);
 
 #[derive(Debug, Default, Args)]
 pub struct DiscoveryArgs {
@@ -100,7 +102,11 @@ fn expect(text: &str) -> Result<Option<u32>, String> {
 /// A number alone means seconds, as in a Pod's terminationGracePeriodSeconds.
 pub fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
     let seconds = text.trim().parse().map(Duration::from_secs);
-    seconds.or_else(|_| humantime::parse_duration(text))
+    let duration = seconds.or_else(|_| humantime::parse_duration(text))?;
+    if duration > MAX_DURATION {
+        return Err(humantime::DurationError::NumberOverflow);
+    }
+    Ok(duration)
 }
 
 fn nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {

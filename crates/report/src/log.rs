@@ -24,6 +24,8 @@ pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)
         .with_writer(stderr)
+        // The report of a failed write would go to stderr too, and panic there.
+        .log_internal_errors(false)
         .with_target(false);
     // Turn off the log of the Kubernetes client libraries. convene itself logs the errors of these
     // libraries, with a reason.
