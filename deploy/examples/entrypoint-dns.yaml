@@ -30,6 +30,7 @@ spec:
   template:
     metadata: {labels: *labels}
     spec:
+      # convene assumes the default grace period of 30 s. If you shorten it, give convene --grace-period too.
       automountServiceAccountToken: false
       securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       affinity:

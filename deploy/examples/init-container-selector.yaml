@@ -49,6 +49,7 @@ spec:
   template:
     metadata: {labels: *labels}
     spec:
+      # convene reads the grace period from its Pod. Without that right, give `leave` --grace-period if it is below 30 s.
       serviceAccountName: consul
       securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       affinity:

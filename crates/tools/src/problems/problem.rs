@@ -22,6 +22,7 @@ pub enum Problem {
     EvenServers,
     ForeignServers,
     GossipKeyDiffers,
+    GracePeriod,
     HeadlessService,
     HostNetworkDns,
     LeaderNotTracked,

@@ -16,6 +16,8 @@ use std::path::Path;
 const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 /// The name that a fix gives to the Secret with that token, and to its volume.
 const TOKEN_SECRET: &str = "convene-token";
+/// The default of `--grace-period`, in seconds. Each leave fits into it.
+const GRACE_PERIOD_S: u64 = 30;
 
 /// How convene starts the servers, as far as the manifest shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +104,10 @@ fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
 
 /// Returns the values of a flag, such as `retry-join`.
 fn values(container: &Container, flag: &str) -> Vec<String> {
-    let words = arguments(container);
+    values_in(&arguments(container), flag)
+}
+
+fn values_in(words: &[String], flag: &str) -> Vec<String> {
     let mut values = Vec::new();
     for (at, word) in words
         .iter()
@@ -225,6 +230,48 @@ pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
         view.kubectl(&format!("edit {}", view.object()))
     );
     is_set.then(|| view.finding("", fix))
+}
+
+pub fn grace_period(view: &ClusterView) -> Option<Finding> {
+    let objects = &view.objects;
+    let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
+    let assumed = assumed_grace_period(objects)?;
+    let is_short = actual < assumed.min(GRACE_PERIOD_S);
+    if !is_short || reads_pods(view) || !convene_stops(objects) || view.servers.len() < 2 {
+        return None;
+    }
+    let fix = format!(
+        "# or keep the grace period, and give convene --grace-period={actual}s\n{}",
+        view.patch_pods(&json!({"spec": {"terminationGracePeriodSeconds": assumed}}))
+    );
+    Some(view.finding(format!("{actual} s instead of {assumed} s"), fix))
+}
+
+/// Whether convene shows that it has a right for Pods: it labels them, or finds servers by them.
+fn reads_pods(view: &ClusterView) -> bool {
+    let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
+    pods.any(|pod| pod.labels().contains_key(REACHABLE))
+        || sources(&view.objects)
+            .iter()
+            .any(|source| source.starts_with("k8s:"))
+}
+
+/// Returns the seconds of `--grace-period` for the stop. `None` if the manifest does not tell.
+fn assumed_grace_period(objects: &Objects) -> Option<u64> {
+    let command = if Setup::of(objects).ends_early() {
+        split(&pre_stop(objects)?)
+    } else {
+        arguments(&objects.container)
+    };
+    let flag = values_in(&command, "grace-period").pop();
+    let given = flag
+        .as_deref()
+        .or(variable(&objects.container, "CONVENE_GRACE_PERIOD"));
+    let Some(text) = given.filter(|text| !text.is_empty()) else {
+        return Some(GRACE_PERIOD_S);
+    };
+    let with_unit = humantime::parse_duration(text).map(|duration| duration.as_secs());
+    with_unit.or_else(|_| text.parse()).ok()
 }
 
 /// Whether Consul has ACLs, and convene is known to have no token.

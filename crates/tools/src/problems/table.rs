@@ -108,6 +108,9 @@ checks! {
     VariableIgnored Warning Related [Variables] setup::variable_ignored,
         "Variables have no effect, since only the entrypoint of Consul's image reads them, and \
          the container's command goes around it.";
+    GracePeriod Warning Later [] setup::grace_period,
+        "The Pods' grace period is shorter than convene assumes without its Role. A server can be \
+         killed while it leaves, so a scale-down can end without a leader.";
     TokenMissing Warning Later [Token, Variables] setup::token_missing,
         "Consul has ACLs, but convene has no token. Servers still start and leave, but with less \
          protection.";

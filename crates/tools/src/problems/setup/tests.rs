@@ -33,7 +33,22 @@ const HOOK: (&str, &str) = (
 const SELECTOR: &str = "k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server";
 const LAST_FLAG: &str = "-config-file=/consul/data/convene/agent.json";
 
+const TEN_SECONDS: (&str, &str) = (
+    "      initContainers:",
+    "      terminationGracePeriodSeconds: 10\n      initContainers:",
+);
+
 pub const CASES: &[Case] = &[
+    (
+        "GracePeriod",
+        |view| *view = example(RUN, &[TEN_SECONDS]),
+        |view| *view = example(RUN, &[TEN_SECONDS, ("--expect=3", "--grace-period=10s")]),
+    ),
+    (
+        "GracePeriod",
+        |view| *view = example(INIT, &[TEN_SECONDS, (SELECTOR, "static:a,b,c")]),
+        |view| *view = example(INIT, &[TEN_SECONDS]),
+    ),
     ("TokenMissing", acls, |view| {
         acls(view);
         set_variable(view, "CONSUL_HTTP_TOKEN", "s3cret");
