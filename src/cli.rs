@@ -11,7 +11,7 @@ pub mod tools;
 pub use help::example;
 pub use mistake::Mistake;
 
-use crate::server::ready::Probe;
+use crate::server::monitor::observer::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
 use clap::builder::{BoolishValueParser, Resettable};

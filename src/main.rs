@@ -8,6 +8,7 @@ use convene_report::log::{self, LogFormat};
 use convene_report::{Code, Failure, Reason};
 use std::ffi::OsString;
 use std::io::Write;
+use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 use tracing::{error, warn};
 
@@ -22,7 +23,7 @@ fn main() -> ExitCode {
     let arguments = match commands::entrypoint::arguments(std::env::args_os()) {
         Ok(arguments) => arguments,
         Err(failure) => {
-            eprintln!("{failure}");
+            let _ = writeln!(anstream::stderr(), "{failure}");
             return ended(&failure, Audience::Container);
         }
     };
@@ -50,14 +51,13 @@ fn main() -> ExitCode {
         .build();
     let ended_with = match runtime {
         Ok(runtime) => {
-            let has_threads = matches!(cli.command, Command::Run(_));
-            let ended_with = runtime.block_on(commands::dispatch(cli.command));
-            // The threads of `run` may wait for a disk, and need the runtime until the process
-            // ends.
-            if has_threads {
-                std::mem::forget(runtime);
+            if matches!(cli.command, Command::Run(_)) {
+                // The threads of `run` may wait for a disk. To drop the runtime would wait for them,
+                // also after a panic.
+                ManuallyDrop::new(runtime).block_on(commands::dispatch(cli.command))
+            } else {
+                runtime.block_on(commands::dispatch(cli.command))
             }
-            ended_with
         }
         Err(error) => Err(Failure::from_error(Reason::CommandNotStarted, &error)),
     };
@@ -92,7 +92,7 @@ fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) ->
             let format = std::env::var("CONVENE_LOG_FORMAT").unwrap_or_default();
             match format.to_ascii_lowercase().as_str() {
                 "json" | "plain" => print_error(&failure),
-                _ => anstream::eprintln!("{}", mistake.text()),
+                _ => drop(writeln!(anstream::stderr(), "{}", mistake.text())),
             }
             ended(&failure, audience)
         }
@@ -101,7 +101,7 @@ fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) ->
 
 /// Prints a failure for a person.
 fn print_error(failure: &Failure) {
-    anstream::eprintln!("{RED}error:{RED:#} {failure}");
+    let _ = writeln!(anstream::stderr(), "{RED}error:{RED:#} {failure}");
 }
 
 /// Writes the failure into the termination log if this is the container's own command, so that

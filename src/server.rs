@@ -4,8 +4,11 @@
 //! | step | module |
 //! |---|---|
 //! | decide whether to bootstrap a cluster, to join one or to wait, and write the agent's settings | [`start`] |
-//! | start the agent as a child process, watch it, and answer probes | [`run`] |
+//! | start the agent as a child process, and answer probes | [`run`] |
+//! | watch the agent, and help it if nothing else can | [`monitor`] |
 //! | stop the agent without costing the cluster its quorum | [`stop`] |
+//!
+//! The monitor and the stop decide from one [`view`]. [`observe`] fills it, and [`quorum`] counts.
 //!
 //! [`peers`] finds the other servers and asks them about their cluster. [`cluster`] has what the
 //! servers share: the cluster marker, and who is removed from the Raft peers. Without [`run`],
@@ -15,18 +18,21 @@
 //! |---|---|
 //! | What makes a server's data old? | [`cluster::marker::Marker::went_on_without`] |
 //! | Who may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
-//! | When does a server leave? | [`stop::cause`] plans it, and [`stop::leave::rules`] can still keep the server |
-//! | What happens if a disk hangs or fills? | `run::storage` |
+//! | When does a server leave? | [`stop::cause`] plans it, and [`stop::rules`] can still keep the server |
+//! | When does convene restart an agent? | [`monitor::rules`] |
 //! | What is on the volume? | [`crate::volume`] |
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;
 mod gossip;
-mod keep_up;
+pub mod monitor;
+pub mod observe;
 #[doc(hidden)]
 pub mod peers;
-pub mod ready;
+pub mod quorum;
 pub mod rejoin;
+pub mod thread;
+pub mod view;
 
 #[doc(hidden)]
 pub mod cluster;

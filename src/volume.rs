@@ -6,10 +6,12 @@
 //!
 //! `docs/reference/files.md` is made of the comments on the constants.
 
+mod snapshot;
 mod space;
 mod state;
 
 pub use convene_consul::RaftPeer;
+pub use snapshot::Snapshot;
 pub use space::Space;
 pub use state::{PendingRecovery, SavedDiscovery, State};
 
@@ -186,12 +188,14 @@ impl DataDir {
         file.sync_data()
     }
 
-    /// The size of Consul's snapshots, including a snapshot that it is writing or receiving.
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.snapshots()
-            .filter_map(|file| fs::metadata(file).ok())
-            .map(|file| file.len())
-            .sum()
+    /// The snapshots that Consul has begun since `start`. `None` if they cannot be listed.
+    pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<Snapshot>> {
+        let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
+            .ok()?
+            .filter_map(|entry| Snapshot::read(&entry.ok()?.path(), start))
+            .collect();
+        snapshots.sort();
+        Some(snapshots)
     }
 
     /// When Consul last wrote to its log or to a snapshot.

@@ -10,8 +10,12 @@ use super::started;
 use crate::cli::CheckArgs;
 use crate::server::cluster::confirm::confirm_ready;
 use crate::server::context::Context;
-use crate::server::ready::{self, Probe, stall};
+use crate::server::monitor::observer::{Observer, Probe};
+use crate::server::monitor::rules::{UNREADY_AFTER, not_storing};
+use crate::server::observe::disk::Disk;
+use crate::server::observe::{Local, REPLICATION_TIME, catch_up};
 use crate::server::rejoin::join_running_servers;
+use crate::server::view::{DiskView, Position, Servers};
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
 use convene_kubernetes::pod;
@@ -19,7 +23,7 @@ use convene_report::{Code, Failure, Reason, chain};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
 /// How long the whole probe may take. Kubernetes ends a probe after 5 s.
@@ -39,10 +43,13 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     {
         config.agent_client = context.config.agent_client;
     }
-    match answer(args.what, &config, state.as_ref()).await {
+    let observer = Observer::new(&config, Disk::default());
+    observer.with(|history| history.advertise = state.as_ref().and_then(|state| state.advertise));
+    observer.refresh(args.what).await;
+    match answer(args.what, &observer).await {
         Ok(line) => {
             print_line!("{line}");
-            if args.what == Probe::Ready {
+            if observer.with(|history| history.is_proved()) {
                 // If this fails or takes too long, the next probe tries again.
                 let _ =
                     timeout_at(begun + TIMEOUT, confirm(config, state.unwrap_or_default())).await;
@@ -63,12 +70,44 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-async fn answer(what: Probe, config: &Config, state: Option<&State>) -> Result<String, Failure> {
-    let line = ready::check(what, config).await?;
-    if what == Probe::Ready {
-        stall::check_by_files(config, state.and_then(|state| state.advertise)).await?;
+/// Each check is a new process, so the volume stands in for the history of `convene run`.
+async fn answer(what: Probe, observer: &Observer) -> Result<String, Failure> {
+    if what != Probe::Ready {
+        return observer.answer(what);
+    }
+    let Ok(data) = DataDir::open(&observer.config.data_dir) else {
+        return observer.answer(what);
+    };
+    let local = observer.local();
+    if let Some(failure) = observer.with(|history| history.vote_unknown.clone())
+        && catch_up::was_proved(&local, &data)
+    {
+        let line = format!("ready: as at an earlier check ({failure})");
+        observer.with(|history| history.vote = Some(Ok(line)));
+    }
+    let line = observer.answer(what)?;
+    if is_left_behind(&local, &data).await {
+        return Err(not_storing(&DiskView::default()));
     }
     Ok(line)
+}
+
+/// The age of Consul's files says how long the log has stood still.
+async fn is_left_behind(local: &Local, data: &DataDir) -> bool {
+    let is_still = || {
+        let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
+        age.is_some_and(|age| age >= UNREADY_AFTER)
+    };
+    if !is_still() {
+        return false;
+    }
+    let view = local.cluster(&Servers::new(), REPLICATION_TIME).await;
+    if view.position() != Position::Behind || !view.majority_keeps_up() {
+        return false;
+    }
+    // An idle cluster may have got a write just now.
+    sleep(REPLICATION_TIME).await;
+    is_still()
 }
 
 async fn rejoin(config: Config) {

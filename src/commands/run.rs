@@ -4,12 +4,12 @@
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
 use crate::server::context::{Context, CurrentObstacle};
-use crate::server::run::disk::Disk;
-use crate::server::run::probes::{ProbePort, serve};
+use crate::server::monitor::observer::Observer;
+use crate::server::observe::disk::Disk;
+use crate::server::run::probes::{ProbePort, Probes};
 use crate::server::run::process::{Launch, Signals, exec, find};
-use crate::server::run::storage::Storage;
-use crate::server::run::threads::Threads;
 use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is};
+use crate::server::thread::Thread;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;
@@ -39,7 +39,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
     if args.exec {
-        let (context, thread) = (Arc::new(context), Threads::new(1));
+        let (context, thread) = (Arc::new(context), Thread::default());
         return match prepare_start(&mut signals, &context, &thread, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.with_flag(&prepared.config_argument),
@@ -52,10 +52,15 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         Role::Server => Disk::watch(context.data.clone(), args.disk_timeout),
         Role::Client => Disk::default(),
     };
-    let storage = Storage::new(disk, args.probe_port.map(ProbePort::number));
-    let obstacle = context.obstacle.clone();
-    spawn_probes(args.probe_port, &context.config, obstacle, storage.clone());
-    run_agent(signals, context, &storage, &command, &args.shutdown).await
+    run_agent(
+        signals,
+        context,
+        disk,
+        args.probe_port,
+        &command,
+        &args.shutdown,
+    )
+    .await
 }
 
 /// Reads the settings, and logs the warnings about them.
@@ -72,18 +77,6 @@ fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
     }
     warn_of(&config);
     config
-}
-
-/// Answers HTTP probes in the background, if `--probe-port` is set.
-fn spawn_probes(
-    port: Option<ProbePort>,
-    config: &Config,
-    obstacle: CurrentObstacle,
-    storage: Storage,
-) {
-    if let Some(port) = port {
-        tokio::spawn(serve(port, config.clone(), obstacle, storage));
-    }
 }
 
 /// Starts a command that keeps no data, or that convene cannot understand. convene neither prepares
@@ -108,12 +101,8 @@ async fn run_unchanged(
     // PID 1 must supervise the command, and so must convene if it answers probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
-        spawn_probes(
-            probe_port,
-            &config,
-            CurrentObstacle::default(),
-            Storage::default(),
-        );
+        let observer = Observer::new(&config, Disk::default());
+        Probes::start(probe_port, CurrentObstacle::default(), observer);
         return run_as_it_is(signals, &command.words).await;
     }
     // Become the command, so that signals for a whole process group reach it as without convene.

@@ -1,8 +1,8 @@
 //! What the server knows in whose container the recovery runs.
 
 use crate::server::context::Context;
+use crate::server::observe::vote::check_name;
 use crate::server::peers::View;
-use crate::server::ready::check_name;
 use convene_consul::raft_files::RaftFiles;
 use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::Membership;

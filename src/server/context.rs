@@ -21,7 +21,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tracing::info;
 
 #[derive(Clone)]
@@ -41,18 +41,16 @@ pub struct Context {
 
 /// What the agent's start waits for now. The start sets it, and the probes show it.
 #[derive(Clone, Default)]
-pub struct CurrentObstacle(Arc<Mutex<Option<Failure>>>);
+pub struct CurrentObstacle(watch::Sender<Option<Failure>>);
 
 impl CurrentObstacle {
     pub fn get(&self) -> Option<Failure> {
-        self.0.lock().ok()?.clone()
+        self.0.borrow().clone()
     }
 
     pub fn set(&self, obstacle: Option<Failure>) {
         METRICS.set_waiting(obstacle.as_ref().map(|obstacle| obstacle.reason));
-        if let Ok(mut current) = self.0.lock() {
-            *current = obstacle;
-        }
+        self.0.send_replace(obstacle);
     }
 }
 

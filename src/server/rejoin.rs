@@ -1,16 +1,19 @@
-//! Makes a server's agent join the other servers again.
+//! Makes an agent join the servers again.
 //!
 //! Consul ends `retry_join` at its first success. So two groups of servers can each have joined
 //! only among themselves. `convene run` notices that itself; after `init` or `run --exec`, the
 //! readiness probe does.
 
 use crate::server::context::Context;
+use crate::server::observe::is_leaving;
 use crate::server::peers::{Discovery, discover_within};
-use convene_consul::AgentClient;
-use convene_report::chain;
+use convene_consul::rpc::connect;
+use convene_consul::{AgentClient, Error};
+use convene_report::Reason;
 use futures_util::future::join_all;
+use std::io::ErrorKind;
 use std::time::Duration;
-use tracing::info;
+use tracing::{info, warn};
 
 /// How long the other servers may take to answer. Kubernetes ends a probe after 1 s by default.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -20,26 +23,42 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
     let Context { config, kube, .. } = context;
     let own = context.own_addresses();
     let discovery = discover_within(config, kube.as_ref(), &own, ANSWER_TIMEOUT).await;
-    // The agent makes one join at a time, and an address without a server can hold it up for 10 s.
-    let running = discovery.peers.iter().filter(|peer| peer.runs());
-    let addresses: Vec<String> = running
+    let addresses: Vec<String> = discovery
+        .peers
+        .iter()
+        .filter(|peer| peer.runs())
         .filter_map(|peer| peer.join_address(config.serf_port))
         .collect();
-    if addresses.is_empty() || is_leaving(&config.agent_client).await {
-        return discovery;
+    if !addresses.is_empty() && !is_leaving(&config.agent_client).await {
+        join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await;
     }
-    let joins = addresses.iter().map(async |address| {
-        if let Err(error) = config.agent_client.join(address).await {
-            info!(address, error = chain(&error), "could not join a server");
-        }
-    });
-    join_all(joins).await;
     discovery
 }
 
-/// Whether the agent leaves, for example after `consul leave`. Such an agent sees no leader either.
-/// To join again would make it a failed server.
-pub async fn is_leaving(agent: &AgentClient) -> bool {
-    let member = agent.describe().await.ok().and_then(|agent| agent.member);
-    member.is_some_and(|member| !member.is_alive())
+/// Joins a server, and logs the result. Returns `None` for an address at which a connection hangs,
+/// as at that of a deleted Pod: the agent makes one join at a time, and would be held up for 10 s.
+pub async fn join(agent: &AgentClient, address: &str) -> Option<Result<(), Error>> {
+    if let Ok(socket) = address.parse()
+        && let Err(ErrorKind::TimedOut) = connect(socket).await
+    {
+        info!(address, "did not join a server, since it does not answer");
+        return None;
+    }
+    let result = agent.join(address).await;
+    match &result {
+        Ok(()) => info!(address, "joined a server"),
+        Err(error) if error.is_about_missing_key() => warn!(
+            reason = %Reason::GossipKeyDiffers, address, %error,
+            "could not join a server, since only one of the two has a gossip key. An agent \
+             keeps an earlier key in serf/*.keyring: see \
+             docs/runbook.md#a-gossip-key-on-some-servers"
+        ),
+        Err(error) if error.is_about_encryption() => warn!(
+            reason = %Reason::GossipKeyDiffers, address, %error,
+            "could not join a server, since the two have different gossip keys: install \
+             this agent's key on that server with `consul keyring -install`"
+        ),
+        Err(error) => info!(address, %error, "could not join a server"),
+    }
+    Some(result)
 }

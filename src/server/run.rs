@@ -1,24 +1,23 @@
 //! Runs the agent: prepares its start, watches it while it runs, and does the steps before it
 //! stops.
 //!
-//! These three touch the volume, so they run on another thread: see [`threads`].
+//! What touches the volume runs on another thread: see [`Thread`].
 
-pub mod disk;
-mod failover;
 pub mod probes;
 pub mod process;
 pub mod recovery_agent;
-mod restart_cause;
 mod stand_in;
-pub mod storage;
-mod stuck;
-pub mod threads;
-mod watch;
 
 use crate::server::cluster::peers_json;
 use crate::server::context::Context;
+use crate::server::monitor::Monitor;
+use crate::server::monitor::observer::Observer;
+use crate::server::monitor::restart_cause::RestartCause;
+use crate::server::observe::disk::Disk;
 use crate::server::start::{Prepared, prepare};
-use crate::server::stop::{KILL_AFTER, Outcome, Trigger, shut_down};
+use crate::server::stop::rules::KILL_AFTER;
+use crate::server::stop::{Outcome, Trigger, shut_down};
+use crate::server::thread::{Thread, despite_panics};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
@@ -26,9 +25,9 @@ use convene_consul::agent_command::AgentCommand;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
+use probes::{ProbePort, Probes};
 use process::{Launch, Process, Signals, exit_code_of};
 use recovery_agent::{Recovery, apply_peers_json};
-use restart_cause::RestartCause;
 use stand_in::StandIn;
 use std::ffi::OsString;
 use std::future::pending;
@@ -36,8 +35,6 @@ use std::pin::{Pin, pin};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::Storage;
-use threads::Threads;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -61,8 +58,8 @@ struct Supervisor<'a> {
     process: Process,
     launch: Launch,
     signals: &'a mut Signals,
-    storage: &'a Storage,
-    thread: &'a Threads,
+    monitor: &'a Monitor,
+    args: &'a ShutdownArgs,
     /// Whether convene was asked to stop while the agent was already being stopped. It then exits
     /// instead of starting the agent again.
     must_exit: bool,
@@ -95,7 +92,7 @@ pub enum Preparation {
 pub async fn prepare_start(
     signals: &mut Signals,
     context: &Arc<Context>,
-    thread: &Threads,
+    thread: &Thread,
     command: &AgentCommand,
 ) -> Result<Preparation, Failure> {
     let steps = async {
@@ -142,40 +139,47 @@ pub async fn until_stopped<T>(
 pub async fn run(
     mut signals: Signals,
     context: Context,
-    storage: &Storage,
+    disk: Disk,
+    probe_port: Option<ProbePort>,
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
+    let mut monitor = Monitor {
+        observer: Observer::new(&context.config, disk.clone()),
+        context: Arc::new(context),
+        thread: Thread::default(),
+        probe_port: probe_port.map(|it| it.port),
+    };
+    let probes = Probes::start(
+        probe_port,
+        monitor.context.obstacle.clone(),
+        monitor.observer.clone(),
+    );
     // A server's first restart has no pause: all servers may be waiting for it.
-    let mut min_run = match context.config.role {
+    let mut min_run = match monitor.context.config.role {
         Role::Server => Duration::ZERO,
         Role::Client => MIN_RUN,
     };
-    let mut disk_pause = Duration::ZERO;
-    let (mut context, thread) = (Arc::new(context), Threads::new(1));
+    let (mut disk_pause, mut sealed_at) = (Duration::ZERO, None);
     loop {
-        let next = run_once(
-            &mut signals,
-            &context,
-            storage,
-            &thread,
-            command,
-            args,
-            min_run,
-        );
-        match next.await? {
+        monitor.observer.with(|history| {
+            history.earliest_restart = min_run;
+            history.sealed_at = sealed_at;
+        });
+        let restart = match run_once(&mut signals, &monitor, command, args).await? {
             Next::Exit(code) => return Ok(code),
-            Next::Restart(RestartCause::AddressChanged(_)) => {}
-            Next::Restart(
-                RestartCause::ClientSeesNoLeader { .. }
-                | RestartCause::GossipEnded
-                | RestartCause::ServerMissesLeader { .. }
-                | RestartCause::ReplicationStuck
-                | RestartCause::VolumeHasSpace,
-            ) => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
-            Next::Restart(RestartCause::DiskHangs { .. }) => {
+            Next::Restart(restart) => restart,
+        };
+        if restart == RestartCause::VolumeHasSpace {
+            sealed_at = monitor.observer.with(|history| history.log_end);
+        }
+        monitor.observer = Observer::new(&monitor.context.config, disk.clone());
+        probes.observer.send_replace(monitor.observer.clone());
+        match restart {
+            RestartCause::AddressChanged(_) => {}
+            RestartCause::DiskHangs(_) => {
                 let disk_answers = async {
-                    storage.disk.next_write().await;
+                    disk.next_write().await;
                     sleep(disk_pause).await;
                 };
                 if let Err(code) = until_stopped(&mut signals, disk_answers).await {
@@ -184,31 +188,32 @@ pub async fn run(
                 disk_pause = (disk_pause * 2).clamp(MIN_DISK_PAUSE, MAX_DISK_PAUSE);
             }
             // convene exits, and the container restarts.
-            Next::Restart(restart @ RestartCause::ExpectChanged { .. }) => {
-                return Err(Failure::new(restart.reason(), restart.to_string()));
+            RestartCause::ExpectChanged { .. } => {
+                return Err(Failure::from_error(restart.reason(), &restart));
             }
+            _ => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
         }
-        let renewed = thread.run(async move || Arc::unwrap_or_clone(context).renewed().await);
-        context = match until_stopped(&mut signals, renewed).await {
+        let context = Arc::unwrap_or_clone(monitor.context);
+        let renewed = monitor.thread.run(async move || context.renewed().await);
+        monitor.context = match until_stopped(&mut signals, renewed).await {
             Ok(renewed) => Arc::new(renewed?),
             Err(code) => return Ok(code),
         };
-        storage.set_failure(None);
+        monitor.context.obstacle.set(None);
     }
 }
 
 /// Prepares one start of the agent, runs the agent, and stops it.
 async fn run_once(
     signals: &mut Signals,
-    context: &Arc<Context>,
-    storage: &Storage,
-    thread: &Threads,
+    monitor: &Monitor,
     command: &AgentCommand,
     args: &ShutdownArgs,
-    min_run: Duration,
 ) -> Result<Next, Failure> {
+    let Monitor {
+        context, thread, ..
+    } = monitor;
     METRICS.enter("preparing");
-    let begun = Instant::now();
     // `prepared` also has the lock of the data directory, which convene must hold as long as the
     // agent may run.
     let (prepared, stand_in) = match prepare_start(signals, context, thread, command).await? {
@@ -224,98 +229,34 @@ async fn run_once(
         process: Process::start(&words, launch)?,
         launch,
         signals,
-        storage,
-        thread,
+        monitor,
+        args,
         must_exit: false,
     };
     info!("started the agent");
     METRICS.enter("running");
-    // The watch must end before the shutdown, which needs its thread.
+    // The monitor must end before the shutdown, which needs its thread.
     let end = agent
-        .supervise(pin!(monitor(context, storage, thread, begun, min_run)))
+        .supervise(pin!(despite_panics("monitor", || monitor.run())))
         .await;
-    let restart = match end {
-        End::Done(restart) => restart,
+    match end {
+        End::Done(restart) => {
+            agent.stop_for(restart).await;
+            if !agent.must_exit {
+                return Ok(Next::Restart(restart));
+            }
+        }
         End::Exited(code) => return Ok(Next::Exit(code)),
-        End::Stopped(signal) => {
-            agent
-                .shut_down_on_signal(context, args, signal, &words)
-                .await?;
-            return Ok(Next::Exit(ExitCode::SUCCESS));
-        }
-    };
-    let message = restart.to_string();
-    match restart {
-        RestartCause::DiskHangs { .. } => {
-            // This ends the agent's heartbeats. But a thread that waits for the disk remains, and
-            // keeps the ports open.
-            agent.process.kill();
-            storage.set_failure(Some(Failure::new(Reason::DiskHangs, message.clone())));
-            context.events.warn(restart.reason(), &message).await;
-        }
-        RestartCause::ServerMissesLeader { .. }
-        | RestartCause::ReplicationStuck
-        | RestartCause::VolumeHasSpace => {
-            context.events.warn(restart.reason(), &message).await;
-        }
-        _ => warn!(reason = %restart.reason(), "{message}"),
+        End::Stopped(signal) => agent.shut_down_on_signal(signal, &words).await?,
     }
-    match restart {
-        RestartCause::AddressChanged(_) => {
-            let trigger = Trigger::AddressChanged;
-            agent
-                .shut_down(context, args, Instant::now(), trigger)
-                .await;
-        }
-        RestartCause::ClientSeesNoLeader { .. } | RestartCause::GossipEnded => {
-            agent.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await;
-        }
-        RestartCause::DiskHangs { .. } => agent.until_exited().await,
-        RestartCause::ExpectChanged { .. }
-        | RestartCause::ServerMissesLeader { .. }
-        | RestartCause::ReplicationStuck
-        | RestartCause::VolumeHasSpace => {
-            agent.stop_without_leave(context).await;
-        }
-    }
-    if agent.must_exit {
-        return Ok(Next::Exit(ExitCode::SUCCESS));
-    }
-    Ok(Next::Restart(restart))
-}
-
-/// Does what convene does while the agent runs. Returns why the agent must be restarted.
-async fn monitor(
-    context: &Arc<Context>,
-    storage: &Storage,
-    thread: &Threads,
-    begun: Instant,
-    min_run: Duration,
-) -> RestartCause {
-    let shared = Arc::clone(context);
-    let agent = thread.run(async move || {
-        tokio::select! {
-            restart = watch::watch(&shared, begun, min_run) => restart,
-            restart = stuck::until_stuck(&shared, begun + min_run) => restart,
-            never = failover::mark_silent_servers(&shared) => match never {},
-        }
-    });
-    tokio::select! {
-        restart = agent => restart,
-        restart = storage.watch(context, begun + min_run) => restart,
-    }
+    Ok(Next::Exit(ExitCode::SUCCESS))
 }
 
 /// Gives up the steps of a shutdown, which may wait for the disk for ever. A server whose disk
 /// hangs does not count for a majority anyway.
 fn without_steps() -> Outcome {
     warn!(reason = %Reason::DiskHangs, "stopping the agent at once, since its disk hangs");
-    Outcome {
-        signal: Signal::SIGTERM,
-        kill_after: KILL_AFTER,
-        result: Ok(()),
-        complete_before: None,
-    }
+    Outcome::default()
 }
 
 /// Waits until the API of an agent that was just started answers.
@@ -365,20 +306,21 @@ impl Supervisor<'_> {
     /// again to complete it: the other servers may have no quorum without this one.
     async fn shut_down_on_signal(
         &mut self,
-        context: &Arc<Context>,
-        args: &ShutdownArgs,
         signal: Signal,
         words: &[OsString],
     ) -> Result<(), Failure> {
         let (begun, trigger) = (Instant::now(), Trigger::Signal(signal));
-        while let Some(outcome) = self.shut_down(context, args, begun, trigger).await
+        while let Some(outcome) = self.shut_down(begun, trigger).await
             && let Some(until) = outcome.complete_before
             && Instant::now() < until
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
             self.process = Process::start(words, self.launch)?;
-            let answers = timeout_at(until, until_answering(&context.config.agent_client));
+            let answers = timeout_at(
+                until,
+                until_answering(&self.monitor.context.config.agent_client),
+            );
             if self.finish(pin!(answers)).await.is_err() {
                 break;
             }
@@ -388,16 +330,10 @@ impl Supervisor<'_> {
 
     /// Does the steps of a shutdown that has `begun`, and then stops the agent. Returns `None` if
     /// the agent has exited, and the steps did not end.
-    async fn shut_down(
-        &mut self,
-        context: &Arc<Context>,
-        args: &ShutdownArgs,
-        begun: Instant,
-        trigger: Trigger,
-    ) -> Option<Outcome> {
+    async fn shut_down(&mut self, begun: Instant, trigger: Trigger) -> Option<Outcome> {
         METRICS.enter("stopping");
-        let (context, args) = (Arc::clone(context), args.clone());
-        let (thread, disk) = (self.thread, &self.storage.disk);
+        let (thread, disk) = (&self.monitor.thread, &self.monitor.observer.disk);
+        let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
         let steps = thread.run(async move || shut_down(&context, &args, begun, trigger).await);
         let mut steps = pin!(async {
             tokio::select! {
@@ -414,15 +350,32 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Stops a server's agent, which keeps its vote. Outside of Kubernetes, the user's settings can
-    /// make it leave on SIGTERM.
-    async fn stop_without_leave(&mut self, context: &Context) {
-        let signal = if context.config.leaves_on(Signal::SIGTERM) {
-            Signal::SIGKILL
-        } else {
-            Signal::SIGTERM
-        };
-        self.stop(signal, KILL_AFTER).await;
+    /// Says why the agent restarts, and stops it.
+    async fn stop_for(&mut self, restart: RestartCause) {
+        let Context {
+            config,
+            events,
+            obstacle,
+            ..
+        } = &*self.monitor.context;
+        if let RestartCause::DiskHangs(_) = restart {
+            // This ends the agent's heartbeats. But a thread that waits for the disk remains, and
+            // keeps the ports open.
+            self.process.kill();
+            obstacle.set(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+        }
+        events.warn(restart.reason(), &restart.to_string()).await;
+        match restart {
+            RestartCause::DiskHangs(_) => self.until_exited().await,
+            RestartCause::AddressChanged(_) => {
+                self.shut_down(Instant::now(), Trigger::AddressChanged)
+                    .await;
+            }
+            _ if config.role == Role::Client => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
+            // A server keeps its vote, also if the user's settings make it leave on SIGTERM.
+            _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
+            _ => self.stop(Signal::SIGTERM, KILL_AFTER).await,
+        }
     }
 
     /// Runs `work` while the agent is being stopped. Another request to stop then only means that

@@ -5,8 +5,8 @@
 //! that **stays** keeps its vote while it is away. Two decisions say which of the two happens:
 //!
 //! 1. [`cause::plan`] chooses a plan by the cause of the stop. Its module has the table.
-//! 2. If the plan is to leave, [`leave::rules`] watches the other servers. The server stays after
-//!    all if the leave would harm the cluster.
+//! 2. The [`rules`] say when the server may stop. A server that was meant to leave stays after all
+//!    if its leave would harm the cluster.
 //!
 //! The agent stops in any case. Before a restart or a leave, the server takes the **restart lock**,
 //! a Lease that lets one server go at a time. Without Kubernetes' rights, there is no lock.
@@ -16,49 +16,38 @@
 mod by_itself;
 pub mod cause;
 pub mod leadership;
-#[doc(hidden)]
-pub mod leave;
-pub mod other_voters;
-mod restart;
+mod leave;
+mod observer;
+pub mod progress;
+pub mod rules;
 mod steps;
 
 use crate::server::cluster::confirm::keep_votes;
 use crate::server::cluster::record::remember;
 use crate::server::cluster::remove::external_voters;
 use crate::server::context::Context;
+use crate::server::observe::Local;
+use crate::server::view::Servers;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
-use cause::{Cause, Plan, how_to_leave, plan, why_stay};
-use convene_consul::{AgentClient, Error, RaftServer};
+use cause::{Cause, Plan, find_cause, how_to_leave, plan, why_stay};
+use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
-use k8s_openapi::api::core::v1::Pod;
 use leave::HasLeft;
 use nix::sys::signal::Signal;
-use other_voters::other_voters;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use observer::SiblingCheck;
+use progress::{Progress, Request};
+use rules::{
+    End, KILL_AFTER, KUBERNETES_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIME, WhyRestart,
+    WhyStay,
+};
+use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-/// How long an agent may take to stop, if it does not leave the cluster. An agent can hang while it
-/// copies its log to a server that does not answer, and still sends heartbeats meanwhile. So
-/// convene then kills the agent, which does not harm its data.
-pub const KILL_AFTER: Duration = Duration::from_secs(3);
-/// The part of the grace period that is reserved for stopping the agent, and for the last Event and
-/// log line.
-const STOP_RESERVE: Duration = Duration::from_secs(5);
-/// How long the Kubernetes API may fail before convene continues without the restart lock.
-const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server waits for others if its node may be shutting down, or all servers may be
-/// stopping.
-const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The part of the grace period that is reserved for leaving the cluster.
-const LEAVE_RESERVE: Duration = Duration::from_secs(10);
-/// How long to wait for other servers while there is no leader: the quorum is lost anyway then.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What has begun a shutdown.
@@ -97,20 +86,29 @@ pub struct Outcome {
     pub complete_before: Option<Instant>,
 }
 
+impl Default for Outcome {
+    fn default() -> Self {
+        Self {
+            // SIGINT could make the agent leave.
+            signal: Signal::SIGTERM,
+            kill_after: KILL_AFTER,
+            result: Ok(()),
+            complete_before: None,
+        }
+    }
+}
+
 struct Shutdown<'a> {
     context: &'a Context,
     cause: Cause,
-    agent: AgentClient,
+    local: Local,
     state: State,
-    /// The addresses of this server's server port.
-    own: BTreeSet<SocketAddr>,
-    /// With [`Cause::Replaced`], the voters outside of this StatefulSet. Otherwise empty.
-    external_voters: BTreeSet<SocketAddr>,
     begun: Instant,
-    grace_period: Duration,
+    progress: Progress,
+    /// Chosen as soon as the Raft peers are known.
+    sibling_check: Option<SiblingCheck>,
+    costs_quorum: bool,
     left: HasLeft,
-    /// Whether ACLs have refused a transfer of leadership. Then no other one is tried.
-    is_transfer_denied: bool,
     /// What each step did. The last Event reports these texts.
     steps: Vec<String>,
     /// How long each step took, in seconds, for the metrics.
@@ -131,25 +129,26 @@ pub async fn shut_down(
         || signal.is_some_and(|signal| context.config.leaves_on(signal))
     {
         let signal = signal.unwrap_or(Signal::SIGTERM);
-        let until = begun + args.grace_period.saturating_sub(STOP_RESERVE);
+        let until = begun + args.grace_period.saturating_sub(REPORT_TIME);
         by_itself::leave_before_signal(context, signal, until).await;
         return Outcome {
             signal,
-            kill_after: until.saturating_duration_since(Instant::now()),
-            result: Ok(()),
-            complete_before: None,
+            kill_after: until - Instant::now(),
+            ..Outcome::default()
         };
     }
     let mut stop = match trigger {
         Trigger::AddressChanged => Cause::AddressChanged.into(),
         Trigger::Signal(_) | Trigger::PreStop => {
-            cause::find_cause(context, begun + KUBERNETES_TIMEOUT).await
+            let found = find_cause(context, begun + KUBERNETES_TIMEOUT);
+            let found = timeout(rules::deadline(args.grace_period), found).await;
+            found.unwrap_or(Cause::Unknown.into())
         }
     };
-    let agent = context.agent_client().await;
     let state = context.state();
-    let own = context.config.own_server_ports(state.advertise);
-    let external_voters = healthy_external_voters(context, &agent, &own, stop.cause, &state).await;
+    let mut local = Local::new(&context.config, state.advertise);
+    local.agent = context.agent_client().await;
+    let external_voters = healthy_external_voters(context, &local, stop.cause, &state).await;
     if !external_voters.is_empty() {
         stop.cause = Cause::Replaced;
     }
@@ -163,49 +162,33 @@ pub async fn shut_down(
              hook. It acts as if the Pod were being deleted"
         );
     }
-    let mut shutdown = Shutdown {
-        agent,
-        own,
+    let grace_period = stop.grace_period.unwrap_or(args.grace_period);
+    let request = Request {
+        plan,
+        grace_period,
+        is_in_pod: context.config.namespace.is_some(),
+        is_expected_back: !stop.cause.is_final() && leave == Leave::Auto,
+        has_moved: stop.cause == Cause::AddressChanged,
         external_voters,
+    };
+    let mut shutdown = Shutdown {
         context,
         cause: stop.cause,
+        local,
         state,
         begun,
-        grace_period: stop.grace_period.unwrap_or(args.grace_period),
+        progress: Progress::new(request, begun.elapsed()),
+        sibling_check: None,
+        costs_quorum: false,
         left: HasLeft::No,
-        is_transfer_denied: false,
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };
-    let (reason, result) = match plan {
-        Plan::Stop => {
-            // The other servers may keep running, for example if only this node shuts down. So a
-            // transfer of leadership is worth a short wait.
-            shutdown.transfer_leadership_quickly().await;
-            (Reason::Stopping, Ok(()))
-        }
-        Plan::Restart => {
-            // Autopilot must not remove this server while it is away. In a new cluster, convene may
-            // have lacked the token to turn that cleanup off so far.
-            if shutdown.state.keeps_dead_servers {
-                let _ = timeout(POLL_INTERVAL * 2, keep_votes(&shutdown.agent)).await;
-            }
-            shutdown.restart().await;
-            (Reason::Restarting, Ok(()))
-        }
-        Plan::Leave => match shutdown.leave(leave).await {
-            Ok(reason) => (reason, Ok(())),
-            Err(failure) => (failure.reason, Err(failure)),
-        },
-    };
-    let type_ = match &result {
-        Ok(()) => EventType::Normal,
-        Err(failure) => {
-            shutdown.steps.push(failure.message.clone());
-            EventType::Warning
-        }
-    };
-    shutdown.report(trigger, type_, reason).await;
+    let result = shutdown.carry_out(plan).await;
+    if plan == Plan::Leave {
+        shutdown.record_stop().await;
+    }
+    let reason = shutdown.report(trigger, &result).await;
     // A person who types `convene leave` expects a leave.
     if trigger == Trigger::PreStop && (plan != Plan::Leave || reason == Reason::Restarting) {
         let fix = how_to_leave(stop.leave_override);
@@ -217,11 +200,9 @@ pub async fn shut_down(
     }
     let is_broken_off = shutdown.left == HasLeft::BrokenOff;
     Outcome {
-        // SIGINT could make the agent leave.
-        signal: Signal::SIGTERM,
-        kill_after: KILL_AFTER,
-        result,
-        complete_before: is_broken_off.then(|| shutdown.last_moment(LEAVE_RESERVE)),
+        result: result.map(drop),
+        complete_before: is_broken_off.then(|| begun + grace_period.saturating_sub(LEAVE_RESERVE)),
+        ..Outcome::default()
     }
 }
 
@@ -229,50 +210,116 @@ pub async fn shut_down(
 /// Empty if there are none, if they see no leader, or if they need no server to leave.
 async fn healthy_external_voters(
     context: &Context,
-    agent: &AgentClient,
-    own: &BTreeSet<SocketAddr>,
+    local: &Local,
     cause: Cause,
     state: &State,
-) -> BTreeSet<SocketAddr> {
+) -> Servers {
     // `kubectl delete -k` deletes the Role first. This server had its rights when it started, if
     // its volume knows a cluster marker.
     let role_was_deleted = cause == Cause::NoAccess && state.marker_id.is_some();
     if cause != Cause::TornDown && !role_was_deleted {
-        return BTreeSet::new();
+        return Servers::new();
     }
-    let until_healthy = async {
-        let voters = external_voters(context, agent).await;
-        let voters: BTreeSet<SocketAddr> = voters.iter().filter_map(RaftServer::socket).collect();
-        while !voters.is_empty() && !other_voters(agent, own).await.go_on(&voters) {
-            sleep(POLL_INTERVAL).await;
+    let until = Instant::now() + QUICK_TIMEOUT;
+    let voters = timeout_at(until, external_voters(context, &local.agent)).await;
+    let voters: Servers = voters
+        .iter()
+        .flatten()
+        .filter_map(RaftServer::socket)
+        .collect();
+    while !voters.is_empty() && !local.cluster(&voters, Duration::ZERO).await.go_on(&voters) {
+        if Instant::now() >= until {
+            return Servers::new();
         }
-        voters
-    };
-    timeout(QUICK_TIMEOUT, until_healthy)
-        .await
-        .unwrap_or_default()
+        sleep(POLL_INTERVAL).await;
+    }
+    voters
+}
+
+fn not_left(why: &str) -> Failure {
+    Failure::new(
+        Reason::NotLeft,
+        format!("this server did not leave the cluster, since {why}"),
+    )
 }
 
 impl Shutdown<'_> {
-    /// Repeats a query until this server's agent answers. Without a leader, that can take long.
-    async fn ask_agent<T>(
-        &self,
-        until: Instant,
-        ask: impl AsyncFn(&AgentClient) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        loop {
-            match ask(&self.agent).await {
-                Err(error) if error.is_silent() && Instant::now() < until => {
-                    sleep(POLL_INTERVAL).await;
-                }
-                answer => return answer,
+    async fn carry_out(&mut self, plan: Plan) -> Result<Reason, Failure> {
+        match plan {
+            Plan::Stop => {
+                // The other servers may keep running, for example if only this node shuts down.
+                self.transfer_leadership_quickly().await;
+                return Ok(Reason::Stopping);
             }
+            // Autopilot must not remove this server while it is away. In a new cluster, convene may
+            // have lacked the token to turn that cleanup off so far.
+            Plan::Restart if self.state.keeps_dead_servers => {
+                let _ = timeout(POLL_INTERVAL * 2, keep_votes(&self.local.agent)).await;
+            }
+            Plan::Restart => {}
+            Plan::Leave => self.check_agent().await?,
+        }
+        let end = timeout_at(self.deadline(), self.follow_rules()).await;
+        match end.unwrap_or(rules::at_deadline(&self.progress)) {
+            End::Leave => self.leave().await,
+            End::Restart => self.restart().await,
+            End::RestartWithoutQuorum => {
+                self.costs_quorum = true;
+                self.steps
+                    .push("no majority is known to work without this server".to_owned());
+                self.restart().await
+            }
+            End::NoCluster => Ok(Reason::Restarting),
+            End::Stay(why) => Ok(self.stay(why).await),
+            End::GiveUp => Err(not_left(&format!(
+                "the others would have no quorum: {}",
+                self.voters()
+            ))),
         }
     }
 
-    /// The time at which only `reserve` is left of the grace period.
-    fn last_moment(&self, reserve: Duration) -> Instant {
-        self.begun + self.grace_period.saturating_sub(reserve)
+    async fn restart(&mut self) -> Result<Reason, Failure> {
+        let waits_since = self.begun + self.progress.lock_ended.unwrap_or_default();
+        if waits_since.elapsed() >= POLL_INTERVAL * 2 {
+            self.step("voters", &self.voters(), waits_since);
+        }
+        let _ = timeout_at(self.deadline(), self.step_aside()).await;
+        match self.progress.keeps_vote {
+            Some(WhyRestart::LockHeld) => return Err(not_left("another one is still restarting")),
+            Some(WhyRestart::FirstOrdinal) => {
+                let why = "this server has the first ordinal, which no scale-down removes, so it \
+                           keeps its vote";
+                self.steps.push(why.to_owned());
+            }
+            None => {}
+        }
+        Ok(Reason::Restarting)
+    }
+
+    async fn stay(&mut self, why: WhyStay) -> Reason {
+        // Of five servers, three may go on.
+        if why == WhyStay::FirstStops {
+            self.transfer_leadership_quickly().await;
+        }
+        self.steps.push(why.to_string());
+        Reason::Stopping
+    }
+
+    fn deadline(&self) -> Instant {
+        self.begun + rules::deadline(self.progress.request.grace_period)
+    }
+
+    /// Describes the voters of the last view.
+    fn voters(&self) -> String {
+        let cluster = &self.progress.observed.cluster;
+        if cluster.peers.is_none() {
+            return "neither the agent's API nor its server port has answered".to_owned();
+        }
+        format!(
+            "{} other servers kept up with a leader, and the cluster has {} voters",
+            cluster.storing().len(),
+            cluster.voters().len()
+        )
     }
 
     /// Remembers what a step did and how long it took, for the last Event and the metrics.
@@ -282,23 +329,18 @@ impl Shutdown<'_> {
         self.steps.push(format!("{text} ({seconds:.1} s)"));
     }
 
-    /// Whether the servers are being uninstalled, so that the others stop too. The API server
-    /// refuses the token of a deleted ServiceAccount only some seconds after the deletion.
-    async fn is_uninstalled(&self) -> bool {
-        let Some(kube) = &self.context.kube else {
-            return false;
-        };
-        let pod = kube.get::<Pod>(&self.context.config.pod_name);
-        matches!(timeout(POLL_INTERVAL, pod).await, Ok(Err(error)) if error.is_unauthorized())
-    }
-
-    /// Writes one Event and one log line about all steps.
-    async fn report(&self, trigger: Trigger, type_: EventType, reason: Reason) {
+    /// Writes one Event and one log line about all steps, and returns their reason.
+    async fn report(&mut self, trigger: Trigger, result: &Result<Reason, Failure>) -> Reason {
+        let reason = result.clone().unwrap_or_else(|failure| {
+            self.steps.push(failure.message);
+            failure.reason
+        });
         // The container may restart, but a person may just as well have typed `convene leave`.
         let may_keep_running =
             trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
         if may_keep_running && self.steps.is_empty() {
-            return info!(%reason, "{}: there is nothing to do", self.cause);
+            info!(%reason, "{}: there is nothing to do", self.cause);
+            return reason;
         }
         let steps = if self.steps.is_empty() {
             "the agent stops".to_owned()
@@ -306,8 +348,17 @@ impl Shutdown<'_> {
             self.steps.join("; ")
         };
         let message = format!("{}: {steps}", self.cause);
-        info!(%reason, took_ms = self.begun.elapsed().as_millis() as u64, "{message}");
-        self.context.events.publish(type_, reason, &message).await;
+        let took_ms = self.begun.elapsed().as_millis() as u64;
+        let type_ = if result.is_err() || self.costs_quorum {
+            warn!(%reason, took_ms, "{message}");
+            EventType::Warning
+        } else {
+            info!(%reason, took_ms, "{message}");
+            EventType::Normal
+        };
+        let limit = self.deadline().max(Instant::now()) + REPORT_TIME;
+        let _ = timeout_at(limit, self.context.events.publish(type_, reason, &message)).await;
+        reason
     }
 
     fn remember(&self, change: impl FnOnce(&mut State)) {

@@ -268,6 +268,30 @@ fn a_server_is_ready_when_it_has_applied_the_log_once_after_its_start() {
 }
 
 #[test]
+fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
+    const VOTES: &str = "/v1/operator/raft/configuration";
+    let mut follower = Follower::new();
+    let listed = follower.answers.lock().unwrap()[VOTES].clone();
+    let (removed, fails) = (json!({"Servers": []}), Value::Null);
+    for (restarts, votes, applied, code, begin) in [
+        (false, &listed, 8, 1, "NotCaughtUp"),
+        (false, &fails, 9, 1, "AgentUnavailable"),
+        (false, &listed, 9, 0, "ready"),
+        (false, &fails, 9, 0, "ready"),
+        (false, &removed, 9, 1, "NotAVoter"),
+        (false, &fails, 9, 1, "AgentUnavailable"),
+        (false, &listed, 9, 0, "ready"),
+        (true, &fails, 9, 1, "AgentUnavailable"),
+    ] {
+        if restarts {
+            follower.restart();
+        }
+        follower.answers.lock().unwrap()[VOTES] = votes.clone();
+        follower.says(applied, 0, code, begin);
+    }
+}
+
+#[test]
 fn a_volume_that_cannot_be_written_keeps_no_server_from_being_ready() {
     let mut follower = Follower::new();
     // Nobody can write a file with the name of a directory.

@@ -1,13 +1,13 @@
 //! Checks that the modules of `src/` have layers: no two modules import each other.
 
 use super::documentation::find;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 #[test]
 fn no_two_modules_import_each_other() {
-    let imports = imports(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let imports = imports();
     assert!(imports.contains(&("server::start".to_owned(), "server::peers".to_owned())));
     let mutual: Vec<_> = imports
         .iter()
@@ -16,26 +16,87 @@ fn no_two_modules_import_each_other() {
     assert!(mutual.is_empty(), "{mutual:?}");
 }
 
-/// Returns which modules import each other: those at the top level, and those in `server`. Tests do
-/// not count.
-fn imports(sources: &Path) -> BTreeSet<(String, String)> {
-    let (mut files, mut imports) = (Vec::new(), BTreeSet::new());
-    find(sources, &[".rs"], &mut files);
-    for path in files.into_iter().filter(|path| !path.ends_with("tests.rs")) {
-        let path_in_sources = path.strip_prefix(sources).unwrap().with_extension("");
-        let words: Vec<&str> = path_in_sources
-            .iter()
-            .map(|word| word.to_str().unwrap())
-            .collect();
-        let importer = module(&words);
+#[test]
+fn the_rules_only_compute() {
+    let sources = sources();
+    for file in [
+        "server/view",
+        "server/quorum",
+        "server/monitor/rules",
+        "server/monitor/history",
+        "server/monitor/schedule",
+        "server/stop/rules",
+        "server/stop/progress",
+    ] {
+        for word in ["tokio", "Context", "async", "Instant", "AgentClient"] {
+            assert!(!sources[file].contains(word), "{file}: {word}");
+        }
+    }
+}
+
+#[test]
+fn the_reference_has_the_table_of_the_monitors_rules() {
+    let table: Vec<_> = include_str!("../../src/server/monitor/rules.rs")
+        .lines()
+        .filter_map(|line| line.strip_prefix("//! "))
+        .filter(|line| line.starts_with('|'))
+        .collect();
+    let reference = include_str!("../../docs/reference/servers.md");
+    assert_eq!(reference.matches(&table.join("\n")).count(), 1);
+}
+
+#[test]
+fn one_module_asks_server_ports_and_one_counts_the_voters_of_a_view() {
+    let using = |word: &str| {
+        let mut sources = sources();
+        sources.retain(|file, code| file.starts_with("server/") && code.contains(word));
+        Vec::from_iter(sources.into_keys())
+    };
+    assert_eq!(
+        using("Connection::"),
+        ["server/observe/port", "server/peers/query"]
+    );
+    // A start has no agent, and so no view. The failover counts Pods.
+    let others = [
+        "server/start",
+        "server/peers",
+        "server/cluster",
+        "server/monitor/failover",
+    ];
+    let mut counting = using("is_majority");
+    counting.retain(|file| !others.iter().any(|other| file.starts_with(other)));
+    assert_eq!(counting, ["server/quorum"]);
+}
+
+/// Returns the code of each file in `src/`, without comments and tests.
+fn sources() -> BTreeMap<String, String> {
+    let (root, mut files) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
+        Vec::new(),
+    );
+    find(&root, &[".rs"], &mut files);
+    let mut sources = BTreeMap::new();
+    for path in files {
+        let file = path.strip_prefix(&root).unwrap().with_extension("");
         let text = fs::read_to_string(&path).unwrap();
-        let code = text
-            .split("#[cfg(test)]")
-            .next()
-            .unwrap()
+        let code: Vec<_> = text
             .lines()
-            .filter(|line| !line.trim_start().starts_with("//"));
-        for import in code.flat_map(|line| line.split("crate::").skip(1)) {
+            .take_while(|line| !line.ends_with("mod tests {"))
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .collect();
+        if !file.iter().any(|part| part == "tests") {
+            sources.insert(file.display().to_string(), code.join("\n"));
+        }
+    }
+    sources
+}
+
+/// Returns which modules import each other: those at the top level, and those in `server`.
+fn imports() -> BTreeSet<(String, String)> {
+    let mut imports = BTreeSet::new();
+    for (file, code) in sources() {
+        let importer = module(&Vec::from_iter(file.split('/')));
+        for import in code.split("crate::").skip(1) {
             let words: Vec<&str> = import
                 .split(|next: char| !next.is_alphanumeric() && !"_:".contains(next))
                 .next()

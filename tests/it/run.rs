@@ -6,6 +6,7 @@ pub mod cluster;
 mod configuration;
 mod disks;
 mod failover;
+mod harm;
 mod kubernetes;
 mod lost_write;
 mod manifests;

@@ -5,7 +5,7 @@ use convene::server::cluster::ledger::{AgentStart, NodeId, Volume};
 use convene::server::cluster::marker::MarkerStatus;
 use convene::server::peers::{Discovery, Peer, Status};
 use convene::server::start::decide::{Expect, Identity, Rule, Start, StartFacts};
-use convene::server::stop::other_voters::OtherVoters;
+use convene::server::view::{ClusterView, Report};
 use convene::volume::State;
 use std::time::Duration;
 
@@ -74,21 +74,27 @@ pub fn agent_start(
 
 /// Returns what the server at `address` finds out before it stops. `knows_leader` says whether the
 /// server at another address answers with a leader. If ACLs hide the votes, each peer counts.
-pub fn other_voters(
+pub fn cluster_view(
     raft: &Raft,
     address: usize,
     hides_votes: bool,
-    knows_leader: impl Fn(usize) -> bool,
-) -> OtherVoters {
-    let voters = || raft.peers().iter().filter(|peer| peer.votes || hides_votes);
-    OtherVoters {
-        voters: voters().map(raft::Peer::socket).collect(),
-        includes_this: raft.peer_at(address).is_some(),
-        behind: [].into(),
-        know_leader: voters()
-            .filter(|peer| peer.address != address && knows_leader(peer.address))
+    report: impl Fn(usize) -> Option<Report>,
+) -> ClusterView {
+    let peers = || raft.peers().iter();
+    let own = report(address).unwrap_or_default();
+    ClusterView {
+        own: [raft::socket(address)].into(),
+        answer: own.leader.into(),
+        log_end: own.log_end,
+        peers: Some(peers().map(raft::Peer::socket).collect()),
+        non_voters: peers()
+            .filter(|peer| !peer.votes && !hides_votes)
             .map(raft::Peer::socket)
             .collect(),
-        joining: voters().count() < raft.peers().len(),
+        others: peers()
+            .filter(|peer| peer.address != address)
+            .filter_map(|peer| Some((peer.socket(), report(peer.address)?)))
+            .collect(),
+        is_leader_blocked: false,
     }
 }

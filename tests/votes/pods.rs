@@ -17,6 +17,7 @@
 
 mod consul;
 mod decisions;
+mod restarts;
 mod world;
 
 use crate::raft::Cluster;

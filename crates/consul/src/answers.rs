@@ -1,6 +1,5 @@
 //! The answers of Consul's HTTP API. Each type has only the fields that convene reads.
 
-use crate::Error;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -90,22 +89,6 @@ pub struct RaftConfiguration {
 #[serde(rename_all = "PascalCase")]
 pub struct CaRoots {
     pub trust_domain: String,
-}
-
-/// The addresses of the voters. If the server did not tell who votes, all its peers count as
-/// voters.
-pub fn voters<C: FromIterator<SocketAddr> + Clone>(
-    configuration: Result<Vec<RaftServer>, Error>,
-    peers: &C,
-) -> C {
-    match configuration {
-        Ok(servers) => servers
-            .iter()
-            .filter(|server| server.voter)
-            .filter_map(RaftServer::socket)
-            .collect(),
-        Err(_) => peers.clone(),
-    }
 }
 
 impl Member {

@@ -27,7 +27,7 @@ pub mod survivors;
 mod transport;
 
 pub use access::AgentClient;
-pub use answers::{AgentSelf, Member, RaftPeer, RaftServer, voters};
+pub use answers::{AgentSelf, Member, RaftPeer, RaftServer};
 pub use answers::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
 
@@ -119,27 +119,13 @@ impl Error {
         matches!(self, Self::Status { message, .. } if message.contains("can't Join after Leave or Shutdown"))
     }
 
-    /// Whether the agent failed to ask the servers, since they closed its connections. A client
-    /// without a network reports a timeout or a refused connection instead.
-    fn is_about_closed_connection(&self) -> bool {
+    /// Whether the servers have closed a client's connections. They do that if all of them lost
+    /// their data, and with it the authority that signed the client's certificate. A client without
+    /// a network reports a timeout or a refused connection instead.
+    pub fn is_about_closed_connection(&self) -> bool {
         const CLOSED: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
         matches!(self, Self::Status { message, .. }
             if message.starts_with("rpc error") && CLOSED.iter().any(|end| message.ends_with(end)))
-    }
-
-    /// Whether the agent could not be asked. That says nothing about the cluster. An agent that is
-    /// silent was asked: it may wait for servers that are gone.
-    pub fn says_nothing_of_cluster(&self) -> bool {
-        self.is_denied()
-            || matches!(
-                self,
-                Self::Refused { .. }
-                    | Self::NotOpen { .. }
-                    | Self::Closed { .. }
-                    | Self::Unreachable { .. }
-                    | Self::File { .. }
-                    | Self::Tls { .. }
-            )
     }
 
     pub fn is_refused(&self) -> bool {
@@ -158,7 +144,16 @@ impl Error {
 impl AgentClient {
     /// The leader's address. `None` if the agent knows no leader. Needs no token.
     pub async fn leader(&self) -> Result<Option<SocketAddr>, Error> {
-        let leader: String = self.get("/v1/status/leader", TIMEOUT).await?;
+        self.leader_within(TIMEOUT).await
+    }
+
+    /// As [`Self::leader`], but waits until a client gives up its servers, which takes 7 s.
+    pub async fn leader_patiently(&self) -> Result<Option<SocketAddr>, Error> {
+        self.leader_within(JOIN_TIMEOUT).await
+    }
+
+    async fn leader_within(&self, within: Duration) -> Result<Option<SocketAddr>, Error> {
+        let leader: String = self.get("/v1/status/leader", within).await?;
         if leader.is_empty() {
             Ok(None)
         } else {
@@ -166,23 +161,19 @@ impl AgentClient {
         }
     }
 
-    /// Whether the servers close this client's connections. They do that if all of them lost their
-    /// data, and with it the authority that signed the client's certificate. Only a new start gets
-    /// the client another certificate before the old one expires.
-    pub async fn is_rejected(&self) -> bool {
-        // Consul itself tries for 7 s.
-        let leader = self.call(Method::GET, "/v1/status/leader", JOIN_TIMEOUT);
-        leader
-            .await
-            .is_err_and(|error| error.is_about_closed_connection())
-    }
-
-    /// Whether this server cannot pass a request on, since its table of servers lacks the leader.
-    /// Needs no token.
-    pub async fn is_leader_untracked(&self) -> bool {
+    /// Consul's own error if this server cannot pass a request on to the leader. `None` if it can,
+    /// or if that is unknown. Needs no token.
+    pub async fn forwarding_error(&self) -> Option<String> {
         // Any node will do. Consul itself tries for 7 s.
         let answer = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
-        matches!(answer.await, Err(Error::Status { message, .. }) if Logged::LeaderNotTracked.is_in(&message))
+        match answer.await {
+            Err(Error::Status {
+                status: 500,
+                message,
+                ..
+            }) => Some(message),
+            _ => None,
+        }
     }
 
     /// Whether the leader says that its ACLs are off, as while a rollout turns them on.

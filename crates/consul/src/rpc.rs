@@ -84,6 +84,7 @@ struct AnswerHeader {
 struct Arguments {
     datacenter: String,
     allow_stale: bool,
+    require_consistent: bool,
     token: String,
     #[serde(rename = "ID")]
     id: String,
@@ -92,18 +93,28 @@ struct Arguments {
     service_name: String,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftStats {
+/// What a server says about its Raft. The default says nothing.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RaftStats {
     last_term: u64,
     last_index: u64,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Contact {
     /// A duration as Go prints it, such as `12.5ms` or `1m3s`. Or `never`, or `0` on the leader.
     last_contact: String,
+}
+
+impl RaftStats {
+    pub fn log_end(&self) -> Option<LogEnd> {
+        known_end((self.last_term, self.last_index))
+    }
+
+    /// Whether the server is a follower that has heard a leader, or has voted, within a second.
+    pub fn has_fresh_contact(&self) -> bool {
+        // Go uses these units only below a second.
+        ["ms", "µs", "ns"]
+            .iter()
+            .any(|unit| self.last_contact.ends_with(unit))
+    }
 }
 
 /// The part of an answer that all queries have in common.
@@ -281,17 +292,24 @@ impl Connection {
     }
 
     pub async fn log_end(&mut self) -> Result<LogEnd, Error> {
-        let stats: RaftStats = self.call("Status.RaftStats", &Arguments::default()).await?;
+        let stats = self.stats().await?;
         Ok((stats.last_term, stats.last_index))
     }
 
-    /// Whether the server is a follower that has heard a leader, or has voted, within a second.
-    pub async fn has_fresh_contact(&mut self) -> Result<bool, Error> {
-        let Contact { last_contact } = self.call("Status.RaftStats", &Arguments::default()).await?;
-        // Go uses these units only below a second.
-        Ok(["ms", "µs", "ns"]
-            .iter()
-            .any(|unit| last_contact.ends_with(unit)))
+    pub async fn stats(&mut self) -> Result<RaftStats, Error> {
+        self.call("Status.RaftStats", &Arguments::default()).await
+    }
+
+    /// Makes a read that passes the same loop of the leader's Raft as a write. Needs no token.
+    pub async fn read_consistently(&mut self) -> Result<(), Error> {
+        let arguments = Arguments {
+            require_consistent: true,
+            node: NOTHING.to_owned(),
+            ..self.authorized()
+        };
+        self.call::<QueryMeta>("Health.NodeChecks", &arguments)
+            .await
+            .map(drop)
     }
 
     /// Where the server's own data ends. Needs no token, unless `enable_key_list_policy` is set.

@@ -57,7 +57,8 @@ reasons! {
     // Reasons that report normal events.
     /// The server is a healthy voter.
     Ready => Done,
-    /// The server restarts, while the other servers keep running.
+    /// The server restarts, while the other servers keep running. As a warning: they had no
+    /// majority without this server when its wait ran out.
     Restarting => Done,
     /// The server left the cluster.
     Left => Done,
@@ -277,6 +278,15 @@ reasons! {
     /// leadership, or restarts its agent.
     /// To do: Nothing.
     ReplicationStuck => TryAgain,
+    /// The leader's disk is very slow, and those of a majority are fast. So the leader transfers
+    /// leadership. To do: Repair the disk. Without `operator:write`, transfer leadership yourself.
+    DiskSlow => Unavailable,
+    /// The leader's entries have reached no majority for 30 s, although its heartbeats arrive. To
+    /// do: Check the MTU between the servers. If only the leader's node is affected, delete its Pod.
+    NotReplicated => Unavailable,
+    /// A bug has ended a part of convene, which starts again. The agent keeps running. To do: Report
+    /// the lines before this one.
+    InternalError => Unavailable,
     /// The server's own Service was created again, and has another address. So the agent restarts
     /// with the new address, as soon as the other servers have a majority without this server.
     /// To do: Nothing.

@@ -93,7 +93,7 @@ pub fn has_committed_peers(agent: &AgentSelf) -> bool {
 }
 
 /// Whether this server is the leader, as far as its agent knows. Needs no token.
-pub async fn leads(context: &Context, agent_client: &AgentClient) -> bool {
+async fn leads(context: &Context, agent_client: &AgentClient) -> bool {
     let leader = agent_client.leader().await.ok().flatten();
     leader.is_some_and(|leader| context.own_addresses().contains(&leader.ip()))
 }

@@ -9,9 +9,8 @@ use super::if_allowed;
 use super::marker::Marker;
 use super::record::record;
 use crate::server::context::Context;
-use crate::server::keep_up::sees_leader;
+use crate::server::observe::port;
 use convene_consul::quorum::needed;
-use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_kubernetes as kubernetes;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
@@ -62,16 +61,17 @@ async fn try_remove_predecessor(
 ) -> Result<bool, Failure> {
     let unavailable = |error| Failure::from_error(Reason::AgentUnavailable, &error);
     let name = &context.config.node_name;
-    let address = SocketAddr::new(leader, context.config.server_port);
-    let connected = Connection::connect(&context.config.agent_client, address).await;
-    let mut leader = connected.map_err(unavailable)?;
+    let agent = &context.config.agent_client;
+    let leader = SocketAddr::new(leader, context.config.server_port);
     // First wait until the other servers have noticed, by gossip, that the old server is gone. If
     // this server joined earlier, the leader could take up to 60 s to notice the new server, and
     // Consul's catalog would keep the name for the old node ID (1.22.6).
-    if leader.is_alive(name).await.map_err(unavailable)? {
+    let Some(servers) = port::peers_after_end_of(agent, leader, name)
+        .await
+        .map_err(unavailable)?
+    else {
         return Ok(false);
-    }
-    let servers = leader.raft_configuration().await.map_err(unavailable)?;
+    };
     let is_here = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
     // If all other servers have restarted since, they no longer know the old peer's name. Then look
     // for its address.
@@ -85,12 +85,12 @@ async fn try_remove_predecessor(
         return Ok(false);
     };
     // Consul can give this name to a server that has got the old peer's address.
-    if !is_here(predecessor) && answers(&context.config.agent_client, predecessor).await {
+    if !is_here(predecessor) && answers(agent, predecessor).await {
         return Ok(false);
     }
     let (name, id) = (&context.config.pod_name, &predecessor.id);
     record(context, |ledger| ledger.remove(name, id)).await?;
-    let removed = leader.remove_raft_peer(id).await;
+    let removed = port::remove_peer(agent, leader, id).await;
     removed.map(|()| true).map_err(unavailable)
 }
 
@@ -252,7 +252,9 @@ async fn answers(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
-    sees_leader(agent, address).await
+    port::report(agent, address, port::ANSWER_TIMEOUT)
+        .await
+        .is_some_and(|it| it.leader.is_some())
 }
 
 #[cfg(test)]

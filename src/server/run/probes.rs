@@ -1,19 +1,15 @@
 //! The HTTP server of `convene run --probe-port`. `/ready`, `/live` and `/joined` return what
 //! `convene check` prints, but need no new process for each probe. While the start waits, `/ready`
-//! and `/joined` return the reason instead. `/serving` is `/ready`, but tolerates an election: see
-//! [`crate::server::ready::serving`]. `/metrics` is for Prometheus, and `/disk` for the other
-//! servers.
+//! and `/joined` return the reason instead. `/serving` is `/ready`, but tolerates an election.
+//! `/metrics` is for Prometheus, and `/disk` for the other servers.
 //!
-//! Every answer to a probe comes within a second. If the agent or the volume is slower, the server
-//! repeats the last answer for this probe.
+//! Every answer to a probe comes within a second, from what is known by then.
 
-use super::storage::{Storage, witnesses};
-use super::threads::Threads;
 use crate::server::context::CurrentObstacle;
-use crate::server::ready::serving::{CheckResult, Serving, ask_others};
-use crate::server::ready::{Probe, check};
-use crate::settings::Config;
-use clap::ValueEnum;
+use crate::server::monitor::history::{Condition, ProbeResult};
+use crate::server::monitor::observer::{Observer, Probe};
+use crate::server::monitor::witnesses::testify;
+use crate::server::thread::despite_panics;
 use convene_consul::Error;
 use convene_report::metrics::{METRICS, TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
@@ -25,28 +21,20 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 /// How long an answer may take. Kubernetes waits 1 s for a probe, unless the manifest sets a longer
 /// time.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
-/// When to give up a check that still waits for the volume.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many checks may use the volume at the same time. A disk that hangs blocks them all.
-const CHECKS_AT_ONCE: usize = 8;
-/// How long `/serving` trusts a successful check while the agent names the same leader. The whole
-/// check costs the agent much more, and its failure would count only after 30 s.
-const CHECK_LASTS: Duration = Duration::from_secs(10);
 /// The pause before convene tries again to open a port that another process uses.
 const PORT_RETRY: Duration = Duration::from_secs(1);
 
@@ -57,19 +45,11 @@ const RAFT_PEERS: &str = "v1/status/peers";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-type ProbeResult = Result<String, Failure>;
-
 /// Where to answer probes: a port of all addresses, or an address and a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbePort {
     ip: Option<IpAddr>,
-    port: u16,
-}
-
-impl ProbePort {
-    pub fn number(self) -> u16 {
-        self.port
-    }
+    pub port: u16,
 }
 
 impl FromStr for ProbePort {
@@ -91,45 +71,15 @@ impl FromStr for ProbePort {
     }
 }
 
-/// What a probe asks.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Question {
-    Check(Probe),
-    Serving,
-}
-
-/// A successful check for `/serving`.
-struct Success {
-    at: Instant,
-    leader: SocketAddr,
-    line: String,
-}
-
-struct Probes {
-    config: Arc<Config>,
+/// What the probes read.
+#[derive(Clone)]
+pub struct Probes {
     obstacle: CurrentObstacle,
-    storage: Storage,
-    threads: Threads,
-    success: Mutex<Option<Success>>,
-    last: Mutex<BTreeMap<Question, ProbeResult>>,
-    serving: Mutex<Serving>,
+    /// Each run of the agent has its own observer, so no answer outlives its agent.
+    pub observer: watch::Sender<Arc<Observer>>,
 }
 
-pub async fn serve(
-    port: ProbePort,
-    config: Config,
-    obstacle: CurrentObstacle,
-    storage: Storage,
-) -> Infallible {
-    let probes = Arc::new(Probes {
-        config: Arc::new(config),
-        obstacle,
-        storage,
-        threads: Threads::new(CHECKS_AT_ONCE),
-        success: Mutex::default(),
-        last: Mutex::default(),
-        serving: Mutex::default(),
-    });
+async fn serve(port: ProbePort, probes: &Probes) -> Infallible {
     let listener = listen(port).await;
     loop {
         // Try again after a pause, since convene may have too many open files at the moment.
@@ -137,8 +87,8 @@ pub async fn serve(
             sleep(PORT_RETRY).await;
             continue;
         };
-        let probes = Arc::clone(&probes);
-        let respond = service_fn(move |request| respond(Arc::clone(&probes), request));
+        let probes = probes.clone();
+        let respond = service_fn(move |request| respond(probes.clone(), request));
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), respond);
@@ -173,30 +123,39 @@ async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
 }
 
 async fn respond(
-    probes: Arc<Probes>,
+    probes: Probes,
     request: Request<Incoming>,
 ) -> Result<Response<String>, Infallible> {
     let path = request.uri().path().trim_start_matches('/');
-    let agent_client = &probes.config.agent_client;
-    let (kind, answer) = match (path, Probe::from_str(path, false)) {
-        (_, Ok(check)) => (TEXT, probes.answer(Question::Check(check)).await),
-        ("serving", _) => (TEXT, probes.answer(Question::Serving).await),
-        ("metrics", _) => {
-            let waited = probes.storage.disk.waited().as_secs();
-            METRICS.disk_wait.set(waited.cast_signed());
+    let observer = probes.observer.borrow().clone();
+    let agent_client = &observer.config.agent_client;
+    let (kind, answer) = match path {
+        "ready" => (TEXT, probes.answer(Probe::Ready).await),
+        "serving" => (TEXT, probes.answer(Probe::Serving).await),
+        "live" => (TEXT, probes.answer(Probe::Live).await),
+        "joined" => (TEXT, probes.answer(Probe::Joined).await),
+        "metrics" => observer.with(|history| {
+            METRICS
+                .disk_wait
+                .set(history.disk.waited.as_secs().cast_signed());
+            METRICS
+                .log_stalled
+                .set(history.lasted(Condition::Behind).as_secs().cast_signed());
             (METRICS_TYPE, Ok(METRICS.text()))
-        }
-        (witnesses::PATH, _) => {
-            let witness = witnesses::testify(&probes.storage, agent_client).await;
-            (JSON, witness.map(|witness| json!(witness).to_string()))
-        }
-        (LEADER, _) => {
+        }),
+        "disk" => (
+            JSON,
+            testify(&observer)
+                .await
+                .map(|witness| json!(witness).to_string()),
+        ),
+        LEADER => {
             // Without a leader, Consul answers with an empty text.
             let text = |leader: Option<SocketAddr>| leader.map(|leader| leader.to_string());
             let leader = agent_client.leader().await.map(text);
             (JSON, as_json(leader.map(Option::unwrap_or_default)))
         }
-        (RAFT_PEERS, _) => (JSON, as_json(agent_client.raft_peers().await)),
+        RAFT_PEERS => (JSON, as_json(agent_client.raft_peers().await)),
         _ => {
             let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
             return Ok(response(StatusCode::NOT_FOUND, TEXT, text));
@@ -227,113 +186,34 @@ fn as_json<T: Serialize>(answer: Result<T, Error>) -> ProbeResult {
 }
 
 impl Probes {
-    async fn answer(self: Arc<Self>, question: Question) -> ProbeResult {
-        let this = Arc::clone(&self);
-        let asked = tokio::spawn(timeout(CHECK_TIMEOUT, async move {
-            let answer = match this.answer_of_storage(question).await {
-                Some(answer) => answer,
-                None => match question {
-                    Question::Check(what) => this.check(what).await,
-                    Question::Serving => this.check_serving().await,
-                },
-            };
-            this.last.lock().await.insert(question, answer.clone());
-            answer
-        }));
-        let answer = match timeout(ANSWER_TIMEOUT, asked).await {
-            Ok(Ok(Ok(answer))) => answer,
-            _ => self.last_answer(question).await,
+    /// Answers in the background, if there is a port.
+    pub fn start(
+        port: Option<ProbePort>,
+        obstacle: CurrentObstacle,
+        observer: Arc<Observer>,
+    ) -> Self {
+        let this = Self {
+            obstacle,
+            observer: watch::Sender::new(observer),
         };
-        answer.map(|line| line + "\n")
+        if let Some(port) = port {
+            let probes = this.clone();
+            tokio::spawn(async move { despite_panics("probes", || serve(port, &probes)).await });
+        }
+        this
     }
 
-    /// Returns the answer for a server that stores nothing, whatever its agent says.
-    async fn answer_of_storage(&self, question: Question) -> Option<ProbeResult> {
-        let failure = self.storage.failure();
-        match question {
-            Question::Check(Probe::Live) => {
-                let is_killed = failure.is_some_and(|it| it.reason == Reason::DiskHangs);
-                let line = "live: the disk hangs, and a restart would not help";
-                (is_killed || self.storage.disk.hangs()).then(|| Ok(line.to_owned()))
-            }
-            Question::Check(Probe::Joined) => None,
-            Question::Check(Probe::Ready) => failure.map(Err),
-            Question::Serving => {
-                let failure = failure?;
-                *self.serving.lock().await = Serving::No;
-                *self.success.lock().await = None;
-                Some(Err(failure))
-            }
-        }
-    }
-
-    async fn last_answer(&self, question: Question) -> ProbeResult {
-        if let Some(answer) = self.last.lock().await.get(&question) {
-            return answer.clone();
-        }
-        match question {
-            Question::Check(Probe::Live) => Ok("live: the agent has not answered yet".to_owned()),
-            _ => Err(Failure::new(
-                Reason::AgentUnavailable,
-                "the agent has not answered yet",
-            )),
-        }
-    }
-
-    async fn check(&self, what: Probe) -> ProbeResult {
+    async fn answer(&self, probe: Probe) -> ProbeResult {
         match self.obstacle.get() {
-            Some(wait) if what != Probe::Live => Err(wait),
-            _ if what == Probe::Ready => {
-                let config = Arc::clone(&self.config);
-                self.threads
-                    .run(async move || check(what, &config).await)
-                    .await
-            }
-            _ => check(what, &self.config).await,
+            Some(_) if probe == Probe::Live => return Ok("live: the start waits\n".to_owned()),
+            Some(obstacle) => return Err(obstacle),
+            None => {}
         }
-    }
-
-    /// Does the check of `/ready`, unless it has just succeeded with the same leader.
-    async fn check_ready_rarely(&self) -> ProbeResult {
-        let leader = self.config.agent_client.leader().await.ok().flatten();
-        let mut success = self.success.lock().await;
-        *success = success
-            .take()
-            .filter(|it| Some(it.leader) == leader && it.at.elapsed() < CHECK_LASTS);
-        if let Some(success) = &*success {
-            return Ok(success.line.clone());
-        }
-        drop(success);
-        let line = self.check(Probe::Ready).await?;
-        *self.success.lock().await = leader.map(|leader| Success {
-            at: Instant::now(),
-            leader,
-            line: line.clone(),
-        });
-        Ok(line)
-    }
-
-    async fn check_serving(&self) -> ProbeResult {
-        let answer = self.check_ready_rarely().await;
-        let is_unready = *self.serving.lock().await == Serving::No;
-        let result = match &answer {
-            Ok(_) => CheckResult::Ready,
-            Err(failure) if failure.reason == Reason::NoLeader && !is_unready => {
-                let config = Arc::clone(&self.config);
-                self.threads
-                    .run(async move || ask_others(&config).await)
-                    .await
-            }
-            Err(_) => CheckResult::NotReady,
-        };
-        let mut serving = self.serving.lock().await;
-        serving.note(result, Instant::now());
-        match answer {
-            Err(failure) if *serving != Serving::No => {
-                Ok(format!("still serving: {}: {failure}", failure.reason))
-            }
-            answer => answer,
-        }
+        // A slow question goes on, for the next probe. A panic ends only this task.
+        let observer = self.observer.borrow().clone();
+        let refreshed = tokio::spawn(async move { observer.refresh(probe).await });
+        let _ = timeout(ANSWER_TIMEOUT, refreshed).await;
+        Ok(self.observer.borrow().answer(probe)? + "\n")
     }
 }
 

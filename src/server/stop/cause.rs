@@ -63,14 +63,15 @@ impl Cause {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Plan {
     /// Keep the vote, and stop without waiting for the other servers. Transfer leadership only if
     /// that is quick.
     Stop,
     /// Keep the vote, and stop as soon as the other servers have a quorum without this server.
+    #[default]
     Restart,
-    /// Try to leave the cluster. The rules of `leave` can still make the server keep its vote.
+    /// Try to leave the cluster. The rules can still make the server keep its vote.
     Leave,
 }
 

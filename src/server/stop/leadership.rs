@@ -1,14 +1,14 @@
 //! Transfers leadership before the leader's agent stops, so that the cluster is not without a
 //! leader until an election.
 
-use super::other_voters::other_voters;
-use convene_consul::rpc::{Connection, DataEnd, LogEnd};
+use crate::server::observe::{Local, port};
+use crate::server::view::Servers;
+use convene_consul::rpc::DataEnd;
 use convene_consul::{AgentClient, Error, RaftServer};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Kube, pod};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,8 +17,6 @@ use tokio::time::{Instant, sleep, timeout};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an agent may still name itself as the leader after it has given up leadership.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long a server may take to tell where its log ends.
-const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time, all healthy servers have applied a write. The leader tells them within 50 ms.
 const COMMIT_PAUSE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -34,11 +32,11 @@ const POD_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Followers {
     /// The voters that see the leader.
-    pub healthy: BTreeSet<SocketAddr>,
+    pub healthy: Servers,
     /// The voters that still receive or apply the log. As the leader, they would accept no write.
-    pub behind: BTreeSet<SocketAddr>,
+    pub behind: Servers,
     /// Connections to the Services of these servers can still hang.
-    pub just_returned: BTreeSet<SocketAddr>,
+    pub just_returned: Servers,
 }
 
 /// Which server takes over leadership.
@@ -94,67 +92,35 @@ fn rank(server: &RaftServer) -> (Option<u32>, &str) {
     (number, &server.node)
 }
 
-fn is_in(servers: &BTreeSet<SocketAddr>, server: &RaftServer) -> bool {
+fn is_in(servers: &Servers, server: &RaftServer) -> bool {
     server.socket().is_some_and(|at| servers.contains(&at))
 }
 
-/// How far a server's log reaches, and how far the server has applied it. The second is `None` if
-/// the server does not tell.
-struct LogPosition {
-    log: LogEnd,
-    data: Option<DataEnd>,
-}
-
-impl LogPosition {
-    async fn of(agent: &AgentClient, server: SocketAddr) -> Option<Self> {
-        let asked = async {
-            let mut server = Connection::connect(agent, server).await?;
-            let log = server.log_end().await?;
-            let data = server.data_end().await.ok();
-            Ok::<_, Error>(Self { log, data })
-        };
-        timeout(LOG_TIMEOUT, asked).await.ok()?.ok()
-    }
-
-    fn has_data_of(&self, leader: &Self) -> bool {
-        let pairs = self.data.iter().flatten().zip(leader.data.iter().flatten());
-        pairs.into_iter().all(|(own, leaders)| own >= leaders)
-    }
-}
-
-/// Returns which of the servers lack entries that the leader's log already has, or still have to
-/// apply them, as after a restart. Such a server accepts no write until it has applied its whole
-/// log.
-async fn servers_behind(
-    agent: &AgentClient,
-    leader: SocketAddr,
-    servers: &BTreeSet<SocketAddr>,
-) -> BTreeSet<SocketAddr> {
-    let Some(leader) = &LogPosition::of(agent, leader).await else {
-        return BTreeSet::new();
+/// Returns which of the servers still have to apply entries, as after a restart. Such a server
+/// accepts no write until it has applied its whole log.
+async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Servers) -> Servers {
+    let Some(leaders) = port::data_end(agent, leader).await else {
+        return Servers::new();
     };
-    let answers = servers
-        .iter()
-        .map(async |server| is_behind(agent, *server, leader).await.then_some(*server));
-    join_all(answers).await.into_iter().flatten().collect()
-}
-
-async fn is_behind(agent: &AgentClient, server: SocketAddr, leader: &LogPosition) -> bool {
-    let mut position = LogPosition::of(agent, server).await;
+    let lacks_data = |own: DataEnd| {
+        own.into_iter()
+            .zip(leaders)
+            .any(|(own, leaders)| own < leaders)
+    };
     // A server hears of the latest writes a moment later than the leader.
-    if position
-        .as_ref()
-        .is_some_and(|position| !position.has_data_of(leader))
-    {
-        sleep(COMMIT_PAUSE).await;
-        position = LogPosition::of(agent, server).await;
-    }
-    position.is_none_or(|position| position.log < leader.log || !position.has_data_of(leader))
+    sleep(COMMIT_PAUSE).await;
+    let answers = servers.iter().map(async |server| {
+        port::data_end(agent, *server)
+            .await
+            .is_none_or(lacks_data)
+            .then_some(*server)
+    });
+    join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// Returns the servers whose Pods have started a container within [`RETURN_TIME`], as far as the
 /// Kubernetes API says.
-async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> BTreeSet<SocketAddr> {
+async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers {
     let others = servers.iter().filter(|server| !server.leader);
     let answers = others.map(async |server| {
         let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
@@ -169,26 +135,29 @@ async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> BTreeSet<
 /// Transfers leadership if this server leads, and returns the new leader's name. Does nothing if
 /// another server leads, since Consul would forward the request to that leader. Fails with the last
 /// error of Consul, for example because the token lacks `operator:write`, or because no server
-/// could take over. With `kube`, avoids servers that have just returned.
+/// could take over. Never chooses a server in `avoid`, and with `kube` prefers those that have not
+/// just returned.
 pub async fn transfer(
     kube: Option<&Kube>,
-    agent: &AgentClient,
-    own: &BTreeSet<SocketAddr>,
+    local: &Local,
     choice: NextLeader,
+    avoid: &Servers,
 ) -> Result<Option<String>, Error> {
+    let Local { agent, own, .. } = local;
     let leader = agent.leader().await?;
     let Some(leader) = leader.filter(|leader| own.contains(leader)) else {
         return Ok(None);
     };
     let servers = agent.raft_configuration().await?;
-    let healthy = other_voters(agent, own).await.know_leader;
-    let (behind, just_returned) = tokio::join!(
-        servers_behind(agent, leader, &healthy),
+    let view = local.cluster(&Servers::new(), Duration::ZERO).await;
+    let healthy = &view.led() - avoid;
+    let (applying, just_returned) = tokio::join!(
+        still_applying(agent, leader, &healthy),
         just_returned(kube, &servers)
     );
     let followers = Followers {
         healthy,
-        behind,
+        behind: &view.behind() | &applying,
         just_returned,
     };
     let begun = Instant::now();
@@ -233,7 +202,7 @@ mod tests {
         }
     }
 
-    fn at(numbers: &[u8]) -> BTreeSet<SocketAddr> {
+    fn at(numbers: &[u8]) -> Servers {
         let address = |number: &u8| SocketAddr::from(([10, 0, 0, *number], 8300));
         numbers.iter().map(address).collect()
     }

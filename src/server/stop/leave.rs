@@ -1,182 +1,245 @@
-//! Leaves the cluster before the server stops: observes the cluster (`observer`), asks the
-//! [`rules`] for the next step, and does that step. `removal` has the leave itself.
+//! Makes the agent leave, waits until the cluster has removed this server, and records that.
 
-mod observer;
-mod removal;
-pub mod rules;
-
-pub(super) use removal::HasLeft;
-
-use super::leadership::NextLeader;
-use super::other_voters::OtherVoters;
-use super::{LEAVE_RESERVE, POLL_INTERVAL, STOP_RESERVE, Shutdown};
+use super::leadership::{NextLeader, transfer};
+use super::rules::{QUICK_TIMEOUT, REMOVED_AFTER, REPORT_TIME, WhyStay, lock_deadline};
+use super::{POLL_INTERVAL, Shutdown, not_left};
 use crate::server::cluster::confirm::has_committed_peers;
 use crate::server::cluster::record::record;
-use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
-use crate::server::ready::check_name;
-use crate::settings::args::Leave;
-use convene_consul::AgentClient;
-use convene_report::{Failure, Reason};
-use observer::Observer;
-use rules::{LeaveFacts, LeaveRequest, LeaveStep, WhyRestart, WhyStay, next_step};
-use tokio::time::sleep;
+use crate::server::gossip;
+use crate::server::observe::vote::check_name;
+use crate::server::observe::{describe, port, unavailable};
+use crate::server::view::Servers;
+use convene_consul::agent_command::RunningAgent;
+use convene_consul::{AgentSelf, Error};
+use convene_report::{Failure, Reason, chain};
+use futures_util::future::join_all;
+use nix::sys::signal::{Signal, kill};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
+/// How often to ask the leader again to remove this server.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Whether a server has left the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HasLeft {
+    /// It has left, and its own log says so.
+    Yes,
+    /// It still votes, and may have the latest data.
+    No,
+    /// It has asked to leave, and nobody knows whether the others have removed it.
+    Unknown,
+    /// Its agent has exited in the middle of the leave, and the others still list it. Consul does
+    /// that on any signal if a signal began the leave, also on SIGPIPE (hashicorp/consul#4708).
+    BrokenOff,
+}
+
 impl Shutdown<'_> {
-    /// Leaves the cluster, unless the rules say that this server keeps its vote. `leave` is the
-    /// user's setting.
-    pub(super) async fn leave(&mut self, leave: Leave) -> Result<Reason, Failure> {
-        let result = self.try_leave(leave).await;
-        if let Err(failure) = self.record_stop().await {
-            info!(
-                %failure,
-                "could not update the cluster marker or release the restart lock. The next server \
-                 that restarts takes over the lock after a while"
+    /// Fails if no agent runs, or if the agent that answers belongs to another server.
+    pub(super) async fn check_agent(&self) -> Result<(), Failure> {
+        match self.local.agent.describe().await {
+            Ok(described) => check_name(&described, Some(&self.state)),
+            Err(error) if error.is_refused() => Err(unavailable(&error)),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Gives up leadership, and leaves. This gets all the time that is left: if the agent stopped
+    /// before its removal, the others could lack a quorum.
+    pub(super) async fn leave(&mut self) -> Result<Reason, Failure> {
+        if let Some(since) = self.progress.others_first {
+            self.step(
+                "others",
+                "let other servers leave first",
+                self.begun + since,
             );
         }
-        result
-    }
-
-    async fn try_leave(&mut self, leave: Leave) -> Result<Reason, Failure> {
-        self.check_agent().await?;
-        let until = self.last_moment(LEAVE_RESERVE + STOP_RESERVE);
-        let peers = self.ask_agent(until, AgentClient::raft_peers).await;
-        let peers = peers.map_err(|error| Failure::from_error(Reason::AgentUnavailable, &error))?;
-        if peers.len() < 2 {
-            let why = "no other server is in the cluster, so there is nothing to leave";
-            self.steps.push(why.to_owned());
-            return Ok(Reason::Stopping);
-        }
-        let request = LeaveRequest {
-            grace_period: self.grace_period,
-            is_in_pod: self.context.config.namespace.is_some(),
-            is_expected_back: !self.cause.is_final() && leave == Leave::Auto,
-            external_voters: self.external_voters.clone(),
-        };
-        let observer = Observer::new(self, &request, &peers).await;
-        let mut facts = LeaveFacts::new(request, self.begun.elapsed());
-        loop {
-            facts.note(observer.observe(self).await, self.begun.elapsed());
-            match next_step(&facts) {
-                LeaveStep::Wait => sleep(POLL_INTERVAL).await,
-                LeaveStep::OfferLeadership(choice) => {
-                    facts.note_offer(self.transfer_leadership(choice).await);
-                }
-                LeaveStep::TakeLock => {
-                    // Servers that were scaled down and do not run would count for the quorum.
-                    if self.cause.is_final() {
-                        remove_scaled_away(self.context, &self.agent).await;
-                    }
-                    facts.note_lock(self.take_lock(until).await, self.begun.elapsed());
-                }
-                LeaveStep::LetOthersLeave => {
-                    facts.note_others_first();
-                    sleep(POLL_INTERVAL).await;
-                }
-                LeaveStep::Leave => return self.record_and_leave(&facts).await,
-                LeaveStep::Restart(why) => return self.restart_instead(why).await,
-                LeaveStep::Stay(why) => return Ok(self.stay(why).await),
-                LeaveStep::GiveUp => return Err(no_quorum(&facts.observed.others)),
-            }
-        }
-    }
-
-    /// Gives up leadership, records the leave, and leaves.
-    async fn record_and_leave(&mut self, facts: &LeaveFacts) -> Result<Reason, Failure> {
-        if let Some(since) = facts.others_first() {
-            let text = "let other servers leave first";
-            self.step("others", text, self.begun + since);
-        }
         self.transfer_leadership(NextLeader::FirstOrdinal).await;
-        self.record_leave().await;
-        self.leave_and_wait(&facts.observed.others).await
-    }
-
-    /// Keeps this server's vote, and stops as in a restart.
-    async fn restart_instead(&mut self, why: WhyRestart) -> Result<Reason, Failure> {
-        let until = self.last_moment(STOP_RESERVE);
-        self.wait_for_others(until, OtherVoters::allow_restart)
-            .await;
-        self.transfer_leadership(NextLeader::RestartsLast).await;
-        if why == WhyRestart::LockHeld {
-            return Err(Failure::new(
-                Reason::NotLeft,
-                "this server did not leave the cluster, since another one is still restarting",
-            ));
+        let described = describe(
+            &self.local.agent,
+            self.begun + lock_deadline(&self.progress),
+        )
+        .await;
+        let known = described.as_ref().ok();
+        if let Some(known) = known {
+            check_name(known, Some(&self.state))?;
         }
-        let why = "this server has the first ordinal, which no scale-down removes, so it keeps \
-                   its vote";
-        self.steps.push(why.to_owned());
-        Ok(Reason::Restarting)
-    }
-
-    /// Gives up the leave, and remembers why for the last Event.
-    async fn stay(&mut self, why: WhyStay) -> Reason {
-        let text = match why {
-            WhyStay::Last => "all other servers have left the cluster, so this one keeps its data",
-            WhyStay::AllStop => "all other servers stop too, so this one keeps its vote",
-            WhyStay::ExternalVotersStop => {
-                "the other servers of the cluster stop too, so this one keeps its vote"
-            }
-            WhyStay::LeaderStops => {
-                "the last leader stops too, so all servers may be stopping, and this one keeps \
-                 its vote"
-            }
-            WhyStay::FirstStops => {
-                // Of five servers, three may go on.
-                self.transfer_leadership_quickly().await;
-                "the server with the first ordinal does not run, so all servers may be stopping, \
-                 and this one keeps its vote"
-            }
-        };
-        self.steps.push(text.to_owned());
-        Reason::Stopping
-    }
-
-    /// Records that this server is about to leave, so that its data counts as possibly old. Ignores
-    /// a failure, since the result of the leave is recorded too.
-    async fn record_leave(&self) {
-        let raft_peers = self
-            .agent
-            .describe()
-            .await
-            .ok()
-            .filter(has_committed_peers)
-            .map(|described| described.raft_peers())
+        // From now on, the data counts as possibly old. The result of the leave is recorded too, so
+        // a failure does not matter here.
+        let raft_peers = known
+            .filter(|it| has_committed_peers(it))
+            .map(AgentSelf::raft_peers)
             .unwrap_or_default();
         let _ = record(self.context, |ledger| ledger.leave(&raft_peers)).await;
+
+        let begun = Instant::now();
+        let until = self.begun
+            + self
+                .progress
+                .request
+                .grace_period
+                .saturating_sub(REPORT_TIME);
+        let id = known.map(|it| it.config.node_id.as_str());
+        let mut left = HasLeft::Unknown;
+        tokio::select! {
+            Err(failure) = self.ask_to_leave(&described, until - begun) => return Err(failure),
+            _ = timeout_at(until, self.wait_until_removed(&mut left, id, until)) => {}
+        }
+        self.left = left;
+        match left {
+            HasLeft::Yes => {
+                self.step("leave", "left the cluster", begun);
+                Ok(Reason::Left)
+            }
+            HasLeft::No => Ok(self.stay(WhyStay::Last).await),
+            HasLeft::Unknown => Err(not_left("its removal was not confirmed in time")),
+            HasLeft::BrokenOff => Err(not_left("its agent has exited in the middle of the leave")),
+        }
     }
 
-    /// Fails if the agent that answers belongs to another server, since that server must not leave
-    /// the cluster.
-    async fn check_agent(&self) -> Result<(), Failure> {
-        let until = self.last_moment(LEAVE_RESERVE + STOP_RESERVE);
-        match self.ask_agent(until, AgentClient::describe).await {
-            Ok(described) => check_name(&described, Some(&self.state)),
-            Err(error) if error.is_denied() => Ok(()),
-            Err(error) => Err(Failure::from_error(Reason::AgentUnavailable, &error)),
+    /// Asks the agent to leave: by Consul's API, or else by a signal.
+    async fn ask_to_leave(
+        &self,
+        described: &Result<AgentSelf, Error>,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        // Nothing has shown that the API is that of this server's agent.
+        if let Err(error) = described
+            && !error.is_denied()
+        {
+            return self.leave_by_signal(error);
         }
+        match self.local.agent.leave(limit).await {
+            Err(
+                error @ (Error::Status {
+                    status: 401 | 403 | 429,
+                    ..
+                }
+                | Error::File { .. }
+                | Error::Tls { .. }),
+            ) => self.leave_by_signal(&error),
+            // An agent that has left may exit before it answers.
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends SIGINT to the agent, if the agent leaves on that signal. This needs no token. convene
+    /// configures a server at its Pod's address in this way.
+    fn leave_by_signal(&self, refusal: &Error) -> Result<(), Failure> {
+        let why_not = match RunningAgent::find(&self.context.data.path) {
+            None => "the agent's process is not in this container".to_owned(),
+            Some(agent) if !agent.leaves_on_interrupt() => {
+                "the agent has skip_leave_on_interrupt".to_owned()
+            }
+            Some(agent) => match kill(agent.pid, Signal::SIGINT) {
+                Ok(()) => {
+                    info!(signal = %Signal::SIGINT, "leaving by a signal: {}", chain(refusal));
+                    return Ok(());
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        let message = format!(
+            "could not leave by Consul's API ({}), nor by SIGINT ({why_not}). With ACLs, set \
+             CONSUL_HTTP_TOKEN_FILE to a file with a token that has agent:write",
+            chain(refusal)
+        );
+        Err(Failure::new(Reason::NotLeft, message))
+    }
+
+    /// Waits until Raft and gossip no longer list this server, it is alone, or its agent has exited.
+    /// `left` always has what is known so far. This server's own log must have the removal too, so
+    /// that its data stays usable. The agent's own answer would take several seconds longer.
+    async fn wait_until_removed(&self, left: &mut HasLeft, id: Option<&str>, until: Instant) {
+        let others = self.progress.observed.cluster.led();
+        let lacks_this = |peers: &Servers| !peers.is_empty() && peers.is_disjoint(&self.local.own);
+        let mut next_request = (Instant::now() + REMOVED_AFTER).min(until - QUICK_TIMEOUT);
+        let mut has_requested = false;
+        loop {
+            let reports = port::reports(&self.local.agent, &others, Duration::MAX).await;
+            let is_removed = reports.values().flat_map(|it| &it.peers).any(lacks_this);
+            let is_listed = !is_removed && !reports.is_empty();
+            // Gossip can lose the message that this server leaves. If it was one of two voters, the
+            // other one would have no quorum as soon as the agent ends. A request fails during an
+            // election, so it is repeated.
+            if let Some(id) = id.filter(|_| is_listed && Instant::now() >= next_request) {
+                self.request_removal(&others, id).await;
+                next_request += REQUEST_INTERVAL;
+                has_requested = true;
+            }
+            match &self.local.raft_peers().await {
+                Ok(peers) if is_removed && lacks_this(peers) => {
+                    *left = HasLeft::Yes;
+                    // If the agent stopped before gossip knows, the catalog would keep a failed
+                    // node. The leader removes a server by itself only after gossip has told it.
+                    if self
+                        .has_left_gossip(&others)
+                        .await
+                        .unwrap_or(!has_requested)
+                    {
+                        return;
+                    }
+                }
+                // Nobody can remove the last server. The others must learn from it that they left.
+                Ok(peers) if peers.len() == 1 && !lacks_this(peers) => {
+                    *left = HasLeft::No;
+                    if reports.is_empty() {
+                        return;
+                    }
+                }
+                Ok(_) => *left = HasLeft::Unknown,
+                Err(error) if error.is_refused() => {
+                    if is_listed && *left == HasLeft::Unknown {
+                        *left = HasLeft::BrokenOff;
+                    }
+                    return;
+                }
+                Err(_) => {}
+            }
+            // A leader that stops too may have made this server its successor. But a leader cannot
+            // remove itself, so pass leadership on.
+            let _ = transfer(None, &self.local, NextLeader::FirstOrdinal, &Servers::new()).await;
+            sleep(POLL_INTERVAL / 2).await;
+        }
+    }
+
+    async fn request_removal(&self, others: &Servers, id: &str) {
+        for peer in others {
+            let Err(error) = port::remove_peer(&self.local.agent, *peer, id).await else {
+                return;
+            };
+            info!(%peer, %error, "could not remove this server's Raft peer, although it leaves");
+        }
+    }
+
+    /// Whether another server's gossip knows that this server has left. `None` if none tells.
+    async fn has_left_gossip(&self, others: &Servers) -> Option<bool> {
+        let config = &self.context.config;
+        let asked = others.iter().map(async |other| {
+            let other = SocketAddr::new(other.ip(), config.serf_port);
+            let members = gossip::members(self.context, other).await?;
+            let mut own = members.iter().filter(|it| it.name == config.node_name);
+            Some(!own.any(|member| member.is_present()))
+        });
+        join_all(asked).await.into_iter().flatten().max()
     }
 
     /// Records a leave that is known to be complete. Releases the restart lock if this server does
     /// not return.
-    async fn record_stop(&self) -> Result<(), Failure> {
+    pub(super) async fn record_stop(&self) {
         let returns = !self.cause.is_final();
-        if self.left == HasLeft::Yes {
-            record(self.context, |ledger| ledger.left(returns)).await?;
+        if self.left == HasLeft::Yes
+            && let Err(error) = record(self.context, |ledger| ledger.left(returns)).await
+        {
+            return info!(error = chain(&error), "could not record the leave");
         }
-        if !returns && let Some(lock) = restart_lock(self.context) {
-            lock.release().await?;
+        if let Some(lock) = restart_lock(self.context).filter(|_| !returns)
+            && let Err(error) = lock.release().await
+        {
+            info!(%error, "could not release the restart lock; the next server takes it over");
         }
-        Ok(())
     }
-}
-
-fn no_quorum(others: &OtherVoters) -> Failure {
-    let message = format!(
-        "this server did not leave the cluster, since the other servers would have no quorum: \
-         {others}"
-    );
-    Failure::new(Reason::NotLeft, message)
 }

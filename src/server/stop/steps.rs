@@ -1,152 +1,114 @@
-//! The steps that a restart and a leave share: take the restart lock, wait for the other servers,
-//! and transfer leadership.
+//! The loop of a restart or a leave: observe, ask the [rules](super::rules), and do the step.
 
-use super::leadership::{self, NextLeader};
-use super::other_voters::{OtherVoters, storing_voters};
-use super::{KUBERNETES_TIMEOUT, LEADERLESS_TIMEOUT, POLL_INTERVAL, QUICK_TIMEOUT, Shutdown};
+use super::cause::{Cause, Plan};
+use super::leadership::{NextLeader, transfer};
+use super::progress::Lock;
+use super::rules::{End, QUICK_TIMEOUT, Step, lock_deadline, next_step, overdue_holder};
+use super::{POLL_INTERVAL, Shutdown};
+use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
-use convene_consul::Error;
-use convene_kubernetes as kubernetes;
-use convene_report::{Reason, chain};
+use crate::server::view::Servers;
+use convene_kubernetes::{Error, pod};
+use convene_report::Reason;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
 
-/// How the wait for the restart lock has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lock {
-    Taken,
-    /// The server goes on without the lock: the Kubernetes API refuses or fails, or there is no
-    /// leader.
-    Skipped,
-    /// Another server still had the lock when the time was up.
-    HeldByAnother,
-}
-
-/// Another server that has the restart lock.
-struct Holder {
-    server: String,
-    /// When this server first saw that holder.
-    since: Instant,
-}
+/// How long to wait until this server's Service refuses connections.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
-    /// Takes the restart lock, and takes it over from a server that holds it for half the grace
-    /// period. Skips it if there is no leader for a while, since the holder might be waiting for
-    /// this server. The server releases the lock after its next start: see
+    /// Follows the rules until they say how this server stops.
+    pub(super) async fn follow_rules(&mut self) -> End {
+        loop {
+            let observed = self.observe().await;
+            self.progress.note(observed, self.begun.elapsed());
+            match next_step(&self.progress) {
+                Step::Wait => sleep(POLL_INTERVAL).await,
+                Step::OfferLeadership(choice) => {
+                    let is_accepted = self.transfer_leadership(choice).await;
+                    self.progress.note_offer(is_accepted, self.begun.elapsed());
+                }
+                Step::TakeLock => self.take_lock().await,
+                Step::LetOthersLeave => {
+                    self.progress.others_first.get_or_insert(self.progress.now);
+                    sleep(POLL_INTERVAL).await;
+                }
+                Step::KeepVote(why) => self.progress.keeps_vote = Some(why),
+                Step::End(end) => return end,
+            }
+        }
+    }
+
+    /// Asks for the restart lock once. The server releases the lock after its next start: see
     /// [`crate::server::cluster::confirm`].
-    pub(super) async fn take_lock(&mut self, until: Instant) -> Lock {
-        let Some(lock) = restart_lock(self.context) else {
+    async fn take_lock(&mut self) {
+        // Servers that were scaled down and do not run would count for the quorum.
+        if self.progress.lock.is_none() && self.cause.is_final() {
+            remove_scaled_away(self.context, &self.local.agent).await;
+        }
+        // A write can be slower than a short grace period.
+        let limit = lock_deadline(&self.progress).max(self.begun.elapsed() + QUICK_TIMEOUT);
+        let lock = timeout_at(self.begun + limit, self.request_lock())
+            .await
+            .unwrap_or(Lock::Unknown);
+        if let Lock::HeldBy(server) = &lock
+            && self.progress.lock.as_ref() != Some(&lock)
+        {
+            info!(reason = %Reason::RestartLockHeld, server, "waiting until another server has restarted");
+        }
+        self.progress.note_lock(lock.clone(), self.begun.elapsed());
+        match lock {
+            Lock::Taken => {
+                self.step("lock", "restart lock taken", self.begun);
+                self.remember(|state| state.restarting = true);
+            }
+            Lock::Skipped => {}
+            _ if self.progress.lock_ended.is_none() => sleep(POLL_INTERVAL).await,
+            _ => self.step("lock", "continued without the restart lock", self.begun),
+        }
+    }
+
+    async fn request_lock(&self) -> Lock {
+        let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
             return Lock::Skipped;
         };
-        let begun = Instant::now();
-        let mut holder: Option<Holder> = None;
-        let mut api_answered = begun;
-        let mut last_leader = begun;
-        loop {
-            let overdue = holder
-                .as_ref()
-                .filter(|holder| holder.since.elapsed() >= self.grace_period / 2)
-                .map(|holder| holder.server.as_str());
-            // A write can be slower than a short grace period.
-            let limit = until.max(Instant::now() + QUICK_TIMEOUT);
-            let Ok(taken) = timeout_at(limit, lock.take(overdue)).await else {
-                return holder.map_or(Lock::Skipped, |_| Lock::HeldByAnother);
-            };
-            match taken {
-                Ok(None) => {
-                    self.step("lock", "restart lock taken", begun);
-                    self.remember(|state| state.restarting = true);
-                    return Lock::Taken;
-                }
-                Ok(Some(server)) => {
-                    api_answered = Instant::now();
-                    if holder.as_ref().is_none_or(|holder| holder.server != server) {
-                        info!(
-                            reason = %Reason::RestartLockHeld, server,
-                            "waiting until another server has restarted"
-                        );
-                        holder = Some(Holder {
-                            server,
-                            since: api_answered,
-                        });
-                    }
-                    if self.is_leaderless_too_long(&mut last_leader).await {
-                        let text = "continued without the restart lock, since there is no leader";
-                        self.step("lock", text, begun);
-                        return Lock::Skipped;
-                    }
-                }
-                Err(error)
-                    if error.is_forbidden()
-                        || error.is_unauthorized()
-                        || matches!(error, kubernetes::Error::NamespaceTerminating) =>
-                {
-                    info!(%error, "continuing without the restart lock");
-                    return Lock::Skipped;
-                }
-                Err(error) if api_answered.elapsed() >= KUBERNETES_TIMEOUT => {
-                    self.step(
-                        "lock",
-                        &format!("continued without the restart lock: {error}"),
-                        begun,
-                    );
-                    return Lock::Skipped;
-                }
-                Err(_) => {}
-            }
-            if Instant::now() >= until {
-                return match holder {
-                    Some(_) => Lock::HeldByAnother,
-                    None => Lock::Skipped,
-                };
-            }
-            sleep(POLL_INTERVAL).await;
+        let error = match lock.take(overdue_holder(&self.progress)).await {
+            Ok(holder) => return holder.map_or(Lock::Taken, Lock::HeldBy),
+            Err(error) => error,
+        };
+        if self.context.may_log() {
+            info!(%error, "could not take the restart lock");
         }
+        if error.is_forbidden()
+            || matches!(error, Error::Unauthorized(_) | Error::NamespaceTerminating)
+        {
+            return Lock::Skipped;
+        }
+        Lock::Unknown
     }
 
-    /// Waits until `enough` accepts the state of the other servers. Gives up after
-    /// [`LEADERLESS_TIMEOUT`] without a leader, since the quorum is lost anyway then.
-    pub(super) async fn wait_for_others(
-        &mut self,
-        until: Instant,
-        enough: impl Fn(&OtherVoters) -> bool,
-    ) -> OtherVoters {
-        let begun = Instant::now();
-        let mut last_leader = begun;
-        loop {
-            let is_lost = self.is_leaderless_too_long(&mut last_leader).await;
-            let others = storing_voters(&self.agent, &self.own).await;
-            let is_enough = enough(&others);
-            if is_enough || is_lost || Instant::now() >= until || self.is_uninstalled().await {
-                if !is_enough || begun.elapsed() >= POLL_INTERVAL * 2 {
-                    self.step("voters", &others.to_string(), begun);
-                }
-                return others;
-            }
-            sleep(POLL_INTERVAL).await;
+    /// Does the last steps of a server that keeps its vote, and whose turn has come.
+    pub(super) async fn step_aside(&mut self) {
+        self.transfer_leadership(NextLeader::RestartsLast).await;
+        if self.progress.request.plan == Plan::Restart && self.cause != Cause::Unknown {
+            self.remove_from_service().await;
         }
-    }
-
-    /// Asks the agent for its leader, and returns whether it has had none for too long. Updates
-    /// `last_leader` if the agent names a leader, or is too slow to answer.
-    async fn is_leaderless_too_long(&self, last_leader: &mut Instant) -> bool {
-        if let Ok(Some(_)) | Err(Error::Timeout { .. }) = self.agent.leader().await {
-            *last_leader = Instant::now();
-        }
-        last_leader.elapsed() >= LEADERLESS_TIMEOUT
+        let steps = std::mem::take(&mut self.durations);
+        self.remember(|state| state.last_restart = steps);
     }
 
     /// Transfers leadership if that is quick. The other servers may be stopping too.
     pub(super) async fn transfer_leadership_quickly(&mut self) {
-        let transfer = self.transfer_leadership(NextLeader::RestartsLast);
-        let _ = timeout(QUICK_TIMEOUT, transfer).await;
+        let limit = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
+        let _ = timeout_at(limit, self.transfer_leadership(NextLeader::RestartsLast)).await;
     }
 
     /// Transfers leadership if this server leads. Returns whether another server has taken over.
     pub(super) async fn transfer_leadership(&mut self, choice: NextLeader) -> bool {
-        if self.is_transfer_denied {
-            return false;
-        }
         let begun = Instant::now();
         // Only a connection to a server's own Service can hang after its return.
         let kube = self
@@ -154,16 +116,46 @@ impl Shutdown<'_> {
             .kube
             .as_ref()
             .filter(|_| self.state.outlives_pod);
-        let transferred = leadership::transfer(kube, &self.agent, &self.own, choice).await;
+        let transferred = transfer(kube, &self.local, choice, &Servers::new()).await;
         let text = match &transferred {
             Ok(None) => return false,
             Ok(Some(name)) => format!("leadership transferred to {name}"),
-            Err(error) => {
-                self.is_transfer_denied = error.is_denied();
-                format!("leadership not transferred: {}", chain(error))
-            }
+            Err(error) => format!("leadership not transferred: {error}"),
         };
         self.step("leadership", &text, begun);
         transferred.is_ok()
+    }
+
+    /// Removes this Pod from its Service, so that connections of other servers are refused
+    /// at once, and do not hang.
+    async fn remove_from_service(&mut self) {
+        if !self.state.outlives_pod {
+            return;
+        }
+        let (Some(kube), Some(ip)) = (&self.context.kube, self.state.advertise) else {
+            return;
+        };
+        let begun = Instant::now();
+        let change = json!({"metadata": {"labels": {pod::REACHABLE: "false"}}});
+        if let Err(error) = kube
+            .patch::<Pod>(&self.context.config.pod_name, &change)
+            .await
+        {
+            info!(%error, "could not remove this Pod from its Service");
+            return;
+        }
+        let address = (ip, self.context.config.server_port);
+        let mut silent = 0;
+        while begun.elapsed() < WITHDRAW_TIMEOUT && silent < 2 {
+            match timeout(POLL_INTERVAL, TcpStream::connect(address)).await {
+                // The connection is refused, or in some networks unreachable. The other servers
+                // notice both at once.
+                Ok(Err(_)) => break,
+                Ok(Ok(_)) => silent = 0,
+                Err(_) => silent += 1,
+            }
+            sleep(POLL_INTERVAL / 5).await;
+        }
+        self.step("service", "this Pod was removed from its Service", begun);
     }
 }

@@ -1,19 +1,19 @@
 //! Real servers whose disks hang or fill.
 
+use super::harm::{CALM, PROBE_PORT, probe, with_probes};
 use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
 use nix::sys::signal::Signal;
+use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::thread::{scope, sleep};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::disk::Disk;
 use support::http::request;
 use support::server::{Server, has_ended};
 use support::skip::{needs_consul, needs_disk};
+use support::wait::within;
 
-const PROBE_PORT: u16 = 8510;
-/// With slow elections, leadership stays where it is, also on a busy machine.
-const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
 /// A few writes fill one of these files of the log.
 const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
 const LOGS_PIPELINES: &str = "-log-level=info";
@@ -52,9 +52,8 @@ impl Cluster {
         let mut disks = Vec::new();
         let pods = Pods::formed_with(consul, size, &flags, |server| {
             disks.push(Disk::mount(&server.data, 200 << 20).unwrap());
-            let probes = SocketAddr::new(server.ip, PROBE_PORT);
+            with_probes(server);
             server
-                .set("CONVENE_PROBE_PORT", &probes.to_string())
                 .set(name, value)
                 .set("CONVENE_LEAVE", "never")
                 .set("CONVENE_GRACE_PERIOD", "1h");
@@ -157,12 +156,6 @@ fn has_key(server: &Server, key: &str) -> bool {
     server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
 }
 
-/// Returns the status of a probe, and the first word of its answer.
-fn probe(server: &Server, path: &str) -> Option<(u16, String)> {
-    let (status, body) = request(SocketAddr::new(server.ip, PROBE_PORT), "GET", path, "")?;
-    Some((status, body.split(':').next()?.to_owned()))
-}
-
 fn until_refused(server: &Server, path: &str, reason: &str) {
     server.until(&format!("{path}: {reason}"), || {
         (probe(server, path)? == (503, reason.to_owned())).then_some(())
@@ -217,6 +210,82 @@ fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
     drop(frozen);
     cluster.until_whole("meanwhile");
     assert_eq!(cluster.restarts(), [1, 0, 0]);
+}
+
+/// Makes the files of a restore that Raft has `begun`, and is syncing.
+fn imitate_restore(server: &Server, megabytes: u64, begun: SystemTime) {
+    let term = server.until("its term", || {
+        let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
+        agent["Stats"]["raft"]["term"].as_str().map(str::to_owned)
+    });
+    let begun = begun.duration_since(UNIX_EPOCH).unwrap().as_millis();
+    let directory = server
+        .data
+        .join(format!("raft/snapshots/{term}-1000000-{begun}.tmp"));
+    fs::create_dir(&directory).unwrap();
+    File::create(directory.join("state.bin"))
+        .unwrap()
+        .set_len(megabytes * 1_000_000)
+        .unwrap();
+}
+
+#[test]
+fn a_restore_delays_the_kill_and_a_leftover_does_not() {
+    let test = "a_restore_delays_the_kill_and_a_leftover_does_not";
+    let before_start = SystemTime::now();
+    let Some(cluster) = Cluster::formed(test, 3, "5s") else {
+        return;
+    };
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    // If this one counted, the kill would come after the test has given up.
+    imitate_restore(leader, 900, before_start);
+    imitate_restore(leader, 25, SystemTime::now());
+    let frozen = cluster.disks[0].freeze().unwrap();
+    until_metric(leader, "convene_disk_wait_seconds", 18);
+    assert_eq!(
+        (leader.count("AgentRestarted"), leader.count("DiskSlow")),
+        (0, 0)
+    );
+    leader.until_logged("AgentRestarted");
+    put(follower, "meanwhile", "value");
+    drop(frozen);
+    cluster.until_whole("meanwhile");
+}
+
+#[test]
+fn a_leader_whose_disk_is_slow_transfers_leadership() {
+    let test = "a_leader_whose_disk_is_slow_transfers_leadership";
+    let Some(cluster) = Cluster::formed_with(test, 3, ("CONSUL_HTTP_TOKEN", TOKEN)) else {
+        return;
+    };
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    leader.until("that its disk is slow", || {
+        let _frozen = cluster.disks[0].freeze().unwrap();
+        within(Duration::from_secs(9), Duration::from_millis(50), || {
+            leader.logged("DiskSlow")
+        })
+    });
+    follower.until("another leader", || {
+        follower.leader().filter(|ip| *ip != leader.ip)
+    });
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+#[test]
+fn a_follower_does_not_stop_beside_a_leader_whose_disk_hangs() {
+    let test = "a_follower_does_not_stop_beside_a_leader_whose_disk_hangs";
+    let Some(mut cluster) = Cluster::formed(test, 3, "0") else {
+        return;
+    };
+    let frozen = cluster.disks[0].freeze().unwrap();
+    assert!(!try_large_write(&cluster.pods.servers[0]));
+    let stopping = &mut cluster.pods.servers[1];
+    stopping.signal(Signal::SIGTERM);
+    sleep(Duration::from_secs(8));
+    assert_eq!(stopping.count("Restarting"), 0);
+    drop(frozen);
+    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn has_formed(kubernetes: &Kubernetes) -> bool {
 }
 
 /// Returns the type of the first Event with this reason, which must exist.
-fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
+pub fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
     let (_, list) = request(kubernetes.address, "GET", "/api/v1/events", "").unwrap();
     let list: Value = serde_json::from_str(&list).unwrap();
     let mut events = list["items"].as_array().unwrap().iter();

@@ -70,7 +70,9 @@ impl World {
     fn replicate(&mut self, leader: usize, reached: &[usize]) {
         let raft = self.raft(leader).clone();
         for peer in &raft.receivers() {
-            if (self.route(leader, peer)).is_some_and(|at| reached.contains(&at)) {
+            if (self.route(leader, peer))
+                .is_some_and(|at| reached.contains(&at) && !self.pods[at].is_stalled)
+            {
                 self.send(leader, peer, ALL_ENTRIES);
             }
         }
@@ -106,7 +108,8 @@ impl World {
     pub fn autopilot(&mut self, reached: &[usize]) {
         let Some(leader) = self.leader() else { return };
         self.replicate(leader, reached);
-        if let Some(change) = self.next_change(leader) {
+        // In the chart, servers keep their addresses and their votes.
+        if let Some(change) = self.next_change(leader).filter(|_| !self.rules.is_chart()) {
             self.change_peers(leader, change, reached);
         }
     }

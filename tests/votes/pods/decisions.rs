@@ -2,7 +2,7 @@
 //! see, and carries its steps out.
 
 use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
-use crate::facts::{agent_start, name, other_voters, peer, start_facts};
+use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
 use crate::raft::{Change, Cluster, Node, Peer as RaftPeer, ip, socket};
 use convene::server::cluster::ledger::{Ledger, Volume};
 use convene::server::cluster::marker::MarkerStatus;
@@ -10,19 +10,17 @@ use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{
     Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
+use convene::server::stop::cause::Plan;
 use convene::server::stop::leadership::NextLeader;
-use convene::server::stop::leave::rules::{
-    Leader, LeaveFacts, LeaveRequest, LeaveStep, Leaving, Lock, Observation, OtherPeers, Siblings,
-    WhyStay, next_step,
-};
-use convene::server::stop::other_voters::OtherVoters;
-use std::collections::BTreeSet;
+use convene::server::stop::progress::{Leaving, Lock, Observation, Progress, Request, Siblings};
+use convene::server::stop::rules::{End, Step, WhyStay, next_step, overdue_holder};
+use convene::server::view::Report;
+use convene_consul::quorum::is_majority;
+use convene_kubernetes::restart_lock::may_take;
 use std::time::Duration;
 
 /// An agent leaves the WAN for this many seconds, and then the LAN.
 const WAN_LEAVE: u64 = 5;
-/// convene stops the agent this many seconds after the deletion of its Pod at the latest.
-const LAST_MOMENT: u64 = GRACE_PERIOD - 5;
 
 /// The start.
 impl World {
@@ -174,15 +172,20 @@ impl World {
         if self.rules == Rules::Plain || !pod.answers() || pod.raft.peers().len() < 2 {
             return self.kill(server);
         }
-        let request = LeaveRequest {
+        let request = Request {
+            plan: if self.rules.is_chart() {
+                Plan::Restart
+            } else {
+                Plan::Leave
+            },
             grace_period: Duration::from_secs(GRACE_PERIOD),
             is_in_pod: true,
             is_expected_back: true,
-            external_voters: BTreeSet::new(),
+            ..Request::default()
         };
         self.pods[server].stop = Some(Stop {
             begun: self.now,
-            stage: Stage::Deciding(LeaveFacts::new(request, Duration::ZERO).into()),
+            stage: Stage::Deciding(Progress::new(request, Duration::ZERO).into()),
         });
         self.continue_stop(server);
     }
@@ -194,10 +197,10 @@ impl World {
         };
         let waited = self.now - begun;
         let next = match stage {
-            _ if waited >= LAST_MOMENT => None,
+            _ if waited >= GRACE_PERIOD => None,
             _ if self.pods[server].is_paused => Some(stage),
             Stage::Deciding(facts) => self.follow_rules(server, facts, waited),
-            Stage::Restarting => self.restart(server),
+            Stage::Ending => None,
             Stage::Leaving(since) => self.leave(server, since),
         };
         match next {
@@ -210,46 +213,90 @@ impl World {
     fn follow_rules(
         &mut self,
         server: usize,
-        mut facts: Box<LeaveFacts>,
+        mut facts: Box<Progress>,
         waited: u64,
     ) -> Option<Stage> {
         let now = Duration::from_secs(waited);
         loop {
             facts.note(self.observe(server), now);
             match next_step(&facts) {
-                LeaveStep::Wait => return Some(Stage::Deciding(facts)),
-                LeaveStep::OfferLeadership(choice) => {
+                Step::Wait => return Some(Stage::Deciding(facts)),
+                Step::OfferLeadership(choice) => {
                     match choice {
                         NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
                         _ => self.transfer_with_token(server, (0..self.pods.len()).rev()),
                     }
-                    facts.note_offer(!self.leads(server));
+                    facts.note_offer(!self.leads(server), now);
                 }
-                LeaveStep::TakeLock => facts.note_lock(Lock::Skipped, now),
-                LeaveStep::LetOthersLeave => {
-                    facts.note_others_first();
+                Step::TakeLock => {
+                    let lock = self.take_lock(server, overdue_holder(&facts));
+                    facts.note_lock(lock, now);
+                    if facts.lock_ended.is_none() {
+                        return Some(Stage::Deciding(facts));
+                    }
+                }
+                Step::KeepVote(why) => facts.keeps_vote = Some(why),
+                Step::LetOthersLeave => {
+                    facts.others_first.get_or_insert(now);
                     return Some(Stage::Deciding(facts));
                 }
-                LeaveStep::Leave => {
+                Step::End(End::Leave) => {
                     self.pods[server].is_lost = true;
                     return self.leave(server, self.now);
                 }
-                LeaveStep::Restart(_) => return self.restart(server),
-                LeaveStep::Stay(WhyStay::FirstStops) => {
+                Step::End(End::Restart | End::RestartWithoutQuorum) => {
+                    let has_turn =
+                        facts.lock == Some(Lock::Taken) && facts.observed.cluster.allow_restart();
+                    self.has_stop_cost_quorum |= has_turn && !self.has_quorum_without(server);
+                    self.transfer_with_token(server, (0..self.pods.len()).rev());
+                    return has_turn.then_some(Stage::Ending);
+                }
+                Step::End(End::Stay(WhyStay::FirstStops)) => {
                     self.transfer_with_token(server, 0..self.pods.len());
                     return None;
                 }
-                LeaveStep::Stay(_) | LeaveStep::GiveUp => return None,
+                Step::End(End::Stay(_) | End::GiveUp | End::NoCluster) => return None,
             }
         }
     }
 
-    fn restart(&mut self, server: usize) -> Option<Stage> {
-        if !self.other_voters(server).allow_restart() {
-            return Some(Stage::Restarting);
+    fn take_lock(&mut self, server: usize, overdue: Option<&str>) -> Lock {
+        if !self.rules.is_chart() {
+            return Lock::Skipped;
         }
-        self.transfer_with_token(server, (0..self.pods.len()).rev());
-        None
+        // A server that is ready again has released the lock.
+        let holder = self
+            .lock
+            .filter(|at| self.pods[*at].stop.is_some() || !self.keeps_up(*at));
+        if let Some(holder) = holder.filter(|_| self.rules != Rules::ChartWithoutLock)
+            && (self.is_ending(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
+        {
+            return Lock::HeldBy(name(holder));
+        }
+        self.lock = Some(server);
+        Lock::Taken
+    }
+
+    fn is_ending(&self, server: usize) -> bool {
+        matches!(
+            self.pods[server].stop,
+            Some(Stop {
+                stage: Stage::Ending,
+                ..
+            })
+        )
+    }
+
+    /// Whether a server runs, and has each acknowledged write.
+    fn keeps_up(&self, server: usize) -> bool {
+        let pod = &self.pods[server];
+        pod.answers() && self.acknowledged.iter().all(|write| pod.raft.has(*write))
+    }
+
+    fn has_quorum_without(&self, server: usize) -> bool {
+        let rest = (0..self.size())
+            .filter(|at| *at != server && self.keeps_up(*at) && !self.is_ending(*at));
+        is_majority(rest.count(), self.size())
     }
 
     fn leave(&mut self, server: usize, since: u64) -> Option<Stage> {
@@ -276,11 +323,17 @@ impl World {
         }
     }
 
-    fn other_voters(&self, server: usize) -> OtherVoters {
-        let pod = &self.pods[server];
-        other_voters(&pod.raft, pod.address, self.has_acls, |address| {
-            (0..self.size())
-                .any(|at| self.pods[at].address == address && self.leader_of(at).is_some())
+    fn report(&self, address: usize) -> Option<Report> {
+        let at = self
+            .pods
+            .iter()
+            .position(|pod| pod.address == address && pod.answers())?;
+        Some(Report {
+            leader: self
+                .leader_of(at)
+                .map(|leader| socket(self.pods[leader].address)),
+            log_end: Some(self.raft(at).end()).filter(|_| self.rules != Rules::ChartWithoutLogs),
+            ..Report::default()
         })
     }
 
@@ -291,19 +344,13 @@ impl World {
             others.map(|other| &self.pods[other])
         };
         let mut stops = others().filter_map(|other| other.stop.as_ref());
+        let mut cluster = cluster_view(&pod.raft, pod.address, self.has_acls, |at| self.report(at));
+        // Servers that have left still answer.
+        cluster
+            .others
+            .extend(others().filter_map(|it| Some((socket(it.address), self.report(it.address)?))));
         Observation {
-            others: self.other_voters(server),
-            leader: match pod.agent().unwrap().leader {
-                None => Leader::None,
-                Some(leader) if leader == server => Leader::This,
-                Some(_) => Leader::Another,
-            },
-            other_peers: match pod.raft.peers() {
-                [only] if only.address != pod.address => OtherPeers::Listed,
-                [_] if others().any(|other| other.answers()) => OtherPeers::LeftButRun,
-                [_] => OtherPeers::LeftAndStopped,
-                _ => OtherPeers::Listed,
-            },
+            cluster,
             siblings: self.siblings(server),
             leaving: if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
                 Leaving::Somebody

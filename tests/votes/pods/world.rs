@@ -2,16 +2,18 @@
 //! nothing.
 
 use crate::raft::{Cluster, Node, Peer, Raft};
-use convene::server::stop::leave::rules::LeaveFacts;
+use convene::server::stop::progress::Progress;
 use std::collections::BTreeSet;
 
 /// Kubernetes kills a Pod this many seconds after its deletion.
 pub const GRACE_PERIOD: u64 = 30;
 
-/// Who starts and stops the servers. All but the first two are weaker than convene.
+/// Who starts and stops the servers. All but the first three are weaker than convene.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Rules {
     Convene,
+    /// convene with its Role and Services.
+    Chart,
     /// Consul with its defaults: a server starts and stops at once, and never leaves.
     Plain,
     /// An empty server that has waited for a minute starts with its predecessor's node ID.
@@ -22,6 +24,19 @@ pub enum Rules {
     WaitsForAll,
     /// The server with the first ordinal leaves like any other server.
     AlwaysLeaves,
+    /// Each server gets the restart lock at once.
+    ChartWithoutLock,
+    /// A server counts if it names a leader, wherever its log ends.
+    ChartWithoutLogs,
+}
+
+impl Rules {
+    pub fn is_chart(self) -> bool {
+        matches!(
+            self,
+            Self::Chart | Self::ChartWithoutLock | Self::ChartWithoutLogs
+        )
+    }
 }
 
 /// The numbers are ordinals of servers, unless a comment says otherwise.
@@ -40,6 +55,9 @@ pub enum Event {
     Wipe(usize),
     /// A server does nothing and answers nobody, but still accepts connections.
     Pause(usize),
+    /// A follower stores nothing, but still names its leader.
+    Stall(usize),
+    /// Ends a pause or a stall.
     Resume(usize),
     /// The Pods of these servers are deleted at once.
     Delete(Vec<usize>),
@@ -65,9 +83,9 @@ pub struct Stop {
 
 #[derive(Debug, Clone)]
 pub enum Stage {
-    Deciding(Box<LeaveFacts>),
-    /// It waits until the others have a quorum without it.
-    Restarting,
+    Deciding(Box<Progress>),
+    /// Its turn has come, and it leaves its Service.
+    Ending,
     /// Its agent has left the WAN since this time.
     Leaving(u64),
 }
@@ -82,6 +100,7 @@ pub struct Pod {
     pub phase: Phase,
     pub stop: Option<Stop>,
     pub is_paused: bool,
+    pub is_stalled: bool,
     /// Whether gossip knows that the last agent has left.
     pub has_left: bool,
     /// From the loss of its disk or of its vote, until it votes again.
@@ -106,6 +125,10 @@ pub struct World {
     pub has_said_data_lost: bool,
     /// Whether an empty server has found no cluster, and started at an address that Raft lists.
     pub has_started_blindly: bool,
+    /// The server that last took the restart lock.
+    pub lock: Option<usize>,
+    /// Whether a server has stopped in its turn, although the cluster needed it.
+    pub has_stop_cost_quorum: bool,
 }
 
 impl Pod {
@@ -138,6 +161,7 @@ impl World {
             phase: Phase::Running(Node::new(id)),
             stop: None,
             is_paused: false,
+            is_stalled: false,
             has_left: false,
             is_lost: false,
         };
@@ -153,6 +177,8 @@ impl World {
             lost: BTreeSet::new(),
             has_said_data_lost: false,
             has_started_blindly: false,
+            lock: None,
+            has_stop_cost_quorum: false,
         };
         world.hold_election(0, &world.all());
         world
@@ -184,7 +210,11 @@ impl World {
                 (pod.id, pod.raft, pod.is_lost) = (None, Raft::default(), true);
             }
             Event::Pause(server) => self.pods[*server].is_paused = self.pods[*server].exists(),
-            Event::Resume(server) => self.pods[*server].is_paused = false,
+            Event::Stall(server) => self.pods[*server].is_stalled = true,
+            Event::Resume(server) => {
+                let pod = &mut self.pods[*server];
+                (pod.is_paused, pod.is_stalled) = (false, false);
+            }
             Event::Delete(servers) => servers.iter().for_each(|server| self.begin_stop(*server)),
             Event::Return(server, address) => {
                 self.addresses = self.addresses.max(address + 1);

@@ -3,15 +3,15 @@
 //! two writes.
 
 use super::{Disk, World};
-use crate::facts::{agent_start, name, other_voters};
-use crate::raft::{Cluster, Peer};
+use crate::facts::{agent_start, cluster_view, name};
+use crate::raft::{Cluster, Peer, socket};
 use crate::rules::{Rules, peers};
 use convene::server::cluster::ledger::{Ledger, ReadyView, Volume, WriteFirst};
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::cluster::pending_recovery::why_void;
 use convene::server::peers::{Discovery, Status};
 use convene::server::start::decide::Start;
-use convene::server::stop::other_voters::OtherVoters;
+use convene::server::view::{ClusterView, Report};
 use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -227,9 +227,12 @@ impl World {
     }
 
     /// Returns what a server finds out about the other voters before it stops.
-    pub fn others(&self, server: usize) -> OtherVoters {
-        other_voters(self.raft(server), server, false, |other| {
-            self.reaches(server, other) && self.leader_of(other).is_some()
+    pub fn others(&self, server: usize) -> ClusterView {
+        cluster_view(self.raft(server), server, false, |other| {
+            self.reaches(server, other).then(|| Report {
+                leader: self.leader_of(other).map(socket),
+                ..Report::default()
+            })
         })
     }
 

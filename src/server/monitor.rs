@@ -1,0 +1,79 @@
+//! What convene does while the agent runs. One loop asks the [`rules`] what is due, and runs these
+//! tasks beside each other, so that a slow one stalls nothing. Each task adds what it has found to
+//! the [`history`]. The probes read the same history: see [`observer`].
+
+mod failover;
+pub mod history;
+pub mod observer;
+pub mod restart_cause;
+pub mod rules;
+pub mod schedule;
+mod search;
+mod tasks;
+pub mod witnesses;
+
+use crate::server::context::Context;
+use crate::server::thread::Thread;
+use convene_report::{Failure, Reason};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use observer::Observer;
+use restart_cause::RestartCause;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::warn;
+
+/// How often to ask the rules while no task ends.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The monitor of one run of the agent.
+#[derive(Clone)]
+pub struct Monitor {
+    pub context: Arc<Context>,
+    pub observer: Arc<Observer>,
+    /// The thread of the start and the stop.
+    pub thread: Thread,
+    /// The port at which the other servers tell of their disks.
+    pub probe_port: Option<u16>,
+}
+
+impl Monitor {
+    /// Runs until the agent must be restarted, and returns why.
+    pub async fn run(&self) -> RestartCause {
+        // The probes have also asked while no agent ran.
+        self.observer
+            .with(|history| history.note(history::Condition::ApiRefuses, false));
+        let mut running = FuturesUnordered::new();
+        let mut told = Vec::new();
+        loop {
+            let verdict = self.observer.with(|history| rules::decide(history));
+            if let Some(restart) = verdict.restart {
+                return restart;
+            }
+            for task in verdict.tasks {
+                running.push(self.observer.track(task, self.perform(task)));
+            }
+            for warning in &verdict.warnings {
+                if !told.contains(&warning.reason) {
+                    self.warn(warning.clone());
+                }
+            }
+            told = verdict.warnings.iter().map(|it| it.reason).collect();
+            tokio::select! {
+                Some(()) = running.next() => {}
+                () = sleep(TICK) => {}
+            }
+        }
+    }
+
+    /// Logs a warning, and writes its Event in the background.
+    fn warn(&self, Failure { reason, message }: Failure) {
+        // An agent that only starts slowly is no Event.
+        if reason == Reason::AgentUnavailable {
+            return warn!(%reason, "{message}");
+        }
+        let events = self.context.events.clone();
+        tokio::spawn(async move { events.warn(reason, &message).await });
+    }
+}

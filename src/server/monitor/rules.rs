@@ -1,0 +1,405 @@
+//! All that convene does to a running agent. This code only computes.
+//!
+//! What convene cannot find out is no evidence. A call that is denied, limited, or impossible
+//! without a file causes none of these actions, and a server that does not tell counts for no
+//! majority.
+//!
+//! | convene | when | but not |
+//! |---|---|---|
+//! | takes a server out of its Services | `/ready` has failed for 30 s | for a failed call, while the API or the server port names a leader |
+//! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader | |
+//! | makes a server unready (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
+//! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
+//! | makes a server join others | it knows no leader for 5 s, or does not vote after its start | while the agent leaves |
+//! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
+//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | unless a majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
+//! | transfers leadership, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
+//! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, or a snapshot grows |
+//! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | unless its gossip lists the leader as alive, and a majority keeps up without the server |
+//! | restarts a server in its turn (`AddressChanged`) | its own Service has a new address, twice in 10 s | if the Service is missing |
+//! | restarts the container (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
+//! | restarts a client * | its gossip has ended, or it sees no leader 60 s after it has joined servers | unless those servers have a leader, or reject the client's certificate |
+//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, or unless a majority has just stored a write |
+//!
+//! The pause between restarts with * doubles from a minute up to an hour.
+
+use super::history::Condition::{
+    ApiFails, ApiRefuses, Behind, CutOff, Lost, MissesLeader, Moved, NoSnapshot, Sealed, Still,
+    Unready, VoteUnknown,
+};
+use super::history::{History, ProbeResult, Volume};
+use super::restart_cause::RestartCause;
+use super::schedule::{CALM, OFTEN, Question, RARE, SELDOM, SOON, Task, observations};
+use super::witnesses::Witness;
+use crate::server::view::{Answer, DiskView, Position, Servers};
+use convene_consul::rpc::LogEnd;
+use convene_report::{Failure, Reason};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a ready server may fail its check, or stand still. In a rollout, Kubernetes 1.37 at once
+/// replaces all outdated Pods that are not ready, so an election must not count.
+pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
+/// The least time between two views that find a server cut off. A new leader reaches one server
+/// before the other.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+/// How long an agent may lack a leader, or fail to answer, without a word. An election takes 2 s.
+const NOTICE_AFTER: Duration = Duration::from_secs(5);
+/// How long a server may take to elect itself, if it is alone. By default, it takes about 7 s.
+const LONE_ELECTION: Duration = Duration::from_secs(15);
+/// How long a server with space may fail to store. An election with Consul's default timing takes
+/// up to 10 s, and so does the leader's pause after a failed write.
+const SEALED_AFTER: Duration = Duration::from_secs(15);
+/// How long an agent may fail beside a working cluster. Gossip can need almost this long to accept
+/// a server at a new address.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// A disk that needs this long for a write explains by itself why a log stands still.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
+/// On a fast disk, the writes of [`DiskView::WINDOW`] wait for less than this time together.
+pub const FAST_DISK: Duration = Duration::from_secs(1);
+/// A transfer rejects writes for a moment, so leadership must not go round.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(300);
+/// The slowest restore that is worth a wait, in bytes a second, and the longest wait.
+const RESTORE_RATE: u64 = 1_000_000;
+const MAX_RESTORE: Duration = Duration::from_secs(900);
+/// How old an answer of the other servers may be, if an action depends on it.
+const FRESH: Duration = Duration::from_secs(3);
+
+pub struct Verdict {
+    /// The questions and actions that are due.
+    pub tasks: Vec<Task>,
+    pub restart: Option<RestartCause>,
+    /// What is wrong now. The monitor says each once, for as long as it lasts.
+    pub warnings: Vec<Failure>,
+}
+
+/// What follows a search for servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterSearch {
+    Wait,
+    Join,
+    Restart,
+}
+
+pub fn decide(history: &History) -> Verdict {
+    Verdict {
+        tasks: [observations(history), actions(history)]
+            .concat()
+            .into_iter()
+            .filter_map(|(task, interval)| history.is_due(task, interval?).then_some(task))
+            .collect(),
+        restart: restart(history),
+        warnings: warnings(history),
+    }
+}
+
+/// Returns each action with the least time between two of its runs. `None` means not now.
+fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
+    let search = (Task::Search, search_interval(history));
+    if history.is_client {
+        return vec![search];
+    }
+    let is_ready = history.is_proved() && ready(history).is_ok();
+    let record = if history.is_confirmed { SELDOM } else { OFTEN };
+    let leads = history
+        .answer
+        .leader()
+        .is_some_and(|it| history.cluster.own.contains(&it));
+    let must_mark = leads && history.failover.to_mark().is_some();
+    vec![
+        search,
+        (Task::AddToService, Some(OFTEN)),
+        (Task::Record, is_ready.then_some(record)),
+        (Task::Reintroduce, must_reintroduce(history).then_some(SOON)),
+        (Task::MarkSilentServer, must_mark.then_some(OFTEN)),
+        (
+            Task::TransferFromSlowDisk,
+            must_transfer(history).then_some(TRANSFER_PAUSE),
+        ),
+        (
+            Task::GiveUpLeadership,
+            starved_follower(history).and(Some(CALM)),
+        ),
+    ]
+}
+
+fn restart(history: &History) -> Option<RestartCause> {
+    if must_kill(history) {
+        return Some(RestartCause::DiskHangs(history.disk.waited.as_secs()));
+    }
+    if history.holds(Moved) {
+        return history.new_address.map(RestartCause::AddressChanged);
+    }
+    if !may_restart(history) {
+        return None;
+    }
+    // Consul never tries again to begin a file of its log (raft-wal 0.4.1).
+    if history.lasted(Sealed) >= SEALED_AFTER
+        && history.cluster.position() != Position::Unknown
+        && history.disk.waited < SLOW_WRITE
+    {
+        return Some(RestartCause::VolumeHasSpace);
+    }
+    // Another member has failed at the leader's address (hashicorp/consul#23533).
+    if history.lasted(MissesLeader) >= STUCK_AFTER && others_keep_up(history) {
+        return Some(RestartCause::ServerMissesLeader);
+    }
+    history.wanted_restart
+}
+
+pub fn may_restart(history: &History) -> bool {
+    history.now >= history.earliest_restart
+}
+
+fn is_view_fresh(history: &History) -> bool {
+    history.has_ended_within(Task::Ask(Question::Cluster), FRESH)
+}
+
+fn others_keep_up(history: &History) -> bool {
+    is_view_fresh(history) && history.cluster.majority_keeps_up()
+}
+
+/// Returns the servers of this cluster that have just stored a write, and that `counts` accepts.
+/// They may have another leader already: a leader whose disk hangs cannot even resign.
+fn witnesses(history: &History, counts: impl Fn(&Witness) -> bool) -> Servers {
+    let voters = history.cluster.voters();
+    history
+        .witnesses
+        .iter()
+        .filter(|it| counts(it) && history.has_ended_within(Task::AskDisks, FRESH))
+        .filter(|it| it.leader.is_some_and(|leader| voters.contains(&leader)))
+        .filter_map(|it| it.addresses.intersection(&voters).next().copied())
+        .collect()
+}
+
+/// A leader's heartbeats go on while its disk hangs (hashicorp/consul#22064). But if the other disks
+/// hang too, nobody could elect, and the kill would also end all reads.
+fn must_kill(history: &History) -> bool {
+    let History { cluster, disk, .. } = history;
+    // The file of a restore has its size at once, and then syncs without a sign of progress.
+    let bytes = history.restore().map_or(0, |snapshot| snapshot.bytes);
+    let delay = Duration::from_secs(bytes / RESTORE_RATE).min(MAX_RESTORE);
+    let hung = disk.waited.min(history.lasted(Still));
+    disk.timeout.is_some_and(|timeout| hung >= timeout + delay)
+        && is_view_fresh(history)
+        && cluster.leads()
+        && cluster.log_end.is_some()
+        && cluster.are_majority(&witnesses(history, |_| true))
+}
+
+pub fn is_disk_slow(history: &History) -> bool {
+    history.disk.timeout.is_some() && history.disk.busy > DiskView::WINDOW / 2
+}
+
+pub fn fast_voters(history: &History) -> Servers {
+    witnesses(history, |it| it.busy.is_some_and(|busy| busy < FAST_DISK))
+}
+
+fn must_transfer(history: &History) -> bool {
+    is_disk_slow(history)
+        && history.cluster.leads()
+        && history.lasted(NoSnapshot) >= DiskView::WINDOW
+        && others_keep_up(history)
+        && history.cluster.are_majority(&fast_voters(history))
+}
+
+/// After a follower has failed to store a write, the leader can stop sending it the log until the
+/// next election (hashicorp/raft#612). Returns where this follower's log ends in that case.
+pub fn starved_at(history: &History) -> Option<LogEnd> {
+    let is_starved = history.log_end == history.sealed_at
+        && history.snapshots.as_ref().is_some_and(Vec::is_empty)
+        && history.volume == Volume::Harmless
+        && history.lasted(Behind) >= SEALED_AFTER;
+    history.sealed_at.filter(|_| is_starved)
+}
+
+/// Returns a voter that this leader starves. Only this term counts, so that one full volume costs
+/// at most one election.
+pub fn starved_follower(history: &History) -> Option<SocketAddr> {
+    let cluster = &history.cluster;
+    let term = cluster.term()?;
+    let can_start_again = history.volume != Volume::Full && history.disk.waited < SLOW_WRITE;
+    if history.witnesses.is_empty() || !cluster.leads() || !can_start_again || !may_restart(history)
+    {
+        return None;
+    }
+    let starved = witnesses(history, |it| {
+        it.leader == cluster.answer.leader() && it.starved_at.is_some_and(|(at, _)| at == term)
+    });
+    starved.intersection(&cluster.behind()).next().copied()
+}
+
+/// Unless a server's old address has left, the others accept a new one only 30 s after the failure.
+/// Then a join tells them at once, while gossip can take another minute.
+fn must_reintroduce(history: &History) -> bool {
+    let is_unlisted = history.vote_unknown.is_some()
+        || matches!(&history.vote, Some(Err(failure)) if failure.reason == Reason::NotAVoter);
+    is_unlisted && history.has_leader() && !history.is_confirmed && history.now >= NOTICE_AFTER
+}
+
+/// The pauses between searches double. Those of a server stay short, since there may be no cluster
+/// without it.
+fn search_interval(history: &History) -> Option<Duration> {
+    let is_alone = history.peers.len() == 1 && history.peers.is_subset(&history.cluster.own);
+    let first = if is_alone {
+        LONE_ELECTION
+    } else {
+        NOTICE_AFTER
+    };
+    let longest = if history.is_client { RARE } else { CALM };
+    let lost = history.lasted(Lost).saturating_sub(history.spread);
+    (lost >= first).then(|| (lost / 2).clamp(SOON, longest))
+}
+
+/// `answer` is the agent's answer after the search. `are_led` says whether the servers that were
+/// found have a leader, and is `None` if none of them has told.
+pub fn after_search(history: &History, answer: Answer, are_led: Option<bool>) -> AfterSearch {
+    if !history.is_client {
+        return AfterSearch::Join;
+    }
+    // Gossip can reject a server that has returned at another address, until the client restarts.
+    let is_stuck = history
+        .joined_at
+        .is_some_and(|at| at + STUCK_AFTER <= history.now);
+    match (answer, are_led) {
+        (Answer::Refused | Answer::Limited | Answer::Unknown, _) => AfterSearch::Wait,
+        (Answer::Leader(_), _) if history.not_a_member.is_some() => AfterSearch::Join,
+        (Answer::Leader(_), _) if history.no_server_alive.is_none() => AfterSearch::Wait,
+        (_, Some(true)) if is_stuck && may_restart(history) => AfterSearch::Restart,
+        // The client reaches a server. Each join would send all members both ways.
+        (Answer::NoLeader, Some(false)) => AfterSearch::Wait,
+        (Answer::NoLeader, None) if history.joined_at.is_some() => AfterSearch::Wait,
+        _ => AfterSearch::Join,
+    }
+}
+
+fn is_stalled(history: &History) -> bool {
+    history.lasted(Behind) >= UNREADY_AFTER && history.cluster.position() == Position::Behind
+}
+
+/// After `consul snapshot restore`, the logs of all followers stand still. They must stay ready.
+pub fn must_withdraw(history: &History) -> bool {
+    is_stalled(history) && history.cluster.majority_keeps_up()
+}
+
+/// Whether a server that was ready, and now fails its check, also fails `/serving`.
+pub fn must_leave_services(history: &History) -> bool {
+    history.is_withdrawn
+        || history.lasted(CutOff) >= CUT_OFF_AFTER
+        || history.lasted(Unready) >= UNREADY_AFTER
+}
+
+/// `/joined`. It does not ask whether the servers list a client: after a restore, their list is
+/// wrong for up to a minute, so all clients would fail at once.
+pub fn joined(history: &History) -> ProbeResult {
+    let line = match history.answer {
+        Answer::Limited if history.is_client => "the agent limits its requests".to_owned(),
+        _ => format!("leader {}", leader(history)?),
+    };
+    history
+        .no_server_alive
+        .clone()
+        .map_or(Ok(format!("joined: {line}")), Err)
+}
+
+/// `/ready`. A vote that was proved for this agent counts until another answer is known.
+pub fn ready(history: &History) -> ProbeResult {
+    if history.is_client {
+        return joined(history);
+    }
+    if history.is_withdrawn {
+        return Err(not_storing(&history.disk));
+    }
+    let leader = leader(history)?;
+    let vote = history.vote.clone().ok_or_else(|| unanswered(history))??;
+    history
+        .not_forwarding
+        .clone()
+        .map_or(Ok(format!("{vote}, leader {leader}")), Err)
+}
+
+/// `/serving`.
+pub fn serving(history: &History) -> ProbeResult {
+    match ready(history) {
+        Err(failure) if history.serves => {
+            Ok(format!("still serving: {}: {failure}", failure.reason))
+        }
+        answer => answer,
+    }
+}
+
+/// `/live`. A missing leader is never a reason to restart the agent.
+pub fn live(history: &History) -> ProbeResult {
+    match &history.live {
+        _ if history.disk.hangs() => {
+            Ok("live: the disk hangs, and a restart would not help".into())
+        }
+        Some(answer) => answer.clone(),
+        None => Ok("live: the agent has not answered yet".into()),
+    }
+}
+
+fn leader(history: &History) -> Result<SocketAddr, Failure> {
+    match history.answer {
+        Answer::Leader(leader) => Ok(leader),
+        Answer::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
+        Answer::NoServer => {
+            let message = format!("no leader is known: {}", unanswered(history));
+            Err(Failure::new(Reason::NoLeader, message))
+        }
+        _ => Err(unanswered(history)),
+    }
+}
+
+fn unanswered(history: &History) -> Failure {
+    let failure = history.api_failure.clone().or(history.vote_unknown.clone());
+    failure.unwrap_or(Failure::new(
+        Reason::AgentUnavailable,
+        "the agent has not answered yet",
+    ))
+}
+
+pub fn not_storing(disk: &DiskView) -> Failure {
+    let cause = match &disk.error {
+        Some(error) => format!("writes to its volume fail with: {error}"),
+        None => "see whether its disk hangs or is full".to_owned(),
+    };
+    let message =
+        format!("this server lacks writes that a majority has, and stores nothing: {cause}");
+    Failure::new(Reason::NotStoring, message)
+}
+
+fn warnings(history: &History) -> Vec<Failure> {
+    let History { disk, volume, .. } = history;
+    let mut warnings = Vec::new();
+    if [ApiRefuses, ApiFails, VoteUnknown]
+        .iter()
+        .any(|it| history.lasted(*it) >= NOTICE_AFTER)
+    {
+        warnings.push(unanswered(history));
+    }
+    if *volume == Volume::Full {
+        let message = "the volume is almost full, so Consul may be unable to write its log";
+        warnings.push(Failure::new(Reason::VolumeNotWritable, message));
+    }
+    if disk.hangs() {
+        let message = format!(
+            "a write to the volume has not returned for {} s",
+            disk.waited.as_secs()
+        );
+        warnings.push(Failure::new(Reason::DiskHangs, message));
+    }
+    let could_store = disk.busy < FAST_DISK && disk.error.is_none() && *volume == Volume::Harmless;
+    if history.is_withdrawn {
+        warnings.push(not_storing(disk));
+    } else if is_stalled(history) && could_store && history.holds(NoSnapshot) {
+        let message = "the leader's heartbeats arrive, but its entries reach neither this server nor \
+                       a majority. This server's disk works: see whether the network drops large \
+                       packets";
+        warnings.push(Failure::new(Reason::NotReplicated, message));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,180 @@
+//! Carries out the monitor's tasks. The [`rules`] have decided that they are due.
+
+use super::restart_cause::RestartCause;
+use super::schedule::Task;
+use super::{Monitor, rules};
+use crate::server::cluster::confirm::{confirm_ready, save_cluster};
+use crate::server::cluster::record;
+use crate::server::context::Context;
+use crate::server::peers::service_by_api;
+use crate::server::rejoin::join_running_servers;
+use crate::server::stop::leadership::{NextLeader, transfer};
+use crate::server::thread::Thread;
+use crate::server::view::Servers;
+use crate::settings::Advertise;
+use crate::volume::START_NOW;
+use convene_consul::survivors::SEGMENT;
+use convene_report::metrics::METRICS;
+use convene_report::{Failure, Reason, chain};
+use std::net::IpAddr;
+use tracing::{info, warn};
+
+impl Monitor {
+    /// Runs a task, on another thread if it touches the volume.
+    pub(super) async fn perform(&self, task: Task) {
+        let thread = match task {
+            // The stop waits for this thread. So a late task cannot release the stop's lock.
+            Task::Record => self.thread.clone(),
+            Task::ReadVolume | Task::ReadService | Task::Reintroduce | Task::Search => {
+                Thread::default()
+            }
+            _ => return self.perform_here(task).await,
+        };
+        let this = self.clone();
+        thread
+            .run(async move || this.perform_here(task).await)
+            .await;
+    }
+
+    async fn perform_here(&self, task: Task) {
+        match task {
+            Task::Ask(question) => self.observer.ask(question).await,
+            Task::AskCatalog => self.ask_catalog().await,
+            Task::AskDisks => self.ask_disks().await,
+            Task::ReadVolume => self.read_volume(),
+            Task::ReadService => {
+                let new = new_address(&self.context).await;
+                self.observer.with(|history| history.note_address(new));
+            }
+            Task::ReadPods | Task::MarkSilentServer => self.fail_over(task).await,
+            Task::ConnectToPods => self.connect_to_pods().await,
+            Task::AddToService => self.context.add_to_service().await,
+            Task::Record if self.observer.with(|history| history.is_confirmed) => self.save().await,
+            Task::Record => self.confirm().await,
+            Task::Reintroduce => drop(join_running_servers(&self.context).await),
+            Task::Search => self.search().await,
+            Task::TransferFromSlowDisk => {
+                let message = "transferring leadership: writes to this server's volume have waited \
+                               for most of the last 10 s, and the disks of a majority are fast";
+                self.warn(Failure::new(Reason::DiskSlow, message));
+                let slow = self
+                    .observer
+                    .with(|history| &history.peers - &rules::fast_voters(history));
+                self.transfer(&slow).await;
+            }
+            Task::GiveUpLeadership => self.give_up_leadership().await,
+        }
+    }
+
+    /// If the last client of this name did not leave, the new one ends its gossip. It still reaches
+    /// the leader, but Consul's clients find no service of its node.
+    async fn ask_catalog(&self) {
+        let config = &self.context.config;
+        let is_listed = config.agent_client.lists_as_alive(&config.node_name).await;
+        let message = "the servers do not list this client as alive, although its agent runs";
+        let failure =
+            matches!(is_listed, Ok(Some(false))).then(|| Failure::new(Reason::NotAMember, message));
+        self.observer.with(|history| history.not_a_member = failure);
+    }
+
+    fn read_volume(&self) {
+        let (data, state) = (&self.context.data, self.context.state());
+        let (space, snapshots) = (data.capacity(), data.snapshots_since(self.observer.started));
+        for (step, seconds) in &state.last_restart {
+            METRICS.set_restart_step(step, *seconds);
+        }
+        self.observer.with(|history| {
+            history.advertise = state.advertise.or(history.advertise);
+            if let Some(space) = space {
+                METRICS.set_volume(space.free, space.size);
+                history.note_space(space.free < SEGMENT);
+            }
+            if let Some(snapshots) = snapshots {
+                history.note_snapshots(snapshots);
+            }
+        });
+    }
+
+    /// Records that the server is ready.
+    async fn confirm(&self) {
+        let Ok(line) = self.observer.with(|history| rules::ready(history)) else {
+            return;
+        };
+        match confirm_ready(&self.context).await {
+            Ok(()) => info!(reason = %Reason::Ready, "{line}"),
+            // Do not try again, since a full volume can stay full for a long time.
+            Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
+                reason = %Reason::VolumeNotWritable,
+                "{line}, but could not save this: {}",
+                chain(&error)
+            ),
+            Err(record::Error::Kubernetes(why)) => {
+                if self.context.may_log() {
+                    info!("could not record yet that the server is ready: {why}; trying again");
+                }
+                return;
+            }
+        }
+        self.observer.with(|history| {
+            METRICS.set_restart_step("start", history.now.as_secs_f64());
+            history.is_confirmed = true;
+        });
+    }
+
+    async fn save(&self) {
+        // Somebody may have created this file when the wait had just ended.
+        let _ = self.context.data.delete_file(START_NOW);
+        if let Err(failure) = save_cluster(&self.context).await.map_err(Failure::from) {
+            info!(reason = %failure.reason, "could not save the state of the cluster: {failure}");
+        }
+    }
+
+    /// Transfers leadership, or else asks for a restart. A transfer pauses no writes, but needs
+    /// `operator:write`, and a follower that keeps up.
+    async fn give_up_leadership(&self) {
+        let Some(follower) = self
+            .observer
+            .with(|history| rules::starved_follower(history))
+        else {
+            return;
+        };
+        let message = format!(
+            "giving up leadership: Consul has sent nothing to the server at {follower} since that \
+             server's volume was full"
+        );
+        self.warn(Failure::new(Reason::ReplicationStuck, message));
+        let before = self.observer.with(|history| history.cluster.clone());
+        self.transfer(&before.behind()).await;
+        // Any election helps, even one that this server has won.
+        let after = self.observer.local().own_view().await;
+        if after.leads() && after.term() == before.term() {
+            self.want_restart(RestartCause::ReplicationStuck);
+        }
+    }
+
+    async fn transfer(&self, avoid: &Servers) {
+        let local = self.observer.local();
+        if let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await {
+            warn!(%error, "the transfer of leadership has failed, or is not complete yet");
+        }
+    }
+
+    /// A wish that comes too early is dropped: its cause may be gone when its time has come.
+    pub(super) fn want_restart(&self, cause: RestartCause) {
+        self.observer
+            .with(|history| history.wanted_restart = rules::may_restart(history).then_some(cause));
+    }
+}
+
+/// Returns the address of this server's own Service, if the server advertises another one. A
+/// missing Service or a failed call is no new address.
+async fn new_address(context: &Context) -> Option<IpAddr> {
+    let (config, state) = (&context.config, context.state());
+    let (kube, _) = context.stateful_set_api()?;
+    let old = state
+        .advertise
+        .filter(|_| state.outlives_pod && config.advertise == Advertise::Auto)?;
+    let service = service_by_api(config, kube, &config.pod_name).await.ok()?;
+    let known = service.problem.is_some() || service.addresses.contains(&old);
+    service.addresses.first().copied().filter(|_| !known)
+}

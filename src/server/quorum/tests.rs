@@ -1,0 +1,99 @@
+use crate::server::view::{Answer, ClusterView, Report, Servers};
+use std::net::SocketAddr;
+
+pub fn at(number: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, number], 8300))
+}
+
+pub fn servers(numbers: &[u8]) -> Servers {
+    numbers.iter().copied().map(at).collect()
+}
+
+/// Returns what the server `own` sees in a healthy cluster whose logs end at entry 9.
+pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
+    let peers: Servers = (0..size).map(at).collect();
+    let report = |number| Report {
+        leader: Some(at(leader)),
+        peers: Some(peers.clone()),
+        log_end: Some((1, 9)),
+        has_fresh_contact: number != leader,
+    };
+    ClusterView {
+        own: servers(&[own]),
+        answer: Answer::Leader(at(leader)),
+        log_end: Some((1, 9)),
+        others: (0..size)
+            .filter(|it| *it != own)
+            .map(|it| (at(it), report(it)))
+            .collect(),
+        peers: Some(peers),
+        ..ClusterView::default()
+    }
+}
+
+#[test]
+fn a_majority_must_remain() {
+    let faults: [fn(&mut Report); 2] = [|it| it.leader = None, |it| it.log_end = Some((1, 8))];
+    for (voters, working, restart, leave) in [
+        (0, 0, false, false),
+        (1, 0, true, false),
+        (2, 1, true, true),
+        (3, 2, true, true),
+        (3, 1, false, false),
+        (5, 3, true, true),
+        (5, 2, false, false),
+        (4, 2, false, true),
+    ] {
+        for fault in faults {
+            let mut view = healthy(voters, 0, 0);
+            view.others.values_mut().skip(working).for_each(fault);
+            let found = (view.allow_restart(), view.keep_quorum_after_leave());
+            assert_eq!(found, (restart, leave), "{view:?}");
+        }
+    }
+    let mut view = healthy(3, 0, 0);
+    view.non_voters = servers(&[2]);
+    assert!(!view.allow_restart(), "a third server votes soon");
+}
+
+#[test]
+fn an_unknown_log_counts_only_for_a_stop_and_a_blocked_leader_never() {
+    let mut view = healthy(3, 2, 0);
+    assert!(view.allow_restart() && view.majority_keeps_up());
+    view.others.get_mut(&at(1)).unwrap().log_end = None;
+    assert!(view.allow_restart() && !view.majority_keeps_up());
+    for (size, expected) in [(3, false), (5, true)] {
+        let mut view = healthy(size, 2, 0);
+        view.is_leader_blocked = true;
+        assert_eq!(view.allow_restart(), expected);
+    }
+}
+
+#[test]
+fn a_cluster_goes_on_only_with_all_of_its_voters() {
+    // With three servers, one has left, so perhaps all of them stop.
+    for (size, led, expected) in [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)] {
+        let mut view = healthy(size, 0, 1);
+        view.others.retain(|server, _| *server <= at(led));
+        assert_eq!(view.go_on(&servers(&[1, 2, 3])), expected, "{view:?}");
+    }
+}
+
+#[test]
+fn only_a_majority_around_another_leader_counts() {
+    for (case, leaders, size, expected) in [
+        ("no follower", &[][..], 3, false),
+        ("two of three", &[1], 3, true),
+        ("this server led", &[0, 0], 3, false),
+        ("two of four", &[1], 4, false),
+        ("two of five", &[1], 5, false),
+        ("three of five", &[1, 1], 5, true),
+        ("two leaders", &[1, 2], 5, false),
+    ] {
+        let mut view = healthy(size, 0, 0);
+        for (number, report) in view.others.values_mut().enumerate() {
+            report.leader = leaders.get(number).copied().map(at);
+        }
+        assert_eq!(view.has_other_leader(&view.voters()), expected, "{case}");
+    }
+}

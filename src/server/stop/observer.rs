@@ -1,0 +1,351 @@
+//! Adds to the view of the cluster what only the rules of a stop need. Nothing here writes.
+
+use super::cause::{Cause, Plan};
+use super::progress::{Leaving, Observation, Siblings};
+use super::{POLL_INTERVAL, Shutdown};
+use crate::server::cluster::remove::scaled_away;
+use crate::server::context::Context;
+use crate::server::gossip;
+use crate::server::observe::port;
+use crate::server::peers::discover;
+use crate::server::view::{ClusterView, Servers};
+use convene_consul::Member;
+use convene_consul::gossip::{Member as GossipMember, State};
+use convene_kubernetes::pod;
+use convene_kubernetes::stateful_set::{Ordinal, pod_names};
+use futures_util::future::join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Consul's default for `ports.serf_wan`.
+const SERF_WAN_PORT: u16 = 8302;
+/// How long a server may take to store what the leader's log has.
+const KEEP_UP_TIME: Duration = Duration::from_secs(2);
+
+/// How this server finds out whether the other servers of its StatefulSet stop too.
+pub(super) enum SiblingCheck {
+    /// It cannot find that out.
+    None,
+    /// It asks the Kubernetes API whether these Pods are being deleted.
+    Pods(Vec<String>),
+    /// It may not read the StatefulSet, so it watches this Raft peer, which has the first ordinal.
+    FirstOrdinal(SocketAddr),
+}
+
+impl Shutdown<'_> {
+    pub(super) async fn observe(&mut self) -> Observation {
+        let (cluster, is_uninstalled) = tokio::join!(self.cluster(), self.is_uninstalled());
+        let request = &self.progress.request;
+        if request.plan == Plan::Leave
+            && request.is_expected_back
+            && self.sibling_check.is_none()
+            && let Some(peers) = &cluster.peers
+        {
+            self.sibling_check = Some(choose_check(self, peers).await);
+        }
+        let (siblings, leaving) = tokio::join!(self.siblings(&cluster), self.leaving(&cluster));
+        Observation {
+            cluster,
+            siblings,
+            leaving,
+            is_uninstalled,
+        }
+    }
+
+    async fn cluster(&self) -> ClusterView {
+        // Servers that have left are asked for as long as they answer.
+        let earlier = self
+            .progress
+            .observed
+            .cluster
+            .others
+            .keys()
+            .copied()
+            .collect();
+        let mut cluster = self.local.cluster(&earlier, KEEP_UP_TIME).await;
+        if let Some(leader) = cluster
+            .answer
+            .leader()
+            .filter(|it| cluster.others.contains_key(it))
+        {
+            cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
+        }
+        cluster
+    }
+
+    /// Whether the servers are being uninstalled, so that the others stop too. The API server
+    /// refuses the token of a deleted ServiceAccount only some seconds after the deletion.
+    async fn is_uninstalled(&self) -> bool {
+        let Some(kube) = &self.context.kube else {
+            return false;
+        };
+        let pod = kube.get::<Pod>(&self.context.config.pod_name);
+        matches!(timeout(POLL_INTERVAL, pod).await, Ok(Err(error)) if error.is_unauthorized())
+    }
+
+    async fn siblings(&self, cluster: &ClusterView) -> Siblings {
+        let Context { config, kube, .. } = self.context;
+        if self.progress.request.has_moved && !cluster.allow_restart() {
+            let found = discover(config, kube.as_ref(), &self.context.own_addresses()).await;
+            if found.in_cluster().count() > cluster.led().len() {
+                return Siblings::HaveMoved;
+            }
+        }
+        match &self.sibling_check {
+            Some(SiblingCheck::Pods(names)) if are_all_terminating(self.context, names).await => {
+                Siblings::AllStop
+            }
+            Some(SiblingCheck::FirstOrdinal(first)) => {
+                if cluster.own.contains(first) {
+                    Siblings::FirstIsThis
+                } else if port::runs(&self.local.agent, *first).await {
+                    Siblings::FirstAnswers
+                } else {
+                    Siblings::FirstIsSilent
+                }
+            }
+            _ => Siblings::MayRun,
+        }
+    }
+
+    async fn leaving(&self, cluster: &ClusterView) -> Leaving {
+        if self.progress.request.plan == Plan::Leave {
+            let (led, wan) = (cluster.led(), self.local.agent.wan_members().await);
+            return match wan {
+                Ok(wan) if !wan.is_empty() => leaving(&led, &wan),
+                // Without a token, the API lists nobody.
+                _ => leaving_by_gossip(&led, &wan_by_gossip(self.context, &led).await),
+            };
+        }
+        // A restart waits for a scale-down only before the lock, and only if Kubernetes answers.
+        if self.progress.lock.is_some() || self.cause == Cause::Unknown {
+            return Leaving::Nobody;
+        }
+        match scaled_away(self.context, &self.local.agent)
+            .await
+            .as_deref()
+        {
+            Some([]) => Leaving::Nobody,
+            Some(_) => Leaving::Somebody,
+            None => Leaving::Unknown,
+        }
+    }
+}
+
+async fn choose_check(stop: &Shutdown<'_>, peers: &Servers) -> SiblingCheck {
+    let Context { config, kube, .. } = stop.context;
+    let Some(ordinal) = &config.ordinal else {
+        return SiblingCheck::None;
+    };
+    if let Some(kube) = kube {
+        match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
+            Ok(Some(found)) => {
+                let mut names = pod_names(&ordinal.stateful_set, &found);
+                names.retain(|name| *name != config.pod_name);
+                return SiblingCheck::Pods(names);
+            }
+            Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
+            Ok(None) | Err(_) => return SiblingCheck::None,
+        }
+    }
+    let names = names(stop).await;
+    let own = stop.local.own.iter().find_map(|own| names.get(&own.ip()));
+    first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
+        .map_or(SiblingCheck::None, SiblingCheck::FirstOrdinal)
+}
+
+/// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
+/// servers at one address, the one that is alive counts.
+async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
+    let mut servers = stop.local.agent.servers().await.unwrap_or_default();
+    if !servers.is_empty() {
+        servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
+        return servers
+            .into_iter()
+            .filter_map(|server| Some((server.addr.parse().ok()?, server.name)))
+            .collect();
+    }
+    // Without a token, the API lists nobody.
+    let Some(ip) = stop.state.advertise else {
+        return BTreeMap::new();
+    };
+    let own = SocketAddr::new(ip, stop.context.config.serf_port);
+    let mut members = gossip::members(stop.context, own).await.unwrap_or_default();
+    members.sort_by_key(|member| member.is_present());
+    members
+        .into_iter()
+        .filter_map(|member| Some((member.address()?.ip(), member.name)))
+        .collect()
+}
+
+/// Returns the Raft peer with the first ordinal. `None` if a peer may be outside the StatefulSet.
+///
+/// Each name in Consul must be a Pod's name with the same prefix and suffix as `own_name`, as with
+/// `-node=POD.NAMESPACE`. A number at the end is not enough: names of Kubernetes nodes have one.
+fn first_ordinal(
+    own: &Ordinal,
+    own_name: &str,
+    peers: &Servers,
+    names: &BTreeMap<IpAddr, String>,
+) -> Option<SocketAddr> {
+    let (before, after) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
+    let numbered = peers.iter().map(|peer| {
+        let name = names.get(&peer.ip())?;
+        let pod = Ordinal::of_pod(name.strip_prefix(before)?.strip_suffix(after)?)?;
+        (pod.stateful_set == own.stateful_set).then_some((pod.number, *peer))
+    });
+    let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
+    numbered.into_iter().min().map(|(_, peer)| peer)
+}
+
+/// Whether all of these Pods are being deleted, or are gone.
+async fn are_all_terminating(context: &Context, names: &[String]) -> bool {
+    let Some(kube) = &context.kube else {
+        return false;
+    };
+    for name in names {
+        let found = kube.get::<Pod>(name).await;
+        if !found.is_ok_and(|pod| pod.is_none_or(|pod| pod::is_terminating(&pod))) {
+            return false;
+        }
+    }
+    !names.is_empty()
+}
+
+/// Finds out from the members of the WAN whether one of these servers leaves.
+fn leaving(servers: &Servers, members: &[Member]) -> Leaving {
+    let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
+        let mut members = members.iter();
+        members.any(|member| status(member) && member.addr.parse() == Ok(server.ip()))
+    };
+    let mut not_alive = servers
+        .iter()
+        .filter(|server| !has(server, Member::is_alive))
+        .peekable();
+    if not_alive.peek().is_none() {
+        Leaving::Nobody
+    } else if not_alive.any(|server| has(server, Member::has_left)) {
+        Leaving::Somebody
+    } else {
+        Leaving::Unknown
+    }
+}
+
+/// Asks each of these servers for its own entry in the WAN's gossip. That entry shows a leave half
+/// a second earlier than the other servers' gossip.
+async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<GossipMember> {
+    let port = context.config.agent.number("ports.serf_wan");
+    let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
+        return Vec::new();
+    };
+    let asked = servers.iter().map(async |server| {
+        let own = SocketAddr::new(server.ip(), port);
+        let mut members = gossip::members(context, own).await.unwrap_or_default();
+        members.retain(|member| member.address() == Some(own));
+        members
+    });
+    join_all(asked).await.concat()
+}
+
+/// Gossip shows a leave up to a second later than the API. So it cannot show that nobody leaves.
+fn leaving_by_gossip(servers: &Servers, members: &[GossipMember]) -> Leaving {
+    let has_left = |server: &SocketAddr| {
+        let here = members
+            .iter()
+            .filter(|member| member.address().map(|it| it.ip()) == Some(server.ip()));
+        here.clone().any(|member| member.state == State::Left)
+            && !here.clone().any(GossipMember::is_present)
+    };
+    if servers.iter().any(has_left) {
+        Leaving::Somebody
+    } else {
+        Leaving::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn at(host: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, host], 8300))
+    }
+
+    #[test]
+    fn a_server_stays_only_if_gossip_lists_it_as_alive() {
+        use Leaving::{Nobody, Somebody, Unknown};
+        const ALIVE: u8 = 1;
+        const LEAVING: u8 = 2;
+        const FAILED: u8 = 4;
+        let member = |(host, status): &(u8, u8)| {
+            let member = json!({"Name": "a", "Addr": format!("10.0.0.{host}"), "Status": status});
+            serde_json::from_value(member).unwrap()
+        };
+        for (members, expected) in [
+            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], Nobody),
+            (&[(1, ALIVE), (2, LEAVING)], Somebody),
+            // Another server had this address before.
+            (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Nobody),
+            (&[(1, ALIVE), (2, FAILED)], Unknown),
+            (&[(1, ALIVE)], Unknown),
+            // Without a WAN or a token, the list is empty.
+            (&[], Unknown),
+        ] {
+            let listed: Vec<Member> = members.iter().map(member).collect();
+            let found = leaving(&[at(1), at(2)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
+    fn gossip_alone_shows_only_that_a_server_leaves() {
+        let member = |(host, state): &(u8, State)| GossipMember {
+            name: String::new(),
+            addr: vec![10, 0, 0, *host].into(),
+            port: SERF_WAN_PORT,
+            meta: Vec::new().into(),
+            incarnation: 1,
+            state: *state,
+            vsn: Vec::new().into(),
+        };
+        for (members, expected) in [
+            (&[(1, State::Left)][..], Leaving::Somebody),
+            (&[(1, State::Alive), (2, State::Left)], Leaving::Unknown),
+            (&[(1, State::Left), (1, State::Alive)], Leaving::Unknown),
+            (&[(1, State::Dead)], Leaving::Unknown),
+        ] {
+            let listed: Vec<_> = members.iter().map(member).collect();
+            let found = leaving_by_gossip(&[at(1)].into(), &listed);
+            assert_eq!(found, expected, "{members:?}");
+        }
+    }
+
+    #[test]
+    fn there_is_a_first_ordinal_only_if_all_peers_are_of_this_stateful_set() {
+        for (names, expected) in [
+            (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
+            (&["consul-1", "consul-2", "other-0"], None),
+            (&["consul-1", "consul-2", "machine"], None),
+            (&["consul-1", "consul-2"], None),
+            (
+                &["a-consul-2.b", "a-consul-10.b", "a-consul-1.b"],
+                Some(at(2)),
+            ),
+            (&["consul-2.a", "consul-1.a", "consul-0.b"], None),
+            // These are the names of nodes.
+            (&["node-2", "node-1", "node-0"], None),
+        ] {
+            let named = (0..).map(at).zip(names);
+            let named = named.map(|(peer, name)| (peer.ip(), name.to_string()));
+            let own = Ordinal::of_pod("consul-2").unwrap();
+            let own_name = names.iter().find(|name| name.contains('2')).unwrap();
+            let found = first_ordinal(&own, own_name, &[0, 1, 2].map(at).into(), &named.collect());
+            assert_eq!(found, expected, "{names:?}");
+        }
+    }
+}

@@ -1,0 +1,400 @@
+use super::End::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
+use super::Siblings::{AllStop, FirstAnswers, FirstIsSilent, FirstIsThis};
+use super::Step::{KeepVote, LetOthersLeave, OfferLeadership, TakeLock, Wait};
+use super::*;
+use crate::server::quorum::tests::{self as views, at, servers};
+use crate::server::stop::progress::{Observation, Request};
+use crate::server::view::ClusterView;
+
+/// Changes what a server sees.
+type Change = fn(&mut Observation);
+
+/// What server 2 sees in a healthy cluster of three.
+fn healthy() -> Observation {
+    Observation {
+        cluster: views::healthy(3, 2, 0),
+        ..Observation::default()
+    }
+}
+
+/// The server that holds the restart lock, and never releases it.
+const STUCK: &str = "consul-0";
+
+fn held() -> Lock {
+    Lock::HeldBy(STUCK.to_owned())
+}
+
+fn in_pod() -> Request {
+    Request {
+        grace_period: Duration::from_secs(30),
+        is_in_pod: true,
+        is_expected_back: true,
+        plan: Plan::Leave,
+        ..Request::default()
+    }
+}
+
+/// Observes once a second, and does the steps. Each change counts from its second on. Returns the
+/// last step and its second.
+fn end(request: Request, lock: Lock, changes: &[(u64, Change)]) -> (End, u64) {
+    let (mut stop, mut observed) = (Progress::new(request, Duration::ZERO), healthy());
+    for second in 0..200 {
+        let now = Duration::from_secs(second);
+        for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
+            change(&mut observed);
+        }
+        stop.note(observed.clone(), now);
+        loop {
+            match next_step(&stop) {
+                Wait => break,
+                LetOthersLeave => {
+                    stop.others_first.get_or_insert(now);
+                    break;
+                }
+                OfferLeadership(_) => stop.note_offer(false, stop.now),
+                TakeLock => {
+                    let is_free = overdue_holder(&stop) == Some(STUCK);
+                    stop.note_lock(if is_free { Lock::Taken } else { lock.clone() }, now);
+                    if stop.lock_ended.is_none() {
+                        break;
+                    }
+                }
+                KeepVote(why) => stop.keeps_vote = Some(why),
+                Step::End(last) => return (last, second),
+            }
+        }
+    }
+    panic!("the stop never ends");
+}
+
+/// A name, what changes in which second, and the step and second in which the stop must end.
+type Case<'a> = (&'a str, &'a [(u64, Change)], End, u64);
+
+#[track_caller]
+fn assert_ends(request: &Request, lock: Lock, cases: &[Case]) {
+    for (case, changes, step, second) in cases {
+        let found = end(request.clone(), lock.clone(), changes);
+        assert_eq!(found, (*step, *second), "{case}");
+    }
+}
+
+const LEADS: Change = |it| it.cluster.answer = Answer::Leader(at(2));
+const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server != at(1));
+const NO_LEADER: Change =
+    |it| (it.cluster.answer, it.cluster.others) = (Answer::NoLeader, [].into());
+const BLIND: Change = |it| it.cluster = ClusterView::default();
+const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
+const HEALS: Change = |it| it.cluster = healthy().cluster;
+const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
+const VOTES: Change = |it| it.cluster.non_voters.clear();
+const IS_FIRST: Change = |it| it.siblings = FirstIsThis;
+const FIRST_ANSWERS: Change = |it| it.siblings = FirstAnswers;
+const FIRST_IS_SILENT: Change = |it| it.siblings = FirstIsSilent;
+const ONE_LEAVES: Change = |it| it.leaving = Leaving::Somebody;
+const NOBODY_LEAVES: Change = |it| it.leaving = Leaving::Nobody;
+const FIVE_VOTE: Change = |it| it.cluster = views::healthy(5, 2, 0);
+const TWO_VOTE: Change = |it| it.cluster.peers = Some(servers(&[0, 2]));
+
+#[test]
+fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
+    let uninstalled: Change = |it| it.is_uninstalled = true;
+    let last: Change = |it| {
+        it.cluster.peers = Some(servers(&[2, 9]));
+        it.cluster.non_voters = servers(&[9]);
+    };
+    let returns: Change = |it| *it = healthy();
+    let all_stop: Change = |it| it.siblings = AllStop;
+    let cases: &[(_, &[_], _, _)] = &[
+        ("healthy", &[], Leave, 2),
+        ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
+        ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
+        ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
+        (
+            "uninstall",
+            &[(0, ONE_IS_DOWN), (4, uninstalled)],
+            GiveUp,
+            4,
+        ),
+        ("one votes soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
+        ("one never votes", &[(0, JOINS)], Leave, 15),
+        (
+            "successors vote late",
+            &[(0, last), (22, returns)],
+            Leave,
+            22,
+        ),
+        ("successors never vote", &[(0, last)], GiveUp, 25),
+        ("all stop", &[(1, all_stop)], Stay(WhyStay::AllStop), 2),
+    ];
+    assert_ends(&in_pod(), Lock::Taken, cases);
+    let held = end(in_pod(), held(), &[]);
+    assert_eq!(held, (Restart, 15));
+}
+
+#[test]
+fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
+    let (restarts, stays) = (Restart, Stay(WhyStay::FirstStops));
+    let (first, answers) = ((0, IS_FIRST), (0, FIRST_ANSWERS));
+    let cases: &[(_, &[_], _, _)] = &[
+        ("the first ordinal", &[first], restarts, 2),
+        ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
+        (
+            "leadership comes to the first ordinal",
+            &[first, (1, LEADS)],
+            Stay(WhyStay::LeaderStops),
+            2,
+        ),
+        (
+            "leadership comes to it, and three of five go on",
+            &[first, (0, FIVE_VOTE), (1, LEADS)],
+            restarts,
+            2,
+        ),
+        (
+            "the first ordinal of two",
+            &[first, (0, TWO_VOTE)],
+            Leave,
+            2,
+        ),
+        (
+            "the first ordinal, while another leaves",
+            &[first, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
+            restarts,
+            6,
+        ),
+        ("a scale-down", &[answers], Leave, 5),
+        ("one never votes", &[answers, (0, JOINS)], Leave, 15),
+        ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
+        ("all stop", &[answers, (4, FIRST_IS_SILENT)], stays, 4),
+        (
+            "the first ordinal has returned",
+            &[(0, FIRST_IS_SILENT), (1, FIRST_ANSWERS)],
+            stays,
+            2,
+        ),
+        (
+            "all stop, when the third one votes",
+            &[answers, (0, JOINS), (8, VOTES), (9, FIRST_IS_SILENT)],
+            stays,
+            9,
+        ),
+    ];
+    assert_ends(&in_pod(), Lock::Skipped, cases);
+}
+
+#[test]
+fn a_short_grace_period_leaves_time_for_the_leave() {
+    let short = Request {
+        grace_period: Duration::from_secs(15),
+        ..in_pod()
+    };
+    assert_eq!(end(short, Lock::Skipped, &[(0, FIRST_ANSWERS)]), (Leave, 5));
+    let shorter = Request {
+        grace_period: Duration::from_secs(10),
+        ..in_pod()
+    };
+    let cases: &[(_, &[_], _, _)] = &[
+        ("a scale-down", &[(0, FIRST_ANSWERS)], Leave, 3),
+        ("the first ordinal", &[(0, IS_FIRST)], Restart, 0),
+        (
+            "all stop",
+            &[(0, FIRST_ANSWERS), (3, FIRST_IS_SILENT)],
+            Stay(WhyStay::FirstStops),
+            3,
+        ),
+        ("leadership moves", &[(0, NO_LEADER), (1, HEALS)], Leave, 1),
+    ];
+    assert_ends(&shorter, Lock::Skipped, cases);
+}
+
+#[test]
+fn a_server_that_must_leave_ignores_who_else_stops() {
+    let must_leave = Request {
+        is_expected_back: false,
+        ..in_pod()
+    };
+    let all_stop: Change = |it| it.siblings = AllStop;
+    for change in [IS_FIRST, FIRST_IS_SILENT, all_stop] {
+        let found = end(must_leave.clone(), held(), &[(0, change)]);
+        assert_eq!(found, (Leave, 15));
+    }
+}
+
+#[test]
+fn a_leader_without_the_lock_leaves_last() {
+    let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
+    let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
+    let alone: Change = |it| it.cluster.others.clear();
+    let follows: Change = |it| it.cluster.answer = Answer::Leader(at(0));
+    let cases: &[(_, &[_], _, _)] = &[
+        (
+            "a lower number takes over",
+            &[leads, (1, follows)],
+            Leave,
+            2,
+        ),
+        ("nobody leaves", &[leads, (0, NOBODY_LEAVES)], Leave, 5),
+        ("gossip does not tell", &[leads], Leave, 11),
+        (
+            "all others leave",
+            &[leads, (8, last), (9, alone)],
+            stays,
+            9,
+        ),
+        ("they keep running", &[leads, (8, last)], stays, 11),
+    ];
+    assert_ends(&in_pod(), Lock::Skipped, cases);
+}
+
+#[test]
+fn leadership_is_offered_once_each_time_that_it_comes() {
+    let mut stop = Progress::new(in_pod(), Duration::ZERO);
+    for (leader, expected) in [
+        (2, OfferLeadership(NextLeader::LowerOrdinal)),
+        (2, Wait),
+        (0, Wait),
+        (2, OfferLeadership(NextLeader::LowerOrdinal)),
+    ] {
+        stop.note(
+            Observation {
+                cluster: views::healthy(3, 2, leader),
+                ..healthy()
+            },
+            Duration::ZERO,
+        );
+        assert_eq!(next_step(&stop), expected);
+        if expected != Wait {
+            stop.note_offer(false, stop.now);
+        }
+    }
+}
+
+#[test]
+fn a_server_leaves_for_external_voters_only_if_they_go_on() {
+    let replaced = Request {
+        is_expected_back: false,
+        external_voters: servers(&[0, 1]),
+        ..in_pod()
+    };
+    let stays = Stay(WhyStay::ExternalVotersStop);
+    let cases: &[(_, &[_], _, _)] = &[
+        ("they go on", &[], Leave, 4),
+        ("one has left", &[(3, TWO_VOTE)], stays, 3),
+        ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
+    ];
+    assert_ends(&replaced, Lock::Taken, cases);
+}
+
+#[test]
+fn a_restart_waits_for_the_lock_and_for_the_others() {
+    let restart = Request {
+        plan: Plan::Restart,
+        ..in_pod()
+    };
+    let calm = (0, NOBODY_LEAVES);
+    let ended: Change = |it| it.cluster.answer = Answer::Refused;
+    let moved: Change = |it| it.siblings = Siblings::HaveMoved;
+    let cases: &[(_, &[_], _, _)] = &[
+        ("healthy", &[calm], Restart, 0),
+        ("the agent has ended", &[(0, ended)], NoCluster, 0),
+        (
+            "a scale-down",
+            &[(0, ONE_LEAVES), (8, NOBODY_LEAVES)],
+            Restart,
+            8,
+        ),
+        ("a scale-down that hangs", &[(0, ONE_LEAVES)], Restart, 15),
+        ("Kubernetes does not tell", &[], Restart, 5),
+        (
+            "one returns",
+            &[calm, (0, ONE_IS_DOWN), (7, HEALS)],
+            Restart,
+            7,
+        ),
+        (
+            "one stays away",
+            &[calm, (0, ONE_IS_DOWN)],
+            RestartWithoutQuorum,
+            25,
+        ),
+        (
+            "the leader's disk hangs",
+            &[calm, (0, BLOCKED), (20, HEALS)],
+            Restart,
+            20,
+        ),
+        ("no leader", &[calm, (0, NO_LEADER)], Restart, 10),
+        (
+            "no way to ask",
+            &[calm, (0, BLIND)],
+            RestartWithoutQuorum,
+            10,
+        ),
+        (
+            "others have moved too",
+            &[(0, ONE_IS_DOWN), (0, moved)],
+            Restart,
+            2,
+        ),
+    ];
+    assert_ends(&restart, Lock::Taken, cases);
+    let cases: &[(_, &[_], _, _)] = &[
+        ("the lock is taken over", &[calm], Restart, 15),
+        ("no leader", &[calm, (0, NO_LEADER)], Restart, 10),
+        (
+            "no way to ask",
+            &[calm, (0, BLIND)],
+            RestartWithoutQuorum,
+            15,
+        ),
+    ];
+    assert_ends(&restart, held(), cases);
+    assert_eq!(end(restart, Lock::Unknown, &[calm]), (Restart, 5));
+}
+
+/// Whether a random stop passes its deadline, if its rules assume `surplus` more seconds.
+fn is_any_stop_late(surplus: u64) -> bool {
+    let changes = [
+        LEADS,
+        ONE_IS_DOWN,
+        NO_LEADER,
+        BLIND,
+        BLOCKED,
+        HEALS,
+        JOINS,
+        IS_FIRST,
+        FIRST_ANSWERS,
+        FIRST_IS_SILENT,
+        ONE_LEAVES,
+        NOBODY_LEAVES,
+        FIVE_VOTE,
+        TWO_VOTE,
+    ];
+    let mut random = fastrand::Rng::with_seed(1);
+    (5..=120).flat_map(|grace| [grace; 16]).any(|grace| {
+        let request = Request {
+            plan: random.choice([Plan::Restart, Plan::Leave]).unwrap(),
+            grace_period: Duration::from_secs(grace + surplus),
+            is_in_pod: random.u8(..4) > 0,
+            is_expected_back: random.bool(),
+            has_moved: random.bool(),
+            external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
+        };
+        let lock = random
+            .choice([Lock::Taken, Lock::Skipped, Lock::Unknown, held()])
+            .unwrap();
+        let schedule = [0, 0, 3, grace, grace]
+            .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
+        let (_, second) = end(request, lock, &schedule);
+        let grace = Duration::from_secs(grace);
+        assert!(deadline(grace) + KILL_AFTER < grace);
+        Duration::from_secs(second) > deadline(grace)
+    })
+}
+
+#[test]
+fn a_stop_ends_within_each_grace_period() {
+    assert!(!is_any_stop_late(0));
+    assert!(is_any_stop_late(2));
+}

@@ -1,0 +1,147 @@
+//! What is known of this server, its disk and the other servers, as plain data. [`super::observe`]
+//! fills it, and [`super::quorum`] counts in it.
+//!
+//! `None` means unknown, unless a comment says otherwise. Unknown is no evidence.
+
+use convene_consul::rpc::LogEnd;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Servers, by the addresses of their server ports.
+pub type Servers = BTreeSet<SocketAddr>;
+
+/// What this agent has answered to the question who leads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Answer {
+    Leader(SocketAddr),
+    NoLeader,
+    /// A client reaches no server that it could ask.
+    NoServer,
+    /// Nothing listens: the agent starts, or has ended.
+    Refused,
+    /// No answer came in time.
+    Silent,
+    /// The agent works, but has refused the call for one of its limits.
+    Limited,
+    /// convene could not ask, for example without a certificate.
+    #[default]
+    Unknown,
+}
+
+/// What a server has told at its server port.
+#[derive(Debug, Clone, Default)]
+pub struct Report {
+    /// `None` if the server knows no leader.
+    pub leader: Option<SocketAddr>,
+    pub peers: Option<Servers>,
+    pub log_end: Option<LogEnd>,
+    /// Whether the server has heard a leader, or has voted, within a second.
+    pub has_fresh_contact: bool,
+}
+
+/// The cluster, as this server sees it.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterView {
+    /// The addresses by which Raft may know this server.
+    pub own: Servers,
+    pub answer: Answer,
+    pub log_end: Option<LogEnd>,
+    /// This server's Raft peers, with itself. Empty if it was never part of a cluster.
+    pub peers: Option<Servers>,
+    /// The peers that are known to have no vote. Only a token with `operator:read` shows them.
+    pub non_voters: Servers,
+    /// The other servers that have answered. The leader was asked before its followers.
+    pub others: BTreeMap<SocketAddr, Report>,
+    /// Whether the leader is known to take no writes, as while it waits for its disk.
+    pub is_leader_blocked: bool,
+}
+
+/// How this server's log compares with the leader's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Position {
+    Leads,
+    Level,
+    Behind,
+    NoLeader,
+    Unknown,
+}
+
+/// What convene's own synced writes show of this server's disk.
+#[derive(Debug, Clone, Default)]
+pub struct DiskView {
+    /// How long the present write has been waiting.
+    pub waited: Duration,
+    /// How long writes have waited within the last [`Self::WINDOW`].
+    pub busy: Duration,
+    /// Why the last write has failed. `None` if it has not.
+    pub error: Option<String>,
+    /// `--disk-timeout`. `None` if the user has turned it off.
+    pub timeout: Option<Duration>,
+}
+
+impl Answer {
+    pub fn leader(self) -> Option<SocketAddr> {
+        match self {
+            Self::Leader(leader) => Some(leader),
+            _ => None,
+        }
+    }
+
+    pub fn is_unknown(self) -> bool {
+        matches!(self, Self::Limited | Self::Unknown)
+    }
+}
+
+impl From<Option<SocketAddr>> for Answer {
+    fn from(leader: Option<SocketAddr>) -> Self {
+        leader.map_or(Self::NoLeader, Self::Leader)
+    }
+}
+
+impl ClusterView {
+    pub fn leads(&self) -> bool {
+        self.answer
+            .leader()
+            .is_some_and(|leader| self.own.contains(&leader))
+    }
+
+    /// The term of the last entry in this server's log.
+    pub fn term(&self) -> Option<u64> {
+        self.log_end.map(|(term, _)| term)
+    }
+
+    pub fn leaders_end(&self) -> Option<LogEnd> {
+        if self.leads() {
+            return self.log_end;
+        }
+        self.leaders_report()?.log_end
+    }
+
+    fn leaders_report(&self) -> Option<&Report> {
+        self.others.get(&self.answer.leader()?)
+    }
+
+    pub fn position(&self) -> Position {
+        match self.leaders_report() {
+            _ if self.leads() => Position::Leads,
+            None if self.answer == Answer::NoLeader => Position::NoLeader,
+            Some(leader) if self.log_end.is_some() && self.log_end < leader.log_end => {
+                Position::Behind
+            }
+            // A server that cannot store resigns as soon as it is elected, but the others still
+            // name it.
+            Some(leader) if leader.leader != self.answer.leader() => Position::NoLeader,
+            Some(leader) if self.log_end.and(leader.log_end).is_some() => Position::Level,
+            _ => Position::Unknown,
+        }
+    }
+}
+
+impl DiskView {
+    pub const WINDOW: Duration = Duration::from_secs(10);
+
+    pub fn hangs(&self) -> bool {
+        self.timeout.is_some_and(|timeout| self.waited >= timeout)
+    }
+}

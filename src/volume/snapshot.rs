@@ -1,0 +1,33 @@
+//! A snapshot in `raft/snapshots`. Raft names its directory `TERM-INDEX-MILLISECONDS`, with `.tmp`
+//! at the end until the snapshot is complete.
+
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Snapshot {
+    pub term: u64,
+    pub index: u64,
+    pub bytes: u64,
+    pub is_partial: bool,
+}
+
+impl Snapshot {
+    /// Returns `None` if this is no snapshot, or if it was begun before `start`.
+    pub(super) fn read(directory: &Path, start: SystemTime) -> Option<Self> {
+        let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;
+        let (index, begun) = rest.split_once('-')?;
+        if begun.parse::<u128>().ok()? < start.duration_since(UNIX_EPOCH).ok()?.as_millis() {
+            return None;
+        }
+        Some(Self {
+            term: term.parse().ok()?,
+            index: index.parse().ok()?,
+            bytes: directory
+                .join("state.bin")
+                .metadata()
+                .map_or(0, |file| file.len()),
+            is_partial: directory.extension().is_some(),
+        })
+    }
+}
