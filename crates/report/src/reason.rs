@@ -110,6 +110,9 @@ reasons! {
     /// convene cannot read or write the cluster marker, the ConfigMap that says whether a cluster
     /// exists. To do: Repair the Kubernetes API, or apply the Role in `deploy/server/access.yaml`.
     ClusterMarkerUnreadable => TryAgain,
+    /// Kubernetes refuses to write the cluster marker. To do: Change the quota, policy or Role that
+    /// the message names.
+    ClusterMarkerRefused => TryAgain,
     /// The volume is empty, but the cluster still lists this server as a Raft peer. To do: Wait
     /// until the leader removes that peer. After a minute, see [servers that do not
     /// run](servers.md#servers-that-do-not-run).
@@ -120,6 +123,12 @@ reasons! {
     /// The data on the volume is old. A start with this data could undo acknowledged writes. To do:
     /// Wait for a leader, and see [old data](../runbook.md#old-data).
     VolumeOutdated => TryAgain,
+    /// `-node-id` differs from the ID of the volume's data. To do: Remove that flag.
+    NodeIdChanged => TryAgain,
+    /// Another server has this server's `-node-id`. To do: Remove that flag.
+    SameNodeId => TryAgain,
+    /// Another server has this server's `-node`. To do: Remove that flag.
+    SameNodeName => TryAgain,
     /// The volume is empty, and the agent's command has `-bootstrap` or `-bootstrap-expect=1`. So
     /// the agent would form a second cluster. `convene init` cannot override a flag. To do: Remove
     /// the flag from the commands of both containers, and delete the Pods that wait.
