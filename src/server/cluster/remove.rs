@@ -42,7 +42,7 @@ pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -
 pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leader: IpAddr) {
     match try_remove_predecessor(context, own, leader).await {
         Ok(true) => {
-            let message = "the leader removed this server's old Raft peer, whose volume is lost";
+            let message = "the leader removed this server's old Raft peer";
             context
                 .events
                 .info(Reason::PredecessorRemoved, message)
