@@ -15,6 +15,9 @@ rules:
   # To find out why this server stops.
   # Without it: a server leaves the cluster even if only its container restarts.
   - {apiGroups: [""], resources: [pods], verbs: [get]}
+  # To create Events.
+  # Without it: the preStop hook leaves no trace.
+  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
