@@ -11,7 +11,7 @@ use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::sync::Once;
-use tracing::info;
+use tracing::{info, warn};
 
 /// Why something could not be recorded.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +72,8 @@ pub struct Records<'a> {
     claim: Option<&'a OwnerReference>,
     marker: MarkerStatus,
     volume: Volume,
+    /// Why Kubernetes has refused to write the marker, which then counts as unused.
+    pub refusal: Option<String>,
 }
 
 /// The result of [`Records::try_record`], with the marker as it is now.
@@ -93,6 +95,7 @@ impl<'a> Records<'a> {
             claim,
             marker,
             volume,
+            refusal: None,
         })
     }
 
@@ -115,7 +118,7 @@ impl<'a> Records<'a> {
                 write_volume(context, &self.volume, &ledger.volume)?;
                 self.volume.clone_from(&ledger.volume);
             }
-            if let Err(now) = write_marker(context, &self.marker, &ledger.marker).await {
+            if let Err(now) = self.write_marker(&ledger.marker).await {
                 self.marker.clone_from(&now);
                 return Ok(Recorded::Changed(now));
             }
@@ -134,6 +137,32 @@ impl<'a> Records<'a> {
                 MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
                 marker => Ok(Recorded::Done(marker)),
             };
+        }
+    }
+
+    /// Writes the marker if it has changed. If it could not be written, the error says what is
+    /// known of it now.
+    async fn write_marker(&mut self, new: &MarkerStatus) -> Result<(), MarkerStatus> {
+        let context = self.context;
+        let (MarkerStatus::Present(marker), Some(cluster)) = (new, context.cluster().await) else {
+            return Ok(());
+        };
+        if self.marker == *new {
+            return Ok(());
+        }
+        match marker.write(cluster.kube, cluster.stateful_set).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(read_marker(context).await),
+            Err(error) if error.is_forbidden() => {
+                let refusal = format!("could not write the cluster marker: {error}");
+                // An empty server reports this as the reason of its wait.
+                if self.volume.has_data && context.may_log() {
+                    warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
+                }
+                self.refusal = Some(refusal);
+                Err(MarkerStatus::Unused)
+            }
+            Err(error) => Err(MarkerStatus::Unreadable(error.to_string())),
         }
     }
 }
@@ -169,27 +198,6 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
             MarkerStatus::Unused
         }
         Err(error) => MarkerStatus::Unreadable(error.to_string()),
-    }
-}
-
-/// Writes the marker if it has changed. If it could not be written, the error says what is known of
-/// it now.
-async fn write_marker(
-    context: &Context,
-    old: &MarkerStatus,
-    new: &MarkerStatus,
-) -> Result<(), MarkerStatus> {
-    let (MarkerStatus::Present(marker), Some(cluster)) = (new, context.cluster().await) else {
-        return Ok(());
-    };
-    if old == new {
-        return Ok(());
-    }
-    match marker.write(cluster.kube, cluster.stateful_set).await {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(read_marker(context).await),
-        Err(error) if error.is_forbidden() => Err(MarkerStatus::Unused),
-        Err(error) => Err(MarkerStatus::Unreadable(error.to_string())),
     }
 }
 

@@ -63,7 +63,10 @@ async fn try_record_start(
             records.try_record(|ledger| ledger.start(starting)).await?
     {
         if needs_marker(start, observed) {
-            decision = recheck(context, start, observed, &marker);
+            decision = match &records.refusal {
+                Some(refusal) => wait(Reason::ClusterMarkerRefused, refusal),
+                None => recheck(context, start, observed, &marker),
+            };
         }
     }
     Ok(decision)
@@ -96,8 +99,8 @@ fn recheck(
         }
         MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
         MarkerStatus::Unused => wait(
-            Reason::ClusterMarkerExists,
-            "convene may not write the cluster marker",
+            Reason::ClusterMarkerUnreadable,
+            "convene may no longer read the cluster marker",
         ),
     }
 }
