@@ -16,6 +16,7 @@
 mod advertise;
 mod commit;
 pub mod decide;
+mod identity;
 mod observation;
 mod old_address;
 pub mod overrides;
@@ -101,6 +102,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let mut own = context.config.own_addresses();
     own.extend(address.ip.iter().chain(&address.service));
     let (start, observed) = wait_for_start(context, &address, &own).await?;
+    identity::warn_of_new_id(&observed);
     if start.rule == Rule::Vote {
         report_loss(context, &observed).await;
     }
@@ -238,6 +240,7 @@ async fn decide_start(context: &Context, observed: &Observation) -> Result<Decis
     if let Some(leader) = obstacle.remove_predecessor_at {
         remove_predecessor(context, &observed.own, leader).await;
     }
+    let obstacle = identity::explain(obstacle, &context.config, &facts, observed);
     Ok(Decision::Wait(obstacle))
 }
 

@@ -185,15 +185,24 @@ async fn without_answer(
              configuration and certificates into convene's container too"
         ),
         // A service mesh's sidecar accepts connections even if no server is listening.
-        Some("") => format!(
-            "accepts connections, but closes them at once: a service mesh intercepts them. \
-             Exclude the ports {} and {serf_port} from the mesh. In Istio, use the annotations \
+        Some("") if closes_again(server).await => format!(
+            "accepts connections, but closes them at once. Consul does that beyond \
+             rpc_max_conns_per_client, and so does a service mesh. \
+             Exclude the ports {} and {serf_port} from a mesh. In Istio, use the annotations \
              traffic.sidecar.istio.io/excludeInboundPorts and excludeOutboundPorts",
             server.port(),
         ),
         _ => format!("runs, but does not answer: {error}"),
     };
     Status::Unknown(why).into()
+}
+
+/// Whether one more connection ends without a word. A server that starts or stops does that once.
+async fn closes_again(server: SocketAddr) -> bool {
+    let Ok(stream) = connect(server).await else {
+        return false;
+    };
+    timeout(GREETED, greeting(stream)).await.as_deref() == Ok("")
 }
 
 /// Returns `None` if the text is no greeting of convene.

@@ -37,6 +37,8 @@ pub(super) struct Observation {
     pub(super) marker: MarkerStatus,
     pub(super) discovery: Discovery,
     pub(super) volume: Volume,
+    /// The node ID of the volume's data, if the user has configured another one.
+    pub(super) replaced_id: Option<String>,
     /// What is wrong with the state file, if it is damaged.
     pub(super) damage: Option<String>,
     peer_on_old_claim: Option<String>,
@@ -115,8 +117,10 @@ pub(super) async fn observe(
     if marker == MarkerStatus::Unused && !volume.has_data {
         add_node_names(context, &mut discovery).await;
     }
+    let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
     volume.node_id = context.config.agent.node_id().or(volume.node_id);
     Observation {
+        replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         own,
         marker,
         discovery,

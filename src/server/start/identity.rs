@@ -1,0 +1,72 @@
+//! Names the user's `-node` or `-node-id` where it is the cause of a wait. Nothing here decides
+//! whether a server starts.
+
+use super::decide::{Decision, StartFacts, StartObstacle, decide};
+use super::observation::Observation;
+use crate::settings::Config;
+use convene_report::Reason;
+use tracing::warn;
+
+/// Returns the obstacle, with another reason and message if one of these flags has caused it.
+pub(super) fn explain(
+    mut obstacle: StartObstacle,
+    config: &Config,
+    facts: &StartFacts<'_>,
+    observed: &Observation,
+) -> StartObstacle {
+    let cause = match obstacle.reason {
+        Reason::VolumeOutdated => changed_id(facts, observed),
+        Reason::PredecessorListed => shared_flag(config, facts),
+        _ => None,
+    };
+    if let Some(cause) = cause {
+        (obstacle.reason, obstacle.message) = cause;
+    }
+    obstacle
+}
+
+/// Warns if the agent starts with another node ID than its data had.
+pub(super) fn warn_of_new_id(observed: &Observation) {
+    if let Some(old_id) = &observed.replaced_id {
+        warn!(
+            reason = %Reason::NodeIdChanged, old_id,
+            "-node-id or node_id makes this a new server. If all servers change their IDs at \
+             once, they may elect no leader. Remove that setting: the volume keeps the ID"
+        );
+    }
+}
+
+/// Finds data that would start with the volume's own node ID.
+fn changed_id(facts: &StartFacts<'_>, observed: &Observation) -> Option<(Reason, String)> {
+    let mut volume = facts.volume.clone();
+    volume.node_id = Some(observed.replaced_id.clone()?);
+    let without_flag = decide(&StartFacts {
+        volume: &volume,
+        ..facts.clone()
+    });
+    let message = "waiting for a leader, since -node-id or node_id is not the ID of the data on \
+                   this volume. That data is untouched. Remove the setting, and delete this Pod: \
+                   the server then starts with its data";
+    matches!(without_flag, Decision::Start(_)).then(|| (Reason::NodeIdChanged, message.to_owned()))
+}
+
+/// Finds another server that runs, and has the name or the node ID that the user gave this one.
+fn shared_flag(config: &Config, facts: &StartFacts<'_>) -> Option<(Reason, String)> {
+    facts.discovery.in_cluster().find_map(|(peer, view)| {
+        let mut servers = view.servers().iter();
+        let listed = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;
+        let (reason, flag) = if config.agent.node_id().as_ref() == Some(&listed.id) {
+            (Reason::SameNodeId, "-node-id or node_id")
+        } else if listed.node == config.node_name && config.node_name != config.pod_name {
+            (Reason::SameNodeName, "-node or node_name")
+        } else {
+            return None;
+        };
+        let message = format!(
+            "waiting, since {} runs, and Consul lists it with this server's {flag}. Each server \
+             needs its own: remove that setting, and start this server again",
+            peer.name
+        );
+        Some((reason, message))
+    })
+}
