@@ -117,6 +117,14 @@ impl Config {
         }
         config.warnings.extend_from_slice(&command.unclear);
         config.expect = args.expect.or(config.expect);
+        if args.expect.is_some() && config.agent.get("server").is_none() {
+            config.warnings.push(
+                "this agent starts as a client, so --expect has no effect: add -server to \
+                 Consul's command"
+                    .to_owned(),
+            );
+        }
+        config.keep_family_of_virtual_ips();
         // Create a missing data directory, as Consul does. But do not create it for a server in a
         // Pod: there, a missing directory means that no volume is mounted, and the data would be
         // lost with the Pod.

@@ -6,6 +6,7 @@ use crate::server::run::process::Signals;
 use crate::server::run::until_stopped;
 use crate::settings::Config;
 use crate::volume::DataDir;
+use convene_consul::access::{AgentClient, Endpoint};
 use convene_consul::agent_config::DEFAULT_DATA_DIR;
 use convene_controllers::sync::Sync;
 use convene_kubernetes::Kube;
@@ -35,6 +36,7 @@ pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
 /// Returns only if it cannot begin.
 async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     let config = read_config(data_dir)?;
+    warn_of_missing_authority(&config.agent_client);
     // Without retries in the client, a watch reports an answer such as 503 at once.
     let kube = Kube::new(config.namespace.as_deref(), false).await?;
     let pod = read_this_pod(&kube, &config.pod_name).await?;
@@ -44,6 +46,19 @@ async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
         read_config(data_dir).map_or_else(|_| config.agent_client.clone(), |now| now.agent_client)
     });
     match sync.run().await {}
+}
+
+/// Warns if HTTPS to another host accepts any certificate, although nobody has asked for that.
+fn warn_of_missing_authority(agent: &AgentClient) {
+    let is_https = matches!(agent.local, Endpoint::Tcp { tls: true, .. });
+    let has_authority = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
+    if agent.is_remote && is_https && !has_authority && !agent.tls.unverified {
+        warn!(
+            reason = %Reason::ConfigurationUnclear,
+            "the agent's certificate is not verified, so whoever answers at CONSUL_HTTP_ADDR gets \
+             the token. Set CONSUL_CACERT, or accept that with CONSUL_HTTP_SSL_VERIFY=false"
+        );
+    }
 }
 
 /// Reads this Pod. Tries again until the Kubernetes API answers.

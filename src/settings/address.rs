@@ -1,11 +1,13 @@
 //! Reads the addresses in the agent's configuration, and finds those of this Pod.
 
-use super::Config;
+use super::{Config, Role};
+use crate::volume::{DataDir, RENDERED_CONFIG};
 use convene_consul::agent_config::AgentConfig;
 use convene_consul::sockets::Listeners;
 use convene_consul::variable;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
 
 /// Which address the agent advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +39,24 @@ impl Config {
         given.map_or_else(|| self.uses_ipv6(), |ip| ip.is_ipv6())
     }
 
+    /// Keeps Consul's default for `bind_addr` on a server with IPv6 that has run with that default.
+    /// Consul gives virtual IPs the family of this setting, so `::` would change them.
+    pub(super) fn keep_family_of_virtual_ips(&mut self) {
+        // With neither setting, Consul itself does not start with IPv6.
+        let needs_no_bind = self.role == Role::Server
+            && self.uses_ipv6()
+            && self.agent.get("advertise_addr").is_some()
+            && self.agent.get("bind_addr").is_none();
+        if needs_no_bind && ran_without_bind(&self.data_dir) == Some(true) {
+            self.agent.put("bind_addr", "0.0.0.0".into());
+            self.warnings.push(
+                "this server keeps its virtual IPs in IPv4, but a server with a new disk would \
+                 have them in IPv6: set -bind=0.0.0.0 on all servers"
+                    .to_owned(),
+            );
+        }
+    }
+
     /// This server's own addresses: those of its Pod, and the address that the user set. If only
     /// Consul can tell the agent's address, it is known once the agent runs.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
@@ -63,6 +83,13 @@ impl Config {
             .map(|ip| SocketAddr::new(ip, self.server_port))
             .collect()
     }
+}
+
+/// Whether a volume has data, and convene did not set `bind_addr` at its last start.
+fn ran_without_bind(data_dir: &Path) -> Option<bool> {
+    let data = DataDir::open(data_dir).ok()?;
+    let rendered = data.read(RENDERED_CONFIG).ok()?.unwrap_or_default();
+    Some(data.has_raft_data().ok()? && !rendered.contains("\"bind_addr\""))
 }
 
 /// Returns the address that the user set: `advertise_addr`, else `bind_addr`. If that is the Pod's

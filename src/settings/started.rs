@@ -51,6 +51,7 @@ impl Config {
         let mut config = Self::new(args, agent);
         config.has_unread_files = has_unread_files;
         config.data_dir = data_dir.to_owned();
+        config.keep_family_of_virtual_ips();
         let Some(state) = state else { return config };
         config.node_name = state.node_name.clone().unwrap_or(config.node_name);
         config.namespace = state.namespace.clone().or(config.namespace);

@@ -55,3 +55,23 @@ fn a_server_advertises_its_service_only_in_the_family_of_its_pod() {
         assert_eq!(warnings, usize::from(!has_ipv4));
     }
 }
+
+/// Consul gives virtual IPs the family of `bind_addr`.
+#[test]
+fn a_server_with_data_keeps_the_family_of_its_virtual_ips() {
+    for (began_with_convene, bind) in [(true, json!("::")), (false, Value::Null)] {
+        let mut server = fake("");
+        server.set("POD_IP", "::1");
+        let mut command = agent(&server);
+        command.push("-advertise=::1".to_owned());
+        if began_with_convene {
+            assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
+        }
+        std::fs::create_dir(server.data.join("raft")).unwrap();
+        std::fs::write(server.data.join("raft/raft.db"), "data").unwrap();
+        for _ in 0..2 {
+            assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
+            assert_eq!(server.rendered()["bind_addr"], bind);
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests `convene run` with a fake agent: signals, exit codes and processes. The modules below also
 //! use real agents and a simulated Kubernetes API.
 
+mod causes;
 mod clients;
 pub mod cluster;
 mod configuration;

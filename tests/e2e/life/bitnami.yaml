@@ -28,7 +28,7 @@ spec:
       containers:
         - name: consul
           image: CONSUL_IMAGE
-          command: [consul, agent, -server, -bootstrap-expect=3, -data-dir=/bitnami/consul, -client=0.0.0.0, -advertise=$(POD_IP),
+          command: [consul, agent, -server, -bootstrap-expect=3, -data-dir=/bitnami/consul, -client=0.0.0.0, -bind=$(POD_IP),
             -retry-join=consul-headless, -retry-interval=3s, -encrypt=$(KEY), -disable-keyring-file,
             "-hcl=disable_update_check = true performance { raft_multiplier = 1 }"]
           env:

@@ -172,3 +172,26 @@ fn a_watch_is_renewed_within_a_minute() {
     let seconds: u32 = seconds.split('&').next().unwrap().parse().unwrap();
     assert!((30..=60).contains(&seconds), "{seconds}");
 }
+
+#[test]
+fn https_to_another_host_without_an_authority_is_warned_of() {
+    for (variable, value, warnings) in [
+        ("CONSUL_CACERT", "", 1),
+        ("CONSUL_CACERT", "ca.pem", 0),
+        ("CONSUL_HTTP_SSL_VERIFY", "false", 0),
+    ] {
+        let mut node = node(|_| None);
+        // Without its Pod, `sync` ends before it looks for the agent.
+        node.kubernetes.delete("pods/consul-client-1");
+        node.sync
+            .set("CONSUL_HTTP_ADDR", "https://agent.invalid")
+            .set(variable, value);
+        node.start_sync();
+        assert_eq!(node.sync.end(), 64);
+        assert_eq!(
+            node.sync
+                .count_naming("ConfigurationUnclear", "CONSUL_CACERT"),
+            warnings
+        );
+    }
+}
