@@ -12,6 +12,7 @@ mod acls;
 pub mod authority;
 mod certificates;
 mod gossip;
+mod names;
 mod objects;
 mod tokens;
 
@@ -25,6 +26,7 @@ use convene_network::dns::{Dns, Host};
 use convene_report::log::Limit;
 use convene_report::{Failure, Reason, chain};
 use k8s_openapi::jiff::Timestamp;
+use names::Names;
 use objects::Store;
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -147,7 +149,7 @@ impl Secrets {
     /// Creates what is missing in Kubernetes. Begins with what the servers wait for.
     async fn kubernetes(&mut self) -> Result<Credentials, Error> {
         let names = self.names()?;
-        let name = names.first().cloned().unwrap_or_default();
+        let name = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
             // New servers wait for their token, so they never start without encryption. Servers
             // that run still need their certificate renewed.
@@ -193,9 +195,8 @@ impl Secrets {
         }
     }
 
-    /// The names in the servers' certificate: first the one that servers expect of each other, then
-    /// those by which applications can call the Service.
-    fn names(&self) -> Result<Vec<String>, Error> {
+    /// The names in the servers' certificate.
+    fn names(&self) -> Result<Names, Error> {
         let mut command = ["consul", "agent", "-data-dir=/tmp"]
             .map(OsString::from)
             .to_vec();
@@ -210,15 +211,11 @@ impl Secrets {
         if !agent.unclear.is_empty() {
             return Err(Error::SecretsConfig(agent.unclear.join("; ")));
         }
-        let service = format!("consul.{}.svc", self.objects.0.namespace);
-        let domain = Dns::new(&[]).cluster_domain().to_owned();
-        Ok(vec![
-            agent.config.servers_name(),
-            "consul".to_owned(),
-            format!("consul.{}", self.objects.0.namespace),
-            service.clone(),
-            format!("{service}.{domain}"),
-        ])
+        Ok(Names::new(
+            &agent.config,
+            &self.objects.0.namespace,
+            Dns::new(&[]).cluster_domain(),
+        ))
     }
 
     /// Creates what is missing in Consul. Returns false if Consul did not accept the management

@@ -217,3 +217,38 @@ fn an_api_that_demands_a_certificate_gets_one() {
     cluster.secure();
     cluster.secrets.until_logged("SecretUnusable");
 }
+
+#[test]
+fn a_certificate_has_the_names_of_all_services_and_pods() {
+    let mut cluster = Cluster::new();
+    cluster.secure();
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    let names = [
+        "consul-server.demo.svc",
+        "consul-server-4.demo",
+        "consul-server-0.consul-server",
+        "consul-server-0.consul-server.demo.svc.cluster.local",
+        "consul.service.consul",
+        "consul.service.dc1.consul",
+    ];
+    assert!(is_valid(&cluster, &names, 0));
+}
+
+#[test]
+fn an_authority_for_only_some_names_still_signs() {
+    let mut cluster = Cluster::new();
+    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 999 \
+        -keyout tls.key -out tls.crt -subj /CN=own -addext 'nameConstraints=excluded;DNS:service.consul'";
+    let mut shell = std::process::Command::new("sh");
+    support::command::run(shell.args(["-c", script]).current_dir(cluster.path(""))).unwrap();
+    for file in ["tls.crt", "tls.key"] {
+        cluster.write(
+            AUTHORITY,
+            file,
+            &fs::read_to_string(cluster.path(file)).unwrap(),
+        );
+    }
+    cluster.secure();
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    assert!(is_valid(&cluster, &NAMES, 0));
+}

@@ -3,6 +3,7 @@
 
 use super::Error;
 use super::authority::{self, Authority, Pair, is_accepted};
+use super::names::Names;
 use super::objects::{Entries, Store, StoredObject};
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
@@ -22,9 +23,9 @@ const PRIVATE_KEY: &str = "tls.key";
 /// this happens each month.
 const MIN_REST: Duration = Duration::from_hours(335 * 24);
 
-/// Makes sure that the servers have a valid certificate for all `names`. Returns the certificates
+/// Makes sure that the servers have a valid certificate for their `names`. Returns the certificates
 /// of the authorities that clients must trust.
-pub async fn ensure(objects: &Store, names: &[String]) -> Result<String, Error> {
+pub async fn ensure(objects: &Store, names: &Names) -> Result<String, Error> {
     let now = SystemTime::now();
     let certificate = objects.secret(SERVERS).await?;
     let mut trusted = objects.config_map(TRUSTED).await?;
@@ -57,13 +58,17 @@ pub async fn ensure(objects: &Store, names: &[String]) -> Result<String, Error> 
     };
     let is_young = certificate.as_ref().is_some_and(|secret| {
         let certificate = secret.text(CERTIFICATE_KEY).unwrap_or_default();
-        is_accepted(certificate, &trusted, names, now + MIN_REST)
+        is_accepted(certificate, &trusted, &names.required, now + MIN_REST)
     });
     if is_young {
         return Ok(trusted);
     }
-    let new = authority.sign(names, now)?;
-    if !is_accepted(&new.certificate, &trusted, names, now) {
+    let mut new = authority.sign(&names.all, now)?;
+    if !is_accepted(&new.certificate, &trusted, &names.required, now) {
+        // Somebody's own authority may be restricted to some names.
+        new = authority.sign(&names.required, now)?;
+    }
+    if !is_accepted(&new.certificate, &trusted, &names.required, now) {
         return Err(Error::Unusable(format!(
             "the authority in the Secret {AUTHORITY} is not the one in the ConfigMap {TRUSTED}, \
              which all agents trust, or its key belongs to another certificate"
