@@ -2,6 +2,7 @@
 
 use crate::recover::recover;
 use crate::run::cluster::until_voters;
+use serde_json::json;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,6 +21,21 @@ fn start(server: &mut Server, consul: &Path, join: &[String]) {
     command.args(["-c", r#""$@"; exit 3"#, "init"]);
     command.args(server.consul(consul, &options));
     server.spawn(command);
+}
+
+#[test]
+fn servers_in_a_deployment_are_named() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    for (name, image) in [("app", "nginx"), ("ring", "hashicorp/consul:1.22.6")] {
+        let pod = json!({"spec": {"containers": [{"name": name, "image": image}]}});
+        let deployment = json!({"spec": {"selector": {}, "template": pod}});
+        kubernetes.apply(&format!("deployments/{name}"), deployment);
+    }
+    let mut person = Server::new("person");
+    let doctor = person.in_kubernetes(&kubernetes).convene(["doctor"]);
+    person.spawn(doctor);
+    assert_eq!(person.end(), 64);
+    assert!(person.output().contains("deployment/ring"));
 }
 
 /// People who never ran convene copy it into the container.

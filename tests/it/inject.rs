@@ -879,3 +879,31 @@ fn the_command_prints_the_whole_manifest_or_nothing() {
     // The shell empties a file that is also the output.
     assert_eq!(run(b""), (64, String::new()));
 }
+
+#[test]
+fn servers_in_a_deployment_stay_as_they_are_and_get_a_way_on() {
+    for (flag, is_named) in [("-server", true), ("-dev", true), ("-retry-join=a", false)] {
+        let mut deployment = stateful_set(&json!({"args": ["agent", flag]}));
+        merge(
+            &mut deployment,
+            &json!({"kind": "Deployment", "spec": {"volumeClaimTemplates": null}}),
+        );
+        let manifest = deployment.to_string();
+        let output = inject(&manifest);
+        assert_eq!(output.manifest, manifest);
+        assert_eq!(
+            output.report.concat().contains("#a-deployment"),
+            is_named,
+            "{flag}"
+        );
+    }
+}
+
+#[test]
+fn a_node_id_in_the_command_is_warned_of() {
+    for (flag, warns) in [("-node-id=$(ID)", true), ("-disable-host-node-id", false)] {
+        let set = stateful_set(&json!({"args": ["agent", "-server", flag]}));
+        let report = inject(&set.to_string()).report.concat();
+        assert_eq!(report.contains("warning: -node-id"), warns, "{report}");
+    }
+}

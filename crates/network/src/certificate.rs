@@ -13,6 +13,15 @@ pub fn ends(pem: &str) -> impl Iterator<Item = Timestamp> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(|der| end(&der.ok()?))
 }
 
+/// Returns for how long the first certificate of such a text is valid, from its start to its end.
+pub fn lifetime(pem: &str) -> Option<SignedDuration> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, certificate) = parse_x509_certificate(&der).ok()?;
+    let validity = certificate.validity();
+    let seconds = validity.not_after.timestamp() - validity.not_before.timestamp();
+    Some(SignedDuration::from_secs(seconds))
+}
+
 fn end(certificate: &[u8]) -> Option<Timestamp> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
@@ -27,12 +36,14 @@ mod tests {
         let mut both = String::new();
         for year in [2049, 2050] {
             let mut params = CertificateParams::default();
+            params.not_before = date_time_ymd(2049, 3, 3);
             params.not_after = date_time_ymd(year, 3, 4);
             let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             both += &pem::encode(&pem::Pem::new("CERTIFICATE", signed.der().to_vec()));
         }
         let ends: Vec<_> = super::ends(&both).map(|end| end.to_string()).collect();
         assert_eq!(ends, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
+        assert_eq!(super::lifetime(&both).unwrap().as_hours(), 24);
         assert_eq!(super::ends("no certificate").count(), 0);
     }
 }

@@ -16,7 +16,7 @@ use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;
 use inside::{Asker, Link};
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
@@ -90,7 +90,7 @@ impl Collector {
     pub async fn collect(&mut self) -> Result<ClusterView, Failure> {
         let kube = &self.asker.kube;
         let Some(stateful_set) = kube.get(&self.name).await? else {
-            return Err(not_found(kube, &self.name));
+            return Err(not_found(kube, &self.name).await);
         };
         let mut view = kubernetes::read(kube, stateful_set).await?;
         view.kubectl = self.asker.kubectl.clone();
@@ -222,7 +222,7 @@ async fn find(kube: &Kube) -> Result<String, Failure> {
         .collect::<Vec<_>>()
         .as_slice()
     {
-        [] => Err(not_found(kube, "runs Consul")),
+        [] => Err(not_found(kube, "runs Consul").await),
         [only] => Ok(only.clone()),
         names => Err(Failure::new(
             Reason::InvalidConfiguration,
@@ -243,12 +243,28 @@ fn is_named_server(stateful_set: &StatefulSet) -> bool {
             .any(|word| matches!(word, "-server" | "--server" | "-server=true"))
 }
 
-fn not_found(kube: &Kube, name: &str) -> Failure {
+async fn not_found(kube: &Kube, name: &str) -> Failure {
+    let deployments: Vec<Deployment> = kube.list("", "").await.unwrap_or_default();
+    let place = deployments
+        .iter()
+        .find(|deployment| begins_with_agent(deployment) == Some(true))
+        .map_or("a Deployment".to_owned(), |found| {
+            format!("deployment/{}", found.name_any())
+        });
     let message = format!(
         "no StatefulSet {name} in namespace {} of {}: set --namespace, or name the StatefulSet. If \
-         Consul runs in a Deployment, use a StatefulSet instead, as in deploy/server",
+         the servers run in {place}, this command cannot examine them. `consul operator raft \
+         list-peers` shows their votes: see docs/migrate.md#a-deployment",
         kube.namespace,
         kube.asked()
     );
     Failure::new(Reason::InvalidConfiguration, message)
+}
+
+/// Whether a Deployment's first container runs an agent. A later one is usually a client.
+fn begins_with_agent(deployment: &Deployment) -> Option<bool> {
+    let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
+    let container = pod.containers.first()?;
+    // `consul-secure` has Consul's image too.
+    Some(runs_consul(container) && !words(container).contains("convene secrets"))
 }

@@ -78,6 +78,11 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
         report.push(lines.join("\n  "));
     }
     report.reverse();
+    report.extend(
+        given
+            .iter()
+            .filter_map(|object| deployment_note(object, &given)),
+    );
     if report.is_empty() {
         report.push("unchanged, since the manifest has no StatefulSet".to_owned());
     }
@@ -93,4 +98,17 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
         ));
     }
     Ok(Injected { manifest, report })
+}
+
+/// Says what to do if this object is a Deployment of Consul servers.
+fn deployment_note(object: &Value, all: &[Value]) -> Option<String> {
+    if object["kind"] != "Deployment" || matches!(Servers::find(object, all), Ok(None)) {
+        return None;
+    }
+    Some(format!(
+        "deployment/{}: unchanged, since the Pods of a Deployment keep neither names nor disks of \
+         their own. Move these servers to a StatefulSet, or add `convene run` yourself: \
+         docs/migrate.md#a-deployment",
+        name(object)
+    ))
 }

@@ -13,6 +13,7 @@ mod diagnosis;
 mod exposure;
 mod fixes;
 mod foreign;
+mod identity;
 mod keys;
 mod logged;
 mod logs;

@@ -9,7 +9,7 @@ use convene_consul::rpc::LogEnd;
 use convene_consul::survivors::{Remembered, SEGMENT};
 use convene_kubernetes::LogLine;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 
 /// After how many seconds a write to a disk hangs.
@@ -149,6 +149,8 @@ pub struct Disk {
     /// When the server's certificate for calls between servers ends, and its last authority.
     pub certificate_end: Option<Timestamp>,
     pub authority_end: Option<Timestamp>,
+    /// The time from that certificate's start to its end.
+    pub certificate_lifetime: Option<SignedDuration>,
     /// The names of the container's variables that begin with `CONSUL_`.
     pub variables: Vec<String>,
 }

@@ -147,6 +147,7 @@ impl Shell<'_> {
                 let mut words = text.split_whitespace();
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
+            certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
             certificate_end: certificate.and_then(|pem| certificate::ends(&pem).next()),
             authority_end: authority.and_then(|pem| certificate::ends(&pem).max()),
             variables: variables

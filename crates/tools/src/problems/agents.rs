@@ -1,8 +1,9 @@
 //! Checks that use the answers of the servers' agents.
 
 use super::check::Finding;
+use super::identity::waits_with_new_id;
 use super::logged::last_errors;
-use super::pods::volumes_empty;
+use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, keep_addresses};
 use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
@@ -47,7 +48,14 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
         Writes::Unknown => view.agents().next().is_none(),
     };
     // These findings say more.
-    let others = [two_clusters, quorum_lost, not_bootstrapped, volumes_empty];
+    let others = [
+        two_clusters,
+        quorum_lost,
+        not_bootstrapped,
+        volumes_empty,
+        marker_refused,
+        waits_with_new_id,
+    ];
     if is_led || view.servers.is_empty() || others.iter().any(|other| other(view).is_some()) {
         return None;
     }

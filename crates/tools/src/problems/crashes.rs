@@ -7,6 +7,7 @@ use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterView, PodState, Server};
 use crate::collect::pod::{is_out_of_memory, last_end};
 use convene_consul::log::Logged;
+use convene_report::Reason;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
@@ -60,6 +61,12 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     }
     if lacks_memory(view, server) {
         return Some("it ran out of memory");
+    }
+    if server.waits_because(Reason::NodeIdChanged) {
+        return Some("its -node-id has changed");
+    }
+    if server.waits_because(Reason::ClusterMarkerRefused) {
+        return Some("Kubernetes refuses the cluster marker");
     }
     if let Some(cause) = why_not_started(view, server) {
         return Some(cause);

@@ -16,6 +16,10 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// How long before its end a server's certificate is reported: at least, and at most. The alert
+/// `ConsulCertificateExpires` has the longer time.
+const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
+const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// A disk is nearly full from here on, in per cent.
 const NEARLY_FULL: u8 = 90;
 /// How long after a container's start its server port is certainly open. This includes Raft's own
@@ -261,6 +265,22 @@ fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
         file.display(),
         secret.unwrap_or_default()
     ))
+}
+
+/// Finds a certificate in the last quarter of its life. cert-manager renews one when a third is
+/// left, so a short life alone is no finding.
+pub fn certificate_ends(view: &ClusterView) -> Option<Finding> {
+    view.each("pod", |server| {
+        let disk = server.disk.get()?;
+        let end = disk.certificate_end.filter(|end| *end >= view.now)?;
+        let quarter = disk.certificate_lifetime? / 4;
+        let warning = quarter.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
+        let fix = format!(
+            "renew {}: docs/security.md#a-new-certificate-or-agents-token",
+            certificate_places(view, &[server])
+        );
+        (end.duration_since(view.now) < warning).then(|| (format!("it ends at {end}"), fix))
+    })
 }
 
 pub fn authority_ends(view: &ClusterView) -> Option<Finding> {

@@ -2,7 +2,6 @@
 //! nor Consul's API reports.
 
 use super::check::Finding;
-use super::fixes::commented_out;
 use super::keys::KeySplit;
 use super::secrets::{GOSSIP_SECRET, key_shuts_out, mounts_gossip_secret};
 use crate::cluster::ClusterView;
@@ -27,7 +26,7 @@ pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
 
 /// Returns a server that the others refuse for this reason, and the line that says so. Ignores
 /// clients, which do not endanger the quorum.
-fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
+pub(super) fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.refused_server(|line| {
             reason.is_in(line) && log::refused_member(line) == Some(&server.node_name)
@@ -146,19 +145,6 @@ fn copy_gossip_secret(view: &ClusterView, namespace: &str) -> String {
     let drop = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
     let kubectl = view.plain_kubectl();
     format!("{read} | {drop} | {kubectl} -n {namespace} apply --server-side --force-conflicts -f -")
-}
-
-pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
-    let (name, line) = refused_member(view, Logged::SameNodeId)?;
-    let fix = match view.objects.flag("-node-id") {
-        Some(id) => view.replace_flag(&format!("-node-id={id}"), &[]),
-        None => commented_out(&format!(
-            "# only if the other server still has its data: this volume is a copy, and this \
-             server then joins as an empty one\n{}",
-            view.empty(name)
-        )),
-    };
-    Some(view.finding(line, fix))
 }
 
 pub fn token_unknown(view: &ClusterView) -> Option<Finding> {

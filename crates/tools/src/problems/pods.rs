@@ -424,6 +424,20 @@ pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
 }
 
+pub fn marker_refused(view: &ClusterView) -> Option<Finding> {
+    let reason = Reason::ClusterMarkerRefused;
+    let mut servers = view.servers.iter();
+    let server = servers.find(|server| server.waits_because(reason))?;
+    let mut events = server.events.seen().iter();
+    let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
+    Some(Finding::new(
+        format!("configmap/{}", marker_name(&view.name)),
+        event.message.clone().unwrap_or_default(),
+        "change the quota, policy or Role that the message names. The servers then start by \
+         themselves",
+    ))
+}
+
 pub fn same_node(view: &ClusterView) -> Option<Finding> {
     let (node, servers) = zones::crowded(view, |server| server.node.as_ref())?;
     let fix = if zones::spreads(&view.objects.pod_spec, zones::HOST) {

@@ -3,8 +3,8 @@
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::logged::LASTING;
 use super::{
-    Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign, logs,
-    manifests, pods, secrets, services, setup, zones,
+    Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign,
+    identity, logs, manifests, pods, secrets, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -53,6 +53,10 @@ checks! {
     LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
         "A server follows the leader, but answers requests with the status 500: \"Raft leader not \
          found in server lookup mapping\".";
+    NodeIdChanged Error Cause [Events] identity::waits_with_new_id,
+        "Servers wait, since `-node-id` is not the ID of their data.";
+    ClusterMarkerRefused Error Cause [Events] pods::marker_refused,
+        "Servers wait, since Kubernetes refuses to write the cluster marker.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "So few voters answer that they cannot elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,
@@ -67,8 +71,10 @@ checks! {
          key of the settings, so it cannot join.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
         "The servers have different gossip keys, or only some have one, so they do not join each other.";
-    SameNodeId Error Cause [Logs] logs::same_node_id,
+    SameNodeId Error Cause [Logs] identity::same_node_id,
         "Two servers have the same node ID, so they do not join.";
+    SameNodeName Error Cause [Files] identity::same_node_name,
+        "Two servers have the same name, so they do not join.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
         "Consul does not know the ACL token that its servers use.";
     SecretUnusable Error Related [] secrets::secure_warns,
@@ -97,9 +103,13 @@ checks! {
     OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
         "Consul's API can be reached from outside of the Kubernetes cluster, without a token.";
     DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
-        "A server's disk is nearly full. A server with a full disk stops working.";
+        "A server's disk is nearly full, and will stop the server.";
     AuthorityEnds Warning Later [Files] diagnosis::authority_ends,
         "The certificate authority ends within 90 days. Then the servers refuse each other.";
+    CertificateEnds Warning Later [Files] diagnosis::certificate_ends,
+        "A server's certificate ends soon, and nobody has renewed it.";
+    NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
+        "`-node-id` has changed. If all IDs change at once, there may be no leader.";
     UpdatesPaused Warning Later [] manifests::updates_paused,
         "A rescue has left the update strategy at `OnDelete`, so a rollout replaces no Pod.";
     Unprotected Warning Related [Events] pods::unprotected,
@@ -127,11 +137,11 @@ checks! {
         "A service mesh accepts connections for a server even if it does not run, so the other \
          servers wait in vain for an answer.";
     DeadVoter Warning Later [Token] agents::dead_voter,
-        "A server is permanently lost, but Consul still counts this server as a voter.";
+        "A server is permanently lost, but still counts as a voter.";
     VoterMissing Warning Later [Token] agents::voter_missing,
         "Some servers of the StatefulSet do not vote.";
     EvenServers Warning Later [] manifests::even_servers,
-        "The number of servers is even, so one of them adds no safety: four servers survive one \
+        "The number of servers is even, so one adds no safety: four servers survive one \
          failure, just like three.";
     DataNotPersistent Warning Related [] manifests::data_not_persistent,
         "The servers lose their data when their Pods are deleted.";

@@ -14,6 +14,7 @@ const CASES: &[&[Case]] = &[
     diagnosis::tests::CASES,
     exposure::tests::CASES,
     foreign::tests::CASES,
+    identity::tests::CASES,
     logs::tests::CASES,
     manifests::tests::CASES,
     pods::tests::CASES,

@@ -20,6 +20,7 @@ impl Servers<'_> {
             self.agents_outside(),
             self.other_containers(),
             self.missing_volume(),
+            self.own_node_id(),
         ];
         warnings
             .into_iter()
@@ -42,6 +43,14 @@ impl Servers<'_> {
             "ACLs are on, but this manifest shows no token for convene. Without one, writes pause \
              when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
              docs/security.md#tokens"
+                .to_owned()
+        })
+    }
+
+    fn own_node_id(&self) -> Option<String> {
+        self.flags().any(|flag| flag.starts_with("node-id")).then(|| {
+            "-node-id must differ between the servers, and stay the same at each start. If it does \
+             not, remove it after this rollout: convene keeps the ID on the volume"
                 .to_owned()
         })
     }

@@ -76,6 +76,16 @@ pub const CASES: &[Case] = &[
         |view| disk(view, 1).certificate_end = "2026-01-02T00:00:00Z".parse().ok(),
     ),
     (
+        "CertificateEnds",
+        |view| certificate(view, "312h", "8760h"),
+        |view| certificate(view, "360h", "8760h"),
+    ),
+    (
+        "CertificateEnds",
+        |view| certificate(view, "9m", "10m"),
+        |view| certificate(view, "8h", "24h"),
+    ),
+    (
         "AuthorityEnds",
         |view| disk(view, 1).authority_end = "2026-03-31T00:00:00Z".parse().ok(),
         |view| disk(view, 1).authority_end = "2026-04-02T00:00:00Z".parse().ok(),
@@ -248,4 +258,11 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     known(&mut view.servers[1].events)[0].message = Some(said.to_owned());
     assert_eq!(reasons(&view), ["ProbeKillsServers", "LivenessProbe"]);
     assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
+}
+
+/// A server's certificate has this much of its lifetime left.
+fn certificate(view: &mut ClusterView, rest: &str, lifetime: &str) {
+    let rest: k8s_openapi::jiff::SignedDuration = rest.parse().unwrap();
+    disk(view, 1).certificate_end = Some(view.now + rest);
+    disk(view, 1).certificate_lifetime = lifetime.parse().ok();
 }

@@ -4,6 +4,13 @@ use crate::problems::fixtures::*;
 
 pub const CASES: &[Case] = &[
     (
+        "ClusterMarkerRefused",
+        |view| all_waiting(view, Reason::ClusterMarkerRefused),
+        |view| {
+            view.servers[0].events = Known::Is(vec![convene_warns(Reason::ClusterMarkerRefused)])
+        },
+    ),
+    (
         "Unprotected",
         |view| view.servers[1].is_unprotected = Some(true),
         |view| view.servers[1].is_unprotected = Some(false),

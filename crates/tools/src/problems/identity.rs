@@ -1,0 +1,154 @@
+//! Checks of the names and node IDs that the user gives the servers.
+
+use super::check::Finding;
+use super::fixes::commented_out;
+use super::logs::refused_member;
+use crate::cluster::{ClusterView, Server, Settings, names};
+use crate::kubectl::quoted;
+use convene_consul::log::Logged;
+use convene_report::Reason;
+
+const REMOVE_ID: &str = "remove -node-id or node_id from the settings of Consul";
+
+pub fn waits_with_new_id(view: &ClusterView) -> Option<Finding> {
+    let waiting = view.names(|server| server.waits_because(Reason::NodeIdChanged));
+    waiting.first()?;
+    Some(view.finding(
+        format!("the data of {} is untouched", waiting.join(", ")),
+        format!("{REMOVE_ID}, and then delete the Pods that wait"),
+    ))
+}
+
+pub fn started_with_new_id(view: &ClusterView) -> Option<Finding> {
+    let reason = Reason::NodeIdChanged.to_string();
+    let started = view.names(|server| {
+        let mut log = server.log.seen().iter();
+        server.has_data() && log.any(|line| line.text.contains(&reason))
+    });
+    started.first()?;
+    let fix = format!("{REMOVE_ID}: each volume keeps the ID of its server");
+    Some(view.finding(started.join(", "), fix))
+}
+
+pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
+    let configured = sharing(view, |settings| settings.node_id.as_ref());
+    let flag = view.objects.flag(" -node-id");
+    let removal = flag.map(|id| view.replace_flag(&format!("-node-id={id}"), &[]));
+    if !configured.is_empty() {
+        let mut fix: Vec<_> = configured
+            .iter()
+            .filter_map(|server| forget_id(view, server))
+            .collect();
+        fix.push(removal.unwrap_or(format!(
+            "{REMOVE_ID}, and restart the servers that do not vote"
+        )));
+        let details = format!("-node-id or node_id is the same on {}", names(configured));
+        return Some(view.finding(details, fix.join("\n")));
+    }
+    let (name, line) = refused_member(view, Logged::SameNodeId)?;
+    let fix = removal.unwrap_or_else(|| {
+        commented_out(&format!(
+            "# with -disable-host-node-id=false, servers on one node get the same ID: first \
+             remove that flag\n\
+             # only if the other server still has its data: this server then joins as an empty \
+             one\n{}",
+            view.empty(name)
+        ))
+    });
+    Some(view.finding(line, fix))
+}
+
+/// convene saves a configured ID on the volume, where it would outlast the flag. Returns the command
+/// that deletes it there, if the server was never part of a cluster.
+fn forget_id(view: &ClusterView, server: &Server) -> Option<String> {
+    let is_saved = server.disk.get()?.node_id == server.settings.node_id;
+    let file = quoted(&format!("{}/node-id", server.settings.data_dir));
+    (is_saved && server.is_empty()).then(|| view.exec(&server.name, &format!("rm {file}")))
+}
+
+pub fn same_node_name(view: &ClusterView) -> Option<Finding> {
+    let servers = sharing(view, |settings| settings.node_name.as_ref());
+    servers.first()?;
+    Some(view.finding(
+        format!("-node or node_name is the same on {}", names(servers)),
+        "remove that setting, so that each server has the name of its Pod. Then restart the \
+         servers that do not vote",
+    ))
+}
+
+/// Returns the servers that have the same value of a setting as another server.
+fn sharing(view: &ClusterView, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
+    view.servers
+        .iter()
+        .filter(|server| {
+            let value = setting(&server.settings);
+            let mut others = view
+                .servers
+                .iter()
+                .filter(|other| other.name != server.name);
+            value.is_some() && others.any(|other| setting(&other.settings) == value)
+        })
+        .collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+    use crate::problems::known_cause;
+
+    pub const CASES: &[Case] = &[
+        (
+            "SameNodeId",
+            |view| set_ids(view, ["a", "b", "a"]),
+            |view| set_ids(view, ["a", "b", "c"]),
+        ),
+        (
+            "SameNodeName",
+            |view| set_names(view, ["a", "b", "a"]),
+            |view| set_names(view, ["a", "b", "c"]),
+        ),
+        (
+            "NodeIdChanged",
+            |view| all_waiting(view, Reason::NodeIdChanged),
+            // The wait is over.
+            |view| view.servers[0].events = Known::Is(vec![convene_warns(Reason::NodeIdChanged)]),
+        ),
+        (
+            "NodeIdChanged",
+            |view| log(view, "reason=NodeIdChanged"),
+            |view| log(view, "reason=Ready"),
+        ),
+    ];
+
+    fn set_ids(view: &mut ClusterView, ids: [&str; 3]) {
+        for (server, id) in view.servers.iter_mut().zip(ids) {
+            server.settings.node_id = Some(id.to_owned());
+        }
+    }
+
+    fn set_names(view: &mut ClusterView, names: [&str; 3]) {
+        for (server, name) in view.servers.iter_mut().zip(names) {
+            server.settings.node_name = Some(name.to_owned());
+        }
+    }
+
+    #[test]
+    fn a_rescue_knows_that_a_new_id_has_lost_no_data() {
+        let mut view = deploy_server(3);
+        all_waiting(&mut view, Reason::NodeIdChanged);
+        assert!(known_cause(&view, &view.servers[0]).is_some());
+    }
+
+    #[test]
+    fn only_a_server_without_data_gives_up_a_shared_id() {
+        let mut view = deploy_server(3);
+        set_ids(&mut view, ["a"; 3]);
+        for number in 0..3 {
+            disk(&mut view, number).node_id = Some("a".to_owned());
+        }
+        agent(&mut view, 2).peers.clear();
+        let fix = super::same_node_id(&view).unwrap().fix;
+        assert_eq!(fix.matches(" rm ").count(), 1, "{fix}");
+        assert!(fix.contains("exec consul-server-2 "), "{fix}");
+    }
+}
