@@ -8,7 +8,7 @@ use std::fs::{self, Permissions};
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use support::command::run;
 use support::server::{Server, new_ip};
 use support::skip::{needs_consul, skip};
@@ -25,6 +25,8 @@ struct Job {
     bucket: Server,
     /// Restores only keys that begin like this, unless it is empty.
     keys: &'static str,
+    /// Restores this backup, or the newest if it is empty.
+    name: String,
 }
 
 impl Job {
@@ -40,6 +42,7 @@ impl Job {
             consul,
             bucket: Server::new("bucket"),
             keys: "",
+            name: String::new(),
         };
         symlink(&job.consul, job.file("consul")).unwrap();
         fs::create_dir_all(job.file("bucket/consul")).unwrap();
@@ -126,6 +129,10 @@ impl Job {
     }
 
     fn succeeds(&self, step: &str, server: &Server) -> bool {
+        self.output(step, server).status.success()
+    }
+
+    fn output(&self, step: &str, server: &Server) -> Output {
         let mut words = step.split(' ');
         let path = std::env::var("PATH").unwrap();
         let output = Command::new("sh")
@@ -138,11 +145,12 @@ impl Job {
             .env("TEST_ADDRESS", new_ip().to_string())
             .env("KEEP", "2")
             .env("KEYS", self.keys)
+            .env("BACKUP", &self.name)
             .stdin(Stdio::null())
             .output()
             .unwrap();
         println!("{step}: {output:?}");
-        output.status.success()
+        output
     }
 
     /// Returns the names of all backups, the newest last.
@@ -221,6 +229,18 @@ fn some_keys_return_and_all_others_stay() {
     let value = |key: &str| server.get(&format!("/v1/kv/{key}"))[0]["Value"].clone();
     let values = ["app/a", "app/b", "other"].map(value);
     assert_eq!(values, ["dmFsdWU=", "bmV3", "bmV3"]);
+
+    // A wrong name gets the right ones. The last of them undoes the restore.
+    job.name = "typo.snap".to_owned();
+    let refusal = job.output("fetch.sh", &server);
+    let names = String::from_utf8(refusal.stderr).unwrap();
+    assert!(!refusal.status.success() && names.contains(&job.backups()[0]));
+    let replaced = names
+        .lines()
+        .rfind(|name| name.starts_with("before-restore/"));
+    job.name = replaced.unwrap().to_owned();
+    assert!(job.run(&RESTORE, &server));
+    assert_eq!(value("app/a"), "d3Jvbmc=", "wrong, in Base64");
 }
 
 #[test]

@@ -10,6 +10,12 @@ if [ -z "$name" ]; then
   found=$(bucket lsf backup: | head -n 5 | tr '\n' ' ')
   fail "There is no backup. The remote \`backup\` in rclone.conf says where backups are. That directory contains: ${found:-nothing}"
 fi
+found=$(bucket lsf --files-only "backup:$name")
+if [ "$found" != "${name##*/}" ]; then
+  replaced=$(bucket lsf --files-only backup:before-restore | sed 's|^|before-restore/|')
+  printf '%s\n' "$names" "$replaced" | grep . >&2 || true
+  fail "There is no backup \`$name\`. Set BACKUP to one of the names above."
+fi
 bucket copyto "backup:$name" backup.snap
 echo "$name" >fetched
 if [ -n "${PREVIEW:-}" ]; then

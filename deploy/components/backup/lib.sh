@@ -70,6 +70,8 @@ bucket() {
   reason=$(last_line "$output" | sed 's/^[0-9/: ]*[A-Z]* *: *//; s/.*last error was: //; s/\.$//')
   # components/backup-volume sets this variable instead of rclone.conf.
   if [ -n "${RCLONE_CONFIG_BACKUP_REMOTE:-}" ]; then
+    echo "$output" | grep -qiE 'no space left|quota exceeded|too big for remaining disk space' ||
+      fail "\`rclone $*\` failed: $reason. The backups are on the volume consul-backup."
     fail "\`rclone $*\` failed: $reason. The backups are on the volume consul-backup. If it is full, set a larger \`backup.size\` or" \
       "a smaller \`backup.keep\` with Helm. With kustomize, these are \`storage\` in the PersistentVolumeClaim consul-backup, and KEEP."
   fi
