@@ -20,9 +20,13 @@ never changes the output, since `helm template` and Argo CD read nothing there.
   {{- $from := include "convene.security" $old.parts -}}
   {{- $to := include "convene.security" $on -}}
   {{- $steps := "secure=false, components={secure/step-1}, components={secure/step-2}, secure=true" -}}
+  {{- $hasOnlyKey := eq $from "secure=false,components={gossip-encryption}" -}}
+  {{- if $hasOnlyKey }}{{ $steps = replace "secure=false" $from $steps }}{{ end -}}
   {{- if ne $from $to -}}
     {{- if not (or (contains (printf "%s, %s" $from $to) $steps) (contains (printf "%s, %s" $to $from) $steps)) -}}
       {{- fail (printf "secure: The running servers have %s, and cannot talk to servers with %s. To keep them as they are, add --set '%s'. To change them, take one step after the other, as in docs/security.md#turn-on-security: %s." $from $to $from $steps) -}}
+    {{- else if and $hasOnlyKey (ne (toString (.Values.extraConfig).encrypt_verify_outgoing) "true") -}}
+      {{- fail "secure: The running servers accept only encrypted gossip, which this step would turn off. Add extraConfig.encrypt_verify_outgoing=true." -}}
     {{- else if not $old.isUpdated -}}
       {{- fail (printf "secure: Some servers do not have %s yet. First wait for them: %s wait statefulset consul-server --for=jsonpath='{.status.updatedReplicas}'=%v --timeout=10m" $from $kubectl $old.count) -}}
     {{- else if lt (dig "status" "updatedNumberScheduled" 0 $clients | int) (dig "status" "desiredNumberScheduled" 0 $clients | int) -}}

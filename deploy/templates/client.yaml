@@ -63,6 +63,10 @@ spec:
             {{- with pick $config "datacenter" "domain" }}
             - {{ include "convene.argument" . }}
             {{- end }}
+            {{- /* Agents that have a gossip key go on sending with it. */}}
+            {{- if and $on.firstStep (eq (toString $config.encrypt_verify_outgoing) "true") }}
+            - -hcl=encrypt_verify_outgoing=true
+            {{- end }}
           env:
             {{- if $on.nodeAddress }}
             - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}

@@ -286,3 +286,30 @@ fn kubernetes_cannot_change_the_class_of_a_load_balancer() {
     let refused = upgrade(release(before), after).unwrap_err();
     assert!(refused.contains("external.loadBalancerClass"), "{refused}");
 }
+
+#[test]
+fn agents_with_only_a_gossip_key_keep_using_it_in_the_first_step() {
+    if !needs_helm("agents_with_only_a_gossip_key_keep_using_it_in_the_first_step") {
+        return;
+    }
+    let running = release("secure=false,components={gossip-encryption}");
+    let step = "client.enabled=true,components={secure/step-1}";
+    let setting = "extraConfig.encrypt_verify_outgoing=true";
+    assert!(
+        upgrade(running.clone(), step)
+            .unwrap_err()
+            .contains(setting)
+    );
+    assert!(
+        upgrade(running.clone(), setting)
+            .unwrap_err()
+            .contains("step-1")
+    );
+    let both = format!("{step},{setting}");
+    upgrade(running, &both).unwrap();
+    assert!(
+        release(&both)[CLIENTS]
+            .to_string()
+            .contains("encrypt_verify_outgoing=true")
+    );
+}
