@@ -19,12 +19,11 @@ demo: ## restart Consul servers on this machine, with and without convene, while
 	consul=$$(tests/support/find-consul); cargo build --locked --bin convene --example demo; $(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
 
 # The tests mostly wait, so four times as many tests run at a time as the machine has cores.
-test: ## run all tests that need no Kubernetes, and list those that this machine cannot run
+test: ## run all tests that need no Kubernetes, and count those that this machine cannot run
 	@tests/support/find-consul >/dev/null || echo "Tests that need Consul are skipped."
 	@mkdir -p $(TARGET) && : >$(TARGET)/skipped
-	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --workspace --no-fail-fast | tee $(TARGET)/test.log
-	@sort -u $(TARGET)/skipped | sed 's/^/skipped: /'
-	@grep '^test result: ' $(TARGET)/test.log
+	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --workspace --no-fail-fast | tee $(TARGET)/test.log || code=$$?; \
+	tests/support/summary $(TARGET)/test.log $(TARGET)/skipped $${code:-0}
 
 E2E = cargo test --locked --test e2e --
 # These tests measure how long writes pause, so only three of them run at a time, beside `away`, which begins first and mostly sleeps.

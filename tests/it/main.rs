@@ -33,6 +33,7 @@ mod rescue;
 mod run;
 mod secure;
 mod settings;
+mod summary;
 mod sync;
 mod usage;
 mod variables;

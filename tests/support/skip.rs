@@ -1,5 +1,5 @@
 //! Reports tests that this machine cannot run. The reports go to the file that the variable
-//! `CONVENE_SKIPPED` names, or else to stderr. `make test` prints that file at the end. With
+//! `CONVENE_SKIPPED` names, or else to stderr. `make test` sums that file up at the end. With
 //! `CONVENE_STRICT=1`, as in CI, such a test fails.
 
 use std::fs::File;
@@ -16,6 +16,9 @@ pub fn skip(test: &str, reason: &str) {
         std::env::var_os("CONVENE_STRICT").is_none_or(|strict| strict != "1"),
         "{test} cannot run: {reason}"
     );
+    // Tests that share a function can give the same name. Their threads have the true ones.
+    let thread = std::thread::current();
+    let test = thread.name().filter(|name| *name != "main").unwrap_or(test);
     let line = format!("{test}: {reason}\n");
     let list = std::env::var_os("CONVENE_SKIPPED").filter(|file| !file.is_empty());
     // Do not use `eprintln!`: the test harness would hide the text.
