@@ -31,9 +31,9 @@ global:
   imageRegistry: ""
 
 persistence:
-  # The size of each server's volume. Kubernetes cannot change it later without some steps, so choose at least `10Gi` for a cluster that stays.
+  # The size of each server's volume. A change takes some steps, so choose at least `10Gi` for production.
   size: 1Gi
-  # The StorageClass of the servers' volumes. Without it, the cluster's default is used.
+  # The StorageClass of the servers' volumes, if not the default.
   storageClass: ""
 # What each server requests. Set no CPU limit, since a throttled leader loses its leadership.
 resources: {requests: {cpu: 100m, memory: 256Mi}}
@@ -55,7 +55,7 @@ tolerations: []
 # The servers' PriorityClass.
 priorityClassName: ""
 podDisruptionBudget:
-  # Lets a drain stop only one server at a time. Turn it off if you have your own budget: with two, Kubernetes cannot drain a node.
+  # Lets a drain stop only one server at a time. Turn it off if you have your own: two budgets block each drain.
   enabled: true
 fastFailover:
   # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.
@@ -104,7 +104,7 @@ service:
 ingress:
   # The API and the UI behind an Ingress.
   enabled: false
-  # The IngressClass. Without it, the cluster's default is used.
+  # The IngressClass, if not the default.
   className: ""
   # The host name of the UI. Without it, the Ingress answers for all names.
   hostname: ""
@@ -126,13 +126,13 @@ networkPolicy:
   extraIngress: []
 
 backup:
-  # Saves Consul regularly. A backup is kept only after a test has restored it. The first one starts at once. If it fails, Flux undoes the release, unless you set `disableWaitForJobs`.
+  # Saves Consul regularly. A test restores each backup. The first starts at once: with Flux, consider `disableWaitForJobs`.
   enabled: false
   # When to back up, as in cron.
   schedule: "0 * * * *"
   # How many backups are kept.
   keep: 30
-  # The Secret with `rclone.conf`, which says in which bucket the backups are. Without it, they are on the volume `consul-backup`.
+  # The Secret with `rclone.conf`, for a bucket. Without it, backups are on the volume `consul-backup`.
   secret: ""
   # The size of the volume `consul-backup`.
   size: 5Gi
@@ -142,7 +142,7 @@ backup:
   image: {repository: rclone/rclone, tag: 1.75.2}
   # Environment variables for rclone: `[{name: HTTPS_PROXY, value: ADDRESS}]`.
   extraEnvVars: []
-  # Annotations of the ServiceAccount for backups, such as the role that may use the bucket. Then `rclone.conf` needs `env_auth = true` instead of keys.
+  # Annotations of the ServiceAccount for backups, such as the role that may use the bucket.
   serviceAccount: {annotations: {}}
 
 monitoring:

@@ -271,6 +271,33 @@ fn every_block_of_commands_can_be_pasted_whole() {
     }
 }
 
+/// A pasted block goes on after a failure, and ends with the exit code of its last command. So its
+/// commands must be one chain, or follow `set -e` in a subshell.
+#[test]
+fn a_block_of_commands_ends_at_its_first_failure() {
+    for Page { file, text, .. } in pages() {
+        // In an outage, some commands must run although others fail.
+        if file.ends_with("runbook.md") || file.ends_with("recovery.md") {
+            continue;
+        }
+        for rest in text.split("```sh run\n").skip(1) {
+            let block = rest.split("```").next().unwrap();
+            // bash prints a function with `;` between its commands, and indents nested ones more.
+            let script = format!("block() {{\n{block}\n}}; declare -f block");
+            let printed = support::command::run(Command::new("bash").args(["-c", &script]));
+            let goes_on = printed
+                .unwrap()
+                .lines()
+                .any(|line| line.ends_with(';') && !line.starts_with("     "));
+            assert!(
+                !goes_on || block.trim_start().starts_with("(set -e"),
+                "{}: {block}",
+                file.display()
+            );
+        }
+    }
+}
+
 #[test]
 fn every_command_is_one_that_convene_takes() {
     let mut count = 0;

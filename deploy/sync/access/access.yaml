@@ -17,7 +17,7 @@ rules:
   # Without it: Pods with the readiness gate never become Ready. The rollout of the Consul clients stops at the first node.
   - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
   # To create Events, which say what is wrong with a Pod's annotations, and why the Pod's readiness gate is closed.
-  # Without it: you find this only in the logs, and not in `kubectl describe pod`.
+  # Without it: only the logs say this.
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
