@@ -103,6 +103,8 @@ never changes the output, since `helm template` and Argo CD read nothing there.
   {{- end -}}
 {{- end -}}
 
+{{- include "convene.validatePorts" . -}}
+
 {{- /* This comes last, since its way out deletes the StatefulSet, and people then repeat their command. */ -}}
 {{- with $old.volume -}}
   {{- $size := .resources.requests.storage -}}
@@ -120,6 +122,51 @@ never changes the output, since `helm template` and Argo CD read nothing there.
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+Without server-side apply, as in Helm 3, Helm merges a Service's ports by their numbers. So of TCP and UDP at one number, only one would move.
+*/ -}}
+{{- define "convene.validatePorts" -}}
+{{- $ports := (include "convene.result" . | fromYaml).ports -}}
+{{- $settings := dict "dns-tcp" "dns" "dns-udp" "dns" "serf-lan" "serf_lan" "serf-lan-udp" "serf_lan" "serf-wan" "serf_wan" "serf-wan-udp" "serf_wan" -}}
+{{- $commands := list -}}
+{{- range $name := list "consul" "consul-dns" "consul-server-0" "consul-server-1" "consul-server-2" "consul-server-3" "consul-server-4" -}}
+  {{- $service := lookup "v1" "Service" $.Release.Namespace $name -}}
+  {{- $operations := list -}}
+  {{- range dig "metadata" "managedFields" list $service }}{{ if not .subresource }}{{ $operations = append $operations .operation }}{{ end }}{{ end -}}
+  {{- if and $operations (not (has "Apply" $operations)) -}}
+    {{- $patch := list -}}
+    {{- $moves := false -}}
+    {{- range $index, $port := $service.spec.ports -}}
+      {{- $setting := get $settings (toString .name) -}}
+      {{- $wanted := get $ports $setting | int -}}
+      {{- if and $setting (ne $wanted (.targetPort | default .port | int)) -}}
+        {{- /* An earlier upgrade may have left UDP behind. That alone refuses nothing. */ -}}
+        {{- $moves = or $moves (ne (toString .protocol) "UDP") -}}
+        {{- range eq $setting "dns" | ternary (list "targetPort") (list "port" "targetPort") -}}
+          {{- $patch = append $patch (dict "op" "add" "path" (printf "/spec/ports/%d/%s" $index .) "value" $wanted) -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+    {{- /* DNS returns from the Service consul-dns. */ -}}
+    {{- $type := ($.Values.service).type | default "ClusterIP" -}}
+    {{- if and (eq $name "consul") (ne $type "LoadBalancer") (not (toJson $service.spec.ports | contains `"dns-`)) -}}
+      {{- $moves = true -}}
+      {{- $patch = list (dict "op" "add" "path" "/spec/type" "value" $type) (dict "op" "add" "path" "/spec/loadBalancerSourceRanges" "value" list) -}}
+      {{- range list "UDP" "TCP" -}}
+        {{- $port := dict "name" (printf "dns-%s" (lower .)) "protocol" . "port" 8600 "targetPort" (int $ports.dns) -}}
+        {{- $patch = append $patch (dict "op" "add" "path" "/spec/ports/1" "value" $port) -}}
+      {{- end -}}
+    {{- end -}}
+    {{- if $moves -}}
+      {{- $commands = append $commands (printf "  kubectl --namespace=%s patch service %s --type=json --patch='%s'" $.Release.Namespace $name (toJson $patch)) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- with $commands -}}
+  {{- fail (printf "extraConfig.ports or service.type: Helm would change a port only for TCP, or only for UDP. Run these commands, then repeat yours at once:\n\n%s" (join "\n" .)) -}}
 {{- end -}}
 {{- end -}}
 

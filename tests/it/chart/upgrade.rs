@@ -313,3 +313,34 @@ fn agents_with_only_a_gossip_key_keep_using_it_in_the_first_step() {
             .contains("encrypt_verify_outgoing=true")
     );
 }
+
+/// Helm 3 writes with the operation `Update`, and Helm 4 by default with `Apply`.
+#[test]
+fn a_port_for_tcp_and_udp_moves_only_with_server_side_apply() {
+    if !needs_helm("a_port_for_tcp_and_udp_moves_only_with_server_side_apply") {
+        return;
+    }
+    let (dns, gossip) = (
+        "extraConfig.ports.dns=8653",
+        "extraConfig.ports.serf_lan=9301",
+    );
+    for (operation, before, after, patches) in [
+        ("Update", "", dns, 1),
+        ("Update", gossip, "", 5),
+        ("Update", "service.type=LoadBalancer", "", 1),
+        ("Update", dns, dns, 0),
+        ("Apply", "", dns, 0),
+    ] {
+        let mut running = release(before);
+        for object in running.values_mut() {
+            object["metadata"]["managedFields"] = json!([{"operation": operation}]);
+        }
+        let refusal = upgrade(running, after).err().unwrap_or_default();
+        let found = (refusal.is_empty(), refusal.matches("patch service").count());
+        assert_eq!(
+            found,
+            (patches == 0, patches),
+            "{before} to {after}: {refusal}"
+        );
+    }
+}
