@@ -276,7 +276,7 @@ fn every_block_of_commands_can_be_pasted_whole() {
 #[test]
 fn a_block_of_commands_ends_at_its_first_failure() {
     for Page { file, text, .. } in pages() {
-        // In an outage, some commands must run although others fail.
+        // These pages have longer scripts, with traps and loops that this rule cannot judge.
         if file.ends_with("runbook.md") || file.ends_with("recovery.md") {
             continue;
         }
