@@ -86,6 +86,9 @@ reasons! {
     /// `convene recover` was cancelled, since a cluster has a leader, or since the recovery was
     /// interrupted.
     RecoveryVoid => Done,
+    /// Consul 1.22 and later can drop intentions when this server starts. To do: If you use Consul's
+    /// service mesh, [take `convene run`](../limits.md#entries-that-consul-drops-at-a-start).
+    StartCanDropEntries => Done,
     /// The service account may not do what the message says. Servers then use DNS. To do: Apply the
     /// Role in `deploy/server/access.yaml`, or that of `convene sync`, unless you left it out on
     /// purpose: see [permissions](permissions.md).
@@ -306,6 +309,9 @@ reasons! {
     /// entries, and convene cannot prevent that here. To do: Follow the message. After the recovery,
     /// [get the entries back](../runbook.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsPerson,
+    /// Consul would crash at each start with `peers.json`, since a large value is not in a snapshot
+    /// yet. To do: Follow the message, or hold [an election](../recovery.md#an-election-instead).
+    RecoveryWouldCrash => NeedsPerson,
     /// The volume is full or read-only. To do: Free space, or give the agent's user the right to
     /// write there. A server with data starts anyway.
     VolumeNotWritable => CannotWrite,
