@@ -144,15 +144,23 @@ impl AgentCommand {
     /// Whether programs of the user may inherit the command's environment: a wrapper, a watch, a
     /// script check, or `consul exec`. The entrypoint of Consul's image does not count.
     pub fn runs_other_programs(&self) -> bool {
-        let program_at = self.words.windows(2).position(starts_agent);
-        let mut wrappers = self.words.iter().take(program_at.unwrap_or_default());
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.unclear.is_empty()
-            || !wrappers.all(is_entrypoint)
+            || self.wrapper_words() > 0
             || self.config.get("watches").is_some()
             || is_on("enable_script_checks")
             || is_on("enable_local_script_checks")
             || self.config.boolean("disable_remote_exec") == Some(false)
+    }
+
+    /// Returns how many words come before Consul, or before the entrypoint of its image.
+    pub fn wrapper_words(&self) -> usize {
+        let program_at = self.words.windows(2).position(starts_agent);
+        self.words
+            .iter()
+            .take(program_at.unwrap_or_default())
+            .rposition(|word| !is_entrypoint(word))
+            .map_or(0, |last| last + 1)
     }
 
     pub fn with_flag(&self, last: &OsStr) -> Vec<OsString> {

@@ -36,6 +36,9 @@ pub enum Logged {
     OffTooLong,
     /// The agent does not start, since it cannot use `raft/peers.json`.
     BadPeersJson,
+    /// The agent crashes at a part of a split write, since it has a `peers.json`. Or convene does
+    /// not start the agent for that reason.
+    SplitWrite,
     /// The agent does not start, since the file `node-id` is damaged.
     BadNodeId,
     /// The agent does not start, since it refuses a flag or a file of its configuration.
@@ -78,6 +81,10 @@ impl Logged {
                 &["error reading server metadata"],
             ],
             Self::BadPeersJson => &[&["recovery failed"]],
+            Self::SplitWrite => &[
+                &["panic: failed to decode request", "eof"],
+                &["recoverywouldcrash"],
+            ],
             Self::BadNodeId => &[&["nodeid in ", " is invalid"]],
             Self::BadSetting => &[
                 &["flag provided but not defined"],

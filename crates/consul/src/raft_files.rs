@@ -5,16 +5,20 @@
 //! cluster's ID is in the settings of Connect, which are in the log or in a snapshot (1.22.6). Only
 //! entries of these types count: a key's value can have any bytes, also those of another log.
 
+mod files;
 mod log;
+mod replay;
 
-use crate::{RaftPeer, if_exists};
+pub use files::{Extent, Files};
+pub use replay::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
+
+use crate::RaftPeer;
 use log::Entry;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Raft's types of entries: a command for Consul, and a new configuration.
 const COMMAND: u64 = 0;
@@ -54,6 +58,8 @@ struct StoredPeer {
 struct Snapshot {
     term: u64,
     index: u64,
+    #[serde(default)]
+    size: u64,
     configuration: Configuration,
 }
 
@@ -79,27 +85,20 @@ struct Found {
 impl RaftFiles {
     /// Reads the files below a data directory.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
-        let raft = data_dir.join("raft");
-        let snapshot = newest_snapshot(&raft)?;
+        let files = Files::below(data_dir)?;
+        let snapshot = files.newest_snapshot();
         let covered = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
         let mut found = Found::default();
-        let mut note = |entry: Entry| {
+        files.read_log(&mut |entry| {
             if entry.index > covered {
                 found.note(&entry);
             }
-        };
-        // Consul keeps `raft.db` if there is one, unless its settings say otherwise. The names of
-        // the other files begin with the index of their first entry.
-        if let Some(file) = if_exists(File::open(raft.join("raft.db")))? {
-            log::read_database(&file, &mut note);
-        }
-        for path in entries(&raft.join("wal"))? {
-            log::read_segment(File::open(path)?, &mut note)?;
-        }
+        })?;
         let mut cluster_id = found.cluster_ids.into_values().next_back();
         let mut configuration = found.configurations.into_values().next_back();
         if let Some((directory, meta)) = snapshot {
-            cluster_id = cluster_id.or_else(|| cluster_id_in(&directory.join("state.bin")));
+            cluster_id =
+                cluster_id.or_else(|| cluster_id_in(files.0.get(&directory.join("state.bin"))?));
             configuration.get_or_insert(meta.configuration);
         }
         Ok(Self {
@@ -147,22 +146,9 @@ impl Configuration {
     }
 }
 
-fn newest_snapshot(raft: &Path) -> io::Result<Option<(PathBuf, Snapshot)>> {
-    let snapshots = entries(&raft.join("snapshots"))?
-        .into_iter()
-        // Raft has not finished these.
-        .filter(|path| path.extension().is_none_or(|end| end != "tmp"))
-        .filter_map(|directory| {
-            let text = fs::read(directory.join("meta.json")).ok()?;
-            let meta: Snapshot = serde_json::from_slice(&text).ok()?;
-            Some((directory, meta))
-        });
-    Ok(snapshots.max_by_key(|(_, meta)| (meta.term, meta.index)))
-}
-
 /// Reads a snapshot's data: a header, and then records, each a byte for its type and one value.
-fn cluster_id_in(state: &Path) -> Option<String> {
-    let mut file = BufReader::new(File::open(state).ok()?);
+fn cluster_id_in(state: &Extent) -> Option<String> {
+    let mut file = BufReader::new(state.open().ok()?);
     let mut kind = [0];
     while kind != [CA_RECORD] {
         rmp_serde::from_read::<_, IgnoredAny>(&mut file).ok()?;
@@ -170,16 +156,6 @@ fn cluster_id_in(state: &Path) -> Option<String> {
     }
     let settings: CaSettings = rmp_serde::from_read(file).ok()?;
     Some(settings.cluster_id).filter(|id| !id.is_empty())
-}
-
-/// Returns what is in a directory, sorted by name. Nothing if the directory does not exist.
-fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let found = if_exists(fs::read_dir(directory))?.into_iter().flatten();
-    let mut paths: Vec<_> = found
-        .map(|entry| Ok(entry?.path()))
-        .collect::<io::Result<_>>()?;
-    paths.sort();
-    Ok(paths)
 }
 
 #[cfg(test)]

@@ -14,6 +14,49 @@ pub const MEMBERS_FILE: &str = "serf/local.snapshot";
 /// snapshot can have entries that were never committed, so it must go if the recovery is cancelled.
 pub const SNAPSHOT_MARK: &str = "for-recovery";
 
+/// The directory in which a container sees its cgroup.
+pub const CGROUP: &str = "/sys/fs/cgroup";
+/// The files there with the limit of memory and with its use, in versions 2 and 1 of cgroups.
+pub const MEMORY_FILES: [&str; 4] = [
+    "memory.max",
+    "memory.stat",
+    "memory/memory.limit_in_bytes",
+    "memory/memory.stat",
+];
+/// The memory that the programs for a copy of the log need without any data, in bytes.
+const MEMORY_OF_AGENTS: u64 = 64 << 20;
+/// How many bytes of memory they need for each byte of data.
+const MEMORY_PER_BYTE: u64 = 6;
+
+/// The memory of a container that has a limit, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Memory {
+    pub limit: u64,
+    /// Without the pages of files, which the kernel can take back.
+    pub used: u64,
+}
+
+impl Memory {
+    /// Reads those [`MEMORY_FILES`] that exist, one after the other. `None` without a known limit.
+    pub fn parse(text: &str) -> Option<Self> {
+        let used = text.lines().find_map(|line| {
+            line.strip_prefix("anon ")
+                .or(line.strip_prefix("total_rss "))
+        });
+        Some(Self {
+            limit: text.lines().next()?.parse().ok()?,
+            used: used?.parse().ok()?,
+        })
+    }
+
+    /// Whether further agents can recover a copy of `size` bytes of data. The running agent shows
+    /// what small objects cost, but only if it has applied its log.
+    pub fn holds_copy(self, size: u64) -> bool {
+        let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
+        self.limit.saturating_sub(self.used) >= data.saturating_add(MEMORY_OF_AGENTS)
+    }
+}
+
 /// The names that gossip has seen, each with its addresses.
 pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
 
@@ -135,6 +178,25 @@ pub fn recovery_drops_entries(version: Option<&str>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_copy_needs_memory_beside_the_running_agent() {
+        for (text, size, expected) in [
+            (
+                "209715200\nanon 30000000\nfile 170000000",
+                9_000,
+                Some(true),
+            ),
+            ("209715200\nanon 30000000", 30_000_000, Some(false)),
+            ("209715200\nrss 1\ntotal_rss 90000000", 0, Some(false)),
+            ("9223372036854771712\ntotal_rss 1", 1 << 40, Some(true)),
+            ("max\nanon 30000000", 0, None),
+            ("", 0, None),
+        ] {
+            let holds = super::Memory::parse(text).map(|memory| memory.holds_copy(size));
+            assert_eq!(holds, expected, "{text}");
+        }
+    }
+
     #[test]
     fn only_versions_before_1_22_are_known_to_keep_all_entries() {
         for (version, expected) in [

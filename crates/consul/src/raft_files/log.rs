@@ -29,6 +29,7 @@ pub struct Entry<'a> {
     pub index: u64,
     pub kind: u64,
     pub data: &'a [u8],
+    pub extensions: &'a [u8],
 }
 
 /// An entry in the database.
@@ -40,6 +41,8 @@ struct Stored<'a> {
     kind: u64,
     #[serde(borrow)]
     data: Option<&'a [u8]>,
+    #[serde(borrow)]
+    extensions: Option<&'a [u8]>,
 }
 
 /// Passes on each entry of a segment. Ignores a file that is no segment.
@@ -77,12 +80,19 @@ fn read_frames(mut file: impl Read, note: &mut impl FnMut(Entry)) -> io::Result<
 }
 
 fn entry(mut payload: &[u8]) -> Option<Entry<'_>> {
-    let [index, _term, kind, length] = [(); 4].map(|()| varint(&mut payload));
+    let [index, _term, kind] = [(); 3].map(|()| varint(&mut payload));
     Some(Entry {
         index: index?,
         kind: kind?,
-        data: payload.get(..usize::try_from(length?).ok()?)?,
+        data: field(&mut payload)?,
+        extensions: field(&mut payload).unwrap_or_default(),
     })
+}
+
+/// Takes a length, and then so many bytes.
+fn field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(varint(bytes)?).ok()?;
+    bytes.split_off(..length)
 }
 
 /// Takes a number that has seven bits in each byte, the lowest first.
@@ -98,9 +108,9 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Passes on each entry of the database, in the order of their indexes.
-pub fn read_database(file: &File, note: &mut impl FnMut(Entry)) {
-    let Some((mut database, root)) = Database::open(file) else {
+/// Passes on each entry of the database that begins at `start`, in the order of their indexes.
+pub fn read_database(file: &File, start: u64, note: &mut impl FnMut(Entry)) {
+    let Some((mut database, root)) = Database::open(file, start) else {
         return;
     };
     let mut logs = Vec::new();
@@ -110,9 +120,13 @@ pub fn read_database(file: &File, note: &mut impl FnMut(Entry)) {
         }
     });
     let mut visit = |_: &[u8], value: &[u8]| {
-        if let Ok(Stored { index, kind, data }) = rmp_serde::from_slice(value) {
-            let data = data.unwrap_or_default();
-            note(Entry { index, kind, data });
+        if let Ok(stored) = rmp_serde::from_slice::<Stored>(value) {
+            note(Entry {
+                index: stored.index,
+                kind: stored.kind,
+                data: stored.data.unwrap_or_default(),
+                extensions: stored.extensions.unwrap_or_default(),
+            });
         }
     };
     // A small bucket has no page of its own, but follows its header.
@@ -125,6 +139,7 @@ pub fn read_database(file: &File, note: &mut impl FnMut(Entry)) {
 
 struct Database<'a> {
     file: &'a File,
+    start: u64,
     page_size: usize,
     /// In a damaged file, pages could name each other for ever.
     seen: BTreeSet<u64>,
@@ -132,11 +147,11 @@ struct Database<'a> {
 
 impl<'a> Database<'a> {
     /// Returns the database and its root page. The first two pages describe it in turn.
-    fn open(file: &'a File) -> Option<(Self, u64)> {
+    fn open(file: &'a File, start: u64) -> Option<(Self, u64)> {
         // The transaction, the root page, and the size of a page.
         let describe = |at: u64| {
             let mut page = [0; 80];
-            file.read_exact_at(&mut page, at).ok()?;
+            file.read_exact_at(&mut page, start + at).ok()?;
             number::<4>(&page, 16).filter(|magic| *magic == DATABASE)?;
             Some([
                 number::<8>(&page, 64)?,
@@ -148,6 +163,7 @@ impl<'a> Database<'a> {
         let [_, root, _] = describe(page_size).map_or(first, |second| first.max(second));
         let database = Self {
             file,
+            start,
             page_size: page_size.try_into().ok()?,
             seen: BTreeSet::new(),
         };
@@ -174,7 +190,9 @@ impl<'a> Database<'a> {
 
     /// Reads a page, with the pages into which it overflows.
     fn page(&mut self, id: u64) -> Option<Vec<u8>> {
-        let at = id.checked_mul(self.page_size as u64)?;
+        let at = id
+            .checked_mul(self.page_size as u64)?
+            .checked_add(self.start)?;
         let mut header = [0; HEADER];
         self.file.read_exact_at(&mut header, at).ok()?;
         let length = (size(&header, 12)? + 1).checked_mul(self.page_size)?;

@@ -3,6 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use std::fs;
 
 const KEY_COMMAND: u8 = 2;
 const PAGE: usize = 4096;
@@ -43,11 +44,16 @@ fn log_of(cluster: &str, value: &[u8]) -> Vec<Logged> {
 }
 
 fn segment(log: &[Logged]) -> Vec<u8> {
+    frames(log.iter().map(|(index, kind, data)| {
+        let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
+        [&[*index, 1, *kind as u8], &length[..], &[0], data].concat()
+    }))
+}
+
+fn frames(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut bytes = 0x58eb_6b0d_u64.to_le_bytes().to_vec();
     bytes.resize(32, 0);
-    for (index, kind, data) in log {
-        let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
-        let payload = [&[*index, 1, *kind as u8], &length[..], &[0], data].concat();
+    for payload in payloads {
         bytes.extend([1, 0, 0, 0]);
         bytes.extend((payload.len() as u32).to_le_bytes());
         bytes.extend(payload);
@@ -116,15 +122,19 @@ fn forms(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
     ]
 }
 
-/// Returns the node IDs of the peers, and the cluster's ID.
-fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
+fn volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = directory.path().join("raft").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
-    let found = RaftFiles::read(directory.path()).unwrap();
+    directory
+}
+
+/// Returns the node IDs of the peers, and the cluster's ID.
+fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
+    let found = RaftFiles::read(volume(files).path()).unwrap();
     let ids = found.peers.into_iter().map(|peer| peer.id);
     (ids.collect(), found.cluster_id)
 }
@@ -179,4 +189,52 @@ fn the_database_of_a_real_server_is_read() {
     let found = RaftFiles::read(&volume).unwrap();
     let id = fs::read_to_string(volume.join("node-id")).unwrap();
     assert!(found.peers.iter().any(|peer| peer.id == id && peer.voter));
+}
+
+#[test]
+fn a_wal_beside_the_database_is_ignored() {
+    let files = [
+        ("raft.db", database(&log_of("own", b""))),
+        ("wal/1.wal", segment(&log_of("ignored", b""))),
+    ];
+    assert_eq!(read(&files), (vec!["own".into()], Some("own".into())));
+}
+
+#[test]
+fn only_entries_that_count_can_crash_a_recovery_or_be_dropped() {
+    let checkpoint = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
+    let register = |service: Value| [vec![0], packed(&json!({ "Service": service }))].concat();
+    let proxy = register(json!({"Kind": "connect-proxy"}));
+    let native = register(json!({"Connect": {"Native": true}}));
+    let part = |index| (index, vec![22], &[8, 1][..]);
+    let whole = |index, data| (index, data, &[][..]);
+    // The snapshot ends at 9.
+    for (log, expected) in [
+        (vec![], (false, None)),
+        (vec![part(9), part(10)], (true, Some(false))),
+        (vec![whole(8, vec![22]), part(9)], (false, Some(false))),
+        (vec![part(11), whole(10, key(b""))], (false, Some(false))),
+        (vec![(10, vec![169], &checkpoint[..])], (false, Some(false))),
+        (vec![whole(10, vec![22])], (false, Some(true))),
+        (vec![whole(10, proxy)], (false, Some(true))),
+        (vec![whole(10, native)], (false, Some(true))),
+        (vec![whole(10, register(json!({})))], (false, Some(false))),
+        (vec![whole(10, register(json!(null)))], (false, Some(false))),
+    ] {
+        let payloads = log.iter().map(|(index, data, extensions)| {
+            let header = [*index, 1, COMMAND as u8, data.len() as u8];
+            [&header[..], data, &[extensions.len() as u8], extensions].concat()
+        });
+        let meta = json!({"Term": 1, "Index": 9, "Configuration": servers("own")});
+        let directory = volume(&[
+            ("wal/1.wal", frames(payloads)),
+            ("snapshots/1-9-1/meta.json", meta.to_string().into()),
+        ]);
+        let replay = Replay::read(directory.path()).unwrap();
+        assert_eq!(
+            (replay.crashes(), replay.has_droppable()),
+            expected,
+            "{log:?}"
+        );
+    }
 }
