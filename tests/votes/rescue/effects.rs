@@ -21,7 +21,10 @@ impl World {
             }
             // No later action reads these archives. Neither `convene recover` nor snapshots are in
             // the model.
-            Action::SaveStopped(_) | Action::CheckLead { .. } | Action::SnapshotLog(_) => {}
+            Action::SaveStopped(_)
+            | Action::CheckLead { .. }
+            | Action::SnapshotLog(_)
+            | Action::SnapshotState(_) => {}
             Action::Adopt {
                 servers,
                 stopped,

@@ -67,10 +67,9 @@ impl Remote {
             .map(drop)
     }
 
-    /// Returns a snapshot of the leader's data.
-    pub async fn snapshot(&self, within: Duration) -> Result<Vec<u8>, Error> {
-        self.send(Method::GET, "/v1/snapshot", Vec::new(), within)
-            .await
+    /// Returns a snapshot from `path`, which says whether the leader or this server makes it.
+    pub async fn snapshot(&self, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
+        self.send(Method::GET, path, Vec::new(), within).await
     }
 
     /// Replaces all data by a snapshot.

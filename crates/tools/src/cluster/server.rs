@@ -6,7 +6,7 @@ use crate::agent::settings::{KeyId, Settings};
 use crate::agent::stored::Stored;
 use convene_consul::log::Logged;
 use convene_consul::rpc::LogEnd;
-use convene_consul::survivors::{Remembered, SEGMENT};
+use convene_consul::survivors::{Memory, Remembered, SEGMENT};
 use convene_kubernetes::LogLine;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::Timestamp;
@@ -130,6 +130,10 @@ pub struct Disk {
     pub raft_size: Option<u64>,
     /// The size of each snapshot in that directory.
     pub snapshot_sizes: Vec<u64>,
+    /// The index at which the newest of them ends.
+    pub snapshot_index: Option<u64>,
+    /// What the files of the container's cgroup say.
+    pub memory: Option<Memory>,
     /// The keys that gossip has stored. The agent encrypts with the first one, whatever the setting
     /// `encrypt` says.
     pub keyring: Vec<KeyId>,

@@ -3,7 +3,7 @@
 use crate::cluster::{Disk, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
-use convene_consul::survivors::{MEMBERS_FILE, remembered};
+use convene_consul::survivors::{CGROUP, MEMBERS_FILE, MEMORY_FILES, Memory, remembered};
 use convene_network::certificate;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
@@ -104,6 +104,7 @@ impl Shell<'_> {
             snapshots,
             keyring,
             convene,
+            memory,
         ] = self
             .run([
                 VARIABLES,
@@ -119,6 +120,7 @@ impl Shell<'_> {
                 "du -sk raft/snapshots/*",
                 "cat serf/local.keyring",
                 &find_convene,
+                &format!("cd {CGROUP} && cat {}; true", MEMORY_FILES.join(" ")),
             ])
             .await?
         else {
@@ -133,6 +135,8 @@ impl Shell<'_> {
             snapshot_sizes: (snapshots.iter().flat_map(|text| text.lines()))
                 .filter_map(kibibytes)
                 .collect(),
+            snapshot_index: snapshots.as_deref().and_then(newest_index),
+            memory: memory.as_deref().and_then(Memory::parse),
             keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
             members: remembered(&gossip.unwrap_or_default()),
             free: space.as_deref().and_then(available),
@@ -184,6 +188,16 @@ fn key_ids(keyring: &str) -> Vec<KeyId> {
 fn kibibytes(text: &str) -> Option<u64> {
     let count: u64 = text.split_whitespace().next()?.parse().ok()?;
     count.checked_mul(1024)
+}
+
+/// Reads the names of snapshots, which are `TERM-INDEX-TIME`. Unfinished ones have a suffix.
+fn newest_index(paths: &str) -> Option<u64> {
+    let ends = paths.lines().filter_map(|path| {
+        let (_, name) = path.rsplit_once('/')?;
+        let numbers: Option<Vec<u64>> = name.split('-').map(|it| it.parse().ok()).collect();
+        <[u64; 3]>::try_from(numbers?).ok()
+    });
+    ends.max().map(|[_, index, _]| index)
 }
 
 /// Returns the free bytes that `df -Pk` prints before the percentage.

@@ -60,6 +60,9 @@ pub enum Action {
     CheckLead { server: String, lost: Vec<String> },
     /// Makes a snapshot of a copy of the server's log, so that [`Self::Lead`] drops no entry.
     SnapshotLog(String),
+    /// Lets the running agent make a snapshot of what it has applied. Consul does the same from time
+    /// to time, so that snapshot stays if the rescue ends.
+    SnapshotState(String),
     /// Makes a server the only member of its cluster. `lost` names the others.
     Lead {
         server: String,
@@ -109,6 +112,8 @@ pub enum Loss {
     Writes(Vec<String>),
     /// The same, and the entries that Consul drops when it applies its log for a `peers.json`.
     WritesAndIntentions(Vec<String>),
+    /// Entries that a server has dropped at its last start, and still has in its log.
+    DroppedAtStart,
     /// Entries that only a minority of the logs has. The text names them.
     Entries(String),
     /// Nothing in a cluster whose disks are as Consul left them. The text says why that is unknown.
@@ -170,6 +175,7 @@ impl Action {
             | Self::SaveStopped(_)
             | Self::CheckLead { .. }
             | Self::SnapshotLog(_)
+            | Self::SnapshotState(_)
             | Self::ShareKeys { .. }
             | Self::NewToken
             | Self::CorrectExpect => 0,
@@ -185,7 +191,11 @@ impl Action {
     pub fn only_reads(&self) -> bool {
         matches!(
             self,
-            Self::Save(_) | Self::SaveStopped(_) | Self::CheckLead { .. } | Self::SnapshotLog(_)
+            Self::Save(_)
+                | Self::SaveStopped(_)
+                | Self::CheckLead { .. }
+                | Self::SnapshotLog(_)
+                | Self::SnapshotState(_)
         )
     }
 
@@ -275,7 +285,7 @@ impl Loss {
     pub fn consent(&self) -> Option<Consent> {
         match self {
             // `--restore` itself is the person's wish.
-            Self::Nothing | Self::Unknown(_) | Self::Present => None,
+            Self::Nothing | Self::Unknown(_) | Self::DroppedAtStart | Self::Present => None,
             Self::Writes(_) | Self::WritesAndIntentions(_) | Self::Entries(_) => {
                 Some(Consent::LoseWrites)
             }
@@ -298,6 +308,12 @@ impl Loss {
                  saved data still has them: docs/runbook.md#intentions-are-missing-after-a-recovery",
                 Self::Writes(servers.clone()).text()
             ),
+            Self::DroppedAtStart => {
+                "nothing that this server has now. If Consul dropped intentions \
+                at this server's last start, only the saved data keeps them: \
+                docs/runbook.md#intentions-are-missing-after-a-recovery"
+                    .to_owned()
+            }
             Self::Entries(writes) => format!("{writes}. The data is saved first"),
             Self::Unknown(why) => format!(
                 "nothing, unless a disk was replaced by an older copy of itself. Then newer writes \

@@ -1,5 +1,6 @@
 //! Says whether a file is complete, and whether it is a snapshot or a server's saved data.
 
+use convene_consul::raft_files::{Extent, Files, Replay};
 use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -44,6 +45,21 @@ pub fn content(file: &Path) -> io::Result<Content> {
     } else {
         Content::Other
     })
+}
+
+/// Reads the log in a server's saved data, without unpacking the archive.
+pub fn replay(file: &Path) -> io::Result<Replay> {
+    let mut files = Files::default();
+    for entry in tar::Archive::new(File::open(file)?).entries_with_seek()? {
+        let entry = entry?;
+        let extent = Extent {
+            file: file.to_owned(),
+            start: entry.raw_file_position(),
+            length: entry.size(),
+        };
+        files.0.insert(entry.path()?.into_owned(), extent);
+    }
+    Replay::of(&files)
 }
 
 fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {

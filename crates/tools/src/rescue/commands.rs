@@ -30,7 +30,10 @@ const CHANGE_S: u32 = 60;
 const SAVE_S: u32 = 3600;
 /// Prints the directory `raft`. `gzip` would be several times slower, most of all under a CPU limit.
 /// GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an incomplete end.
-const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; }";
+///
+/// `kubectl exec` can lose what is still on its way when the command ends
+/// (kubernetes/kubernetes#124571). So `cat` waits until its input is closed.
+const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
 /// Leaves a snapshot of the whole log in the directory `raft.snapshot`, with the [`SNAPSHOT_MARK`].
 const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
 
@@ -65,7 +68,11 @@ pub enum Command {
         body: String,
     },
     /// Saves a snapshot of a server.
-    Snapshot { server: String, file: PathBuf },
+    Snapshot {
+        server: String,
+        path: &'static str,
+        file: PathBuf,
+    },
     /// Sends a snapshot to a server.
     Restore { server: String, file: PathBuf },
     /// Reads the gossip keys of one server, and installs them on another one. They are never shown.
@@ -82,6 +89,7 @@ pub enum Command {
 /// A file for one server's data.
 #[derive(Debug, Clone)]
 pub struct Archive {
+    pub server: String,
     /// The arguments of the `kubectl` that prints the file's content.
     pub arguments: Vec<String>,
     pub file: PathBuf,
@@ -188,6 +196,11 @@ impl Commands<'_> {
             }
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
+            Action::SnapshotState(server) => vec![Command::Snapshot {
+                server: server.clone(),
+                path: "/v1/snapshot?stale",
+                file: self.directory.join(format!("{server}.snap")),
+            }],
             Action::Lead {
                 server,
                 lost,
@@ -313,8 +326,14 @@ impl Commands<'_> {
     }
 
     fn save(&self, server: &String) -> Archive {
+        let container = &self.view.objects.container.name;
+        let script = self.in_data(server, &[TAR]);
         Archive {
-            arguments: self.script(server, &[TAR]),
+            server: server.clone(),
+            arguments: self
+                .view
+                .kubectl
+                .shell_with_input(server, container, &script),
             file: self.numbered(server, self.history.saves(server) + 1, "tar"),
             size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
@@ -327,6 +346,7 @@ impl Commands<'_> {
         Some(vec![
             Command::Snapshot {
                 server: leader.to_owned(),
+                path: "/v1/snapshot",
                 file: self.numbered("before-restore", number, "snap"),
             },
             Command::Restore {
@@ -479,10 +499,7 @@ impl Commands<'_> {
             .arguments(&["create", "-f", &file.to_string_lossy()]);
         let timeout = format!("--timeout={}m", SLOW_POD_TIMEOUT.as_mins());
         let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
-        let inside = |command| {
-            view.kubectl
-                .shell(&helper, HELPER, &self.in_data(server, &[command]))
-        };
+        let [list, print] = ["ls -d raft", TAR].map(|command| self.in_data(server, &[command]));
         let delete = self.delete(&["pod", &helper, "--ignore-not-found"]);
         Some(vec![
             Command::Write {
@@ -494,9 +511,10 @@ impl Commands<'_> {
             Command::Mount(delete.clone()),
             Command::Mount(create),
             Command::Mount(view.kubectl.arguments(&wait)),
-            Command::Mount(inside("ls -d raft")),
+            Command::Mount(view.kubectl.shell(&helper, HELPER, &list)),
             Command::Save(vec![Archive {
-                arguments: inside(TAR),
+                server: server.to_owned(),
+                arguments: view.kubectl.shell_with_input(&helper, HELPER, &print),
                 file: self.directory.join(format!("{server}.stopped.tar")),
                 size: None,
             }]),

@@ -13,8 +13,10 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::pin::pin;
+use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 /// How long a command may take that moves a server's data.
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -25,6 +27,11 @@ const TRIES: usize = 5;
 /// The exit code of a command whose container has ended, as it does after the command has ended the
 /// agent.
 const KILLED: i32 = 137;
+/// The exit code by which `snapshot-log.sh` says that it has not tried the copy.
+const NO_SECOND_AGENT: i32 = 69;
+/// After so long without data, nothing is on its way any more. A damaged archive never gets an end.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
@@ -56,13 +63,11 @@ impl From<consul::Error> for Failed {
 pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(), Failed> {
     match command {
         Command::Save(archives) => save_all(archives).await?,
-        Command::Kubectl { arguments, input } => run(arguments, input.as_deref(), None).await?,
-        Command::Pause(arguments) | Command::CleanUp(arguments) => {
-            run(arguments, None, None).await?
-        }
-        Command::Mount(arguments) => run(arguments, None, None).await.map_err(|error| Failed {
+        Command::Kubectl { arguments, input } => run(arguments, input.as_deref()).await?,
+        Command::Pause(arguments) | Command::CleanUp(arguments) => run(arguments, None).await?,
+        Command::Mount(arguments) => run(arguments, None).await.map_err(|error| Failed {
             kind: FailureKind::NotMounted,
-            ..error.into()
+            ..error
         })?,
         Command::Hint(_) => {}
         Command::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
@@ -76,7 +81,9 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
                 .change(method.clone(), path, body)
                 .await?;
         }
-        Command::Snapshot { server, file } => snapshot(&api(collector, server)?, file).await?,
+        Command::Snapshot { server, path, file } => {
+            snapshot(&api(collector, server)?, path, file).await?
+        }
         Command::Restore { server, file } => {
             api(collector, server)?
                 .restore(fs::read(file)?, DATA_TIMEOUT)
@@ -95,12 +102,7 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
             let api = api(collector, server)?;
             let mut answer = api.bootstrap_acls().await?;
             if let Bootstrap::ResetIndex(index) = answer {
-                run(
-                    &[reset.as_slice(), &[index.to_string()]].concat(),
-                    None,
-                    None,
-                )
-                .await?;
+                run(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
                 answer = api.bootstrap_acls().await?;
             }
             let Bootstrap::Token(token) = answer else {
@@ -122,19 +124,53 @@ fn api(collector: &Collector, server: &str) -> io::Result<Remote> {
     })
 }
 
-async fn run(arguments: &[String], input: Option<&Path>, output: Option<&Path>) -> io::Result<()> {
+async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), Failed> {
     let mut command = kubectl::command(arguments);
     if let Some(file) = input {
         command.stdin(File::open(file)?);
     }
-    if let Some(file) = output {
-        command.stdout(create(file)?);
+    let ended = kubectl::finish(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
+    match ended.status.code() {
+        Some(0 | KILLED) => Ok(()),
+        Some(NO_SECOND_AGENT) => Err(Failed {
+            kind: FailureKind::NoSecondAgent,
+            ..kubectl::failure(&ended).into()
+        }),
+        _ => Err(kubectl::failure(&ended).into()),
     }
-    let limit = input.or(output).map_or(TIMEOUT, |_| DATA_TIMEOUT);
-    let ended = kubectl::finish(&mut command, limit).await?;
+}
+
+/// Writes what `kubectl` prints into a file. Its input stays open until the archive has arrived,
+/// which keeps the command in the container running.
+async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
+    let (input, open_end) = io::pipe()?;
+    let mut command = kubectl::command(arguments);
+    command.stdin(input).stdout(create(file)?);
+    let mut running = pin!(kubectl::finish(&mut command, DATA_TIMEOUT));
+    let ended = tokio::select! {
+        ended = &mut running => ended?,
+        () = until_arrived(file) => {
+            drop(open_end);
+            running.await?
+        }
+    };
     match ended.status.code() {
         Some(0 | KILLED) => Ok(()),
         _ => Err(kubectl::failure(&ended)),
+    }
+}
+
+/// Waits until an archive has its end, or until no more data comes.
+async fn until_arrived(file: &Path) {
+    let (mut size, mut grown) = (0, Instant::now());
+    while grown.elapsed() < SILENCE_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        let now = fs::metadata(file).map_or(0, |file| file.len());
+        if now > size {
+            (size, grown) = (now, Instant::now());
+        } else if content_of(file).await.is_ok() {
+            return;
+        }
     }
 }
 
@@ -183,13 +219,12 @@ impl Drop for Incomplete {
     }
 }
 
-/// `kubectl exec` can lose the end of the data, with or without an error. The slower the connection,
-/// the more often it does (kubernetes/kubernetes#124571).
+/// Tries again if the connection breaks, which `kubectl exec` does not always report.
 async fn save(archive: &Archive) -> io::Result<()> {
     let incomplete = Incomplete(archive.incomplete());
     let mut cause = String::new();
     for _ in 0..TRIES {
-        match run(&archive.arguments, None, Some(&incomplete.0)).await {
+        match download(&archive.arguments, &incomplete.0).await {
             Ok(()) if content_of(&incomplete.0).await.is_ok() => {
                 return fs::rename(&incomplete.0, &archive.file);
             }
@@ -201,13 +236,13 @@ async fn save(archive: &Archive) -> io::Result<()> {
         }
     }
     Err(io::Error::other(format!(
-        "{}{cause}. If the connection is slow, run the rescue on a machine near the cluster",
+        "{}{cause}. If the connection breaks, run the rescue on a machine near the cluster",
         stays_incomplete(&archive.file)
     )))
 }
 
-async fn snapshot(api: &Remote, file: &Path) -> Result<(), Failed> {
-    let snapshot = api.snapshot(DATA_TIMEOUT).await?;
+async fn snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), Failed> {
+    let snapshot = api.snapshot(path, DATA_TIMEOUT).await?;
     let incomplete = Incomplete(file.with_added_extension("incomplete"));
     create(&incomplete.0)?.write_all(&snapshot)?;
     match content_of(&incomplete.0).await {

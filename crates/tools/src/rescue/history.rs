@@ -2,8 +2,9 @@
 
 use super::action::{Action, Consent, Loss, Needs, Noted, Obstacle};
 use crate::cluster::{ClusterView, Server};
+use convene_consul::raft_files::Replay;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// How often an action may be tried.
@@ -35,6 +36,8 @@ pub enum FailureKind {
     GossipKey,
     /// No Pod could mount the disk of a stopped server, or it has no data.
     NotMounted,
+    /// No further agent starts in the server's container, even without data.
+    NoSecondAgent,
     Other,
 }
 
@@ -62,6 +65,8 @@ pub struct History {
     /// The voters in the last two views without a leader. A new leader at once removes the voters
     /// that do not run, and that can happen while the last view is being collected.
     pub(super) voted: [BTreeSet<String>; 2],
+    /// What the saved data of each server shows, and when it was saved.
+    pub(super) logs: BTreeMap<String, (Replay, Timestamp)>,
     /// When this run began, or a server last saw a leader.
     pub(super) led_at: Timestamp,
     /// When this run began, or its last action ended.

@@ -6,6 +6,7 @@ mod adopt;
 mod finish;
 mod force;
 mod join;
+mod replay;
 mod reverted;
 mod rollout;
 mod situation;
@@ -20,7 +21,7 @@ use crate::cluster::{ClusterView, names};
 use situation::{Plan, Situation};
 
 /// The least harmful first. But nothing may happen while there are two clusters.
-const RULES: [fn(&Situation) -> Plan; 21] = [
+const RULES: [fn(&Situation) -> Plan; 22] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
@@ -31,6 +32,7 @@ const RULES: [fn(&Situation) -> Plan; 21] = [
     start::scale,
     join::left_over_key,
     join::join,
+    replay::crashed,
     rollout::undo,
     start::repair_by_hand,
     force::fence_named,

@@ -1,7 +1,7 @@
 //! Carries out a rescue: collect, do what [`next`] says, collect again. This loop has no rules.
 
 use super::action::{Loss, Noted, Obstacle, Step};
-use super::archive::{Content, content};
+use super::archive::{Content, content, replay};
 use super::commands::{Command, Commands};
 use super::execute::{execute, require_writable};
 use super::history::{Failed, History, Request};
@@ -231,8 +231,20 @@ impl Rescue<'_> {
                 }
             }
         }
+        let failed = failed.or_else(|| self.read_logs(&commands).err());
         self.history
             .note_action(step.action, failed, Timestamp::now());
+    }
+
+    /// Notes what the logs show that these commands have saved.
+    fn read_logs(&mut self, commands: &[Command]) -> Result<(), Failed> {
+        if let [Command::Save(archives)] = commands {
+            for archive in archives {
+                let log = (replay(&archive.file)?, Timestamp::now());
+                self.history.logs.insert(archive.server.clone(), log);
+            }
+        }
+        Ok(())
     }
 
     /// Runs a command, and shows its progress. A signal ends only a command that changes nothing.

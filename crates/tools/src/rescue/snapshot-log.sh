@@ -15,14 +15,16 @@ consul agent -dev -http-port=18500 -server-port=18300 "$@" >/dev/null &
 trap "kill -KILL $! || true; wait; rm -rf raft.copy" EXIT
 cp -R raft raft.copy
 for _ in $(seq 30); do consul members >/dev/null 2>&1 && break; sleep 1; done
-consul members >/dev/null
+# This code says that the data is not the cause, but for example a missing licence.
+consul members >/dev/null || exit 69
 peers=raft.copy/raft/peers
 touch $peers.info
 echo "$0" >$peers.json
 # The second agent recovers the copy. It then ends, since the first one has its gossip port.
 consul agent -server -data-dir=raft.copy -server-port=18302 "$@" \
   >raft.copy/log 2>&1 || true
-[ ! -e $peers.json ] || { tail -n 1 raft.copy/log >&2; exit 1; }
+[ ! -e $peers.json ] ||
+  { grep ^panic raft.copy/log || tail -n 1 raft.copy/log; exit 1; }
 # If the first agent has ended meanwhile, entries may be missing.
 consul members >/dev/null
 # shellcheck disable=SC2012 # Consul chooses these names.

@@ -107,11 +107,9 @@ fn command(command: &Command) -> String {
             let lines: Vec<_> = directory
                 .map(|directory| format!("   mkdir -p -m 700 {}", path(directory)))
                 .into_iter()
-                .chain(
-                    archives
-                        .iter()
-                        .map(|one| kubectl(&one.arguments, [format!(">{}", path(&one.file))])),
-                )
+                .chain(archives.iter().map(|one| {
+                    kubectl(&one.arguments, [format!("</dev/null >{}", path(&one.file))])
+                }))
                 .collect();
             return lines.join(" &&\n");
         }
@@ -126,8 +124,12 @@ fn command(command: &Command) -> String {
             path: call,
             body,
         } => format!("{server}: {method} {call} {}", body.replace(",\"", ", \"")),
-        Command::Snapshot { server, file } => {
-            format!("{server}: GET /v1/snapshot, into {}", path(file))
+        Command::Snapshot {
+            server,
+            path: call,
+            file,
+        } => {
+            format!("{server}: GET {call}, into {}", path(file))
         }
         Command::Restore { server, file } => {
             format!("{server}: PUT /v1/snapshot with {}", path(file))

@@ -5,6 +5,7 @@
 
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
+use super::replay::{self, Entries};
 use super::rollout::with_expect;
 use super::situation::{ELECTION, Plan, START_TIME, Situation, server_names};
 use super::start::{can_reach_disk, scale_by_hand};
@@ -12,16 +13,7 @@ use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
 use crate::rescue::action::{Action, Loss, Obstacle, Step};
 use convene_consul::quorum::is_majority;
-use convene_consul::survivors::{self, OldVolume, recovery_drops_entries, space_for_recovery};
-
-/// The snapshot that keeps a forced leader from dropping entries of its log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LogSnapshot {
-    NotNeeded,
-    Due,
-    Made,
-    Impossible,
-}
+use convene_consul::survivors::{OldVolume, space_for_recovery};
 
 pub fn force(situation: &Situation) -> Plan {
     let view = situation.view;
@@ -89,15 +81,9 @@ pub fn force(situation: &Situation) -> Plan {
          member. The others join it{warning}"
     );
     steps.splice(..0, check_lead(situation, chosen, &steps, &lost));
-    let snapshot = log_snapshot(situation, chosen);
-    if snapshot == LogSnapshot::Due {
-        let reason = format!(
-            "as a forced leader, {server} would drop its newest intentions, proxies and \
-             configuration entries: first make a snapshot of a copy of its log"
-        );
-        steps.insert(0, Action::SnapshotLog(server.clone()).because(reason));
-    }
-    let loss = if snapshot == LogSnapshot::Impossible {
+    let (preparation, entries) = replay::prepare(situation, chosen)?;
+    steps.splice(..0, preparation);
+    let loss = if entries == Entries::Dropped {
         Loss::WritesAndIntentions(lost.clone())
     } else {
         Loss::Writes(lost.clone())
@@ -105,7 +91,7 @@ pub fn force(situation: &Situation) -> Plan {
     let lead = Action::Lead {
         server,
         lost,
-        uses_snapshot: matches!(snapshot, LogSnapshot::Due | LogSnapshot::Made),
+        uses_snapshot: entries == Entries::InCopy,
     };
     steps.push(lead.because(reason).loses(loss));
     match lack_of_space(chosen) {
@@ -115,33 +101,6 @@ pub fn force(situation: &Situation) -> Plan {
         }),
         None => Ok(steps),
     }
-}
-
-/// Says whether the forced leader gets a snapshot of its log. A snapshot is outdated once any server
-/// has seen a leader, since that leader may have changed the log.
-fn log_snapshot(situation: &Situation, chosen: &Server) -> LogSnapshot {
-    // `convene recover` keeps the entries by itself.
-    if chosen.uses_convene() || !recovery_drops_entries(chosen.version()) {
-        return LogSnapshot::NotNeeded;
-    }
-    let action = Action::SnapshotLog(chosen.name.clone());
-    if situation.history.is_done_since_leader(&action) {
-        return LogSnapshot::Made;
-    }
-    if situation.history.is_exhausted(&action) || has_room_for_copy(chosen) == Some(false) {
-        return LogSnapshot::Impossible;
-    }
-    LogSnapshot::Due
-}
-
-/// Whether a copy of the Raft data fits onto the disk, and can be recovered there.
-fn has_room_for_copy(server: &Server) -> Option<bool> {
-    let disk = server.disk.get()?;
-    Some(survivors::has_room_for_copy(
-        disk.free?,
-        disk.raft_size?,
-        &disk.snapshot_sizes,
-    ))
 }
 
 /// A forced leader that cannot write its snapshot crashes at each start.

@@ -75,9 +75,10 @@ fn a_snapshot_is_restored_last_and_only_once() {
             directory,
         };
         match commands.of(&Action::Restore).unwrap().as_slice() {
-            [Command::Snapshot { server, file }, Command::Restore { .. }] if *server == name(0) => {
-                file.clone()
-            }
+            [
+                Command::Snapshot { server, file, .. },
+                Command::Restore { .. },
+            ] if *server == name(0) => file.clone(),
             other => panic!("{other:?}"),
         }
     };

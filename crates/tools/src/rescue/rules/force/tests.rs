@@ -260,23 +260,6 @@ fn a_snapshot_from_before_the_last_leader_is_made_again() {
 }
 
 #[test]
-fn after_a_snapshot_has_failed_twice_the_loss_of_entries_needs_consent() {
-    let view = with_1_22(two_disks());
-    let forced = (lead(0, &[1, 2]), Loss::WritesAndIntentions(names(&[1, 2])));
-    for (allowed, expected) in [
-        (None, Err(Needs::Person)),
-        (Some(Consent::LoseWrites), Ok(forced)),
-    ] {
-        let mut rescue = Rescue::with(&view, &allowing(allowed));
-        rescue.did(save(&[0]));
-        for _ in 0..2 {
-            rescue.failed(snapshot(), FailureKind::Other);
-        }
-        assert_eq!(rescue.next_step(), expected);
-    }
-}
-
-#[test]
 fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
     let mut view = with_1_22(two_disks());
     disk(&mut view, 0).raft_size = Some(100 << 20);
