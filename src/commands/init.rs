@@ -6,7 +6,7 @@ use crate::cli::InitArgs;
 use crate::server::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::server::context::Context;
 use crate::server::run::process::Signals;
-use crate::server::run::until_stopped;
+use crate::server::run::{stand_in, until_stopped};
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
 use crate::settings::{Config, Container, Role};
@@ -53,6 +53,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
             variables::warn_of_pod(&pod);
         }
         let _prepared = prepare(&context).await?;
+        stand_in::report_absence(&context.config);
         archive_log_if_at_risk(&context).await
     };
     match until_stopped(&mut signals, prepared).await {

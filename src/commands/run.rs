@@ -7,6 +7,7 @@ use crate::server::context::{Context, CurrentObstacle};
 use crate::server::run::disk::Disk;
 use crate::server::run::probes::{ProbePort, serve};
 use crate::server::run::process::{Launch, Signals, exec, find};
+use crate::server::run::stand_in;
 use crate::server::run::storage::Storage;
 use crate::server::run::threads::Threads;
 use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is};
@@ -39,6 +40,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
     if args.exec {
+        stand_in::report_absence(&context.config);
         let (context, thread) = (Arc::new(context), Threads::new(1));
         return match prepare_start(&mut signals, &context, &thread, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(

@@ -9,7 +9,7 @@ pub mod probes;
 pub mod process;
 pub mod recovery_agent;
 mod restart_cause;
-mod stand_in;
+pub mod stand_in;
 pub mod storage;
 mod stuck;
 pub mod threads;
@@ -27,7 +27,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use nix::sys::signal::Signal;
 use process::{Launch, Process, Signals, exit_code_of};
-use recovery_agent::{Recovery, apply_peers_json};
+use recovery_agent::{Recovery, complete_recovery};
 use restart_cause::RestartCause;
 use stand_in::StandIn;
 use std::ffi::OsString;
@@ -107,9 +107,8 @@ pub async fn prepare_start(
         info!(
             "a first agent applies peers.json, and ends. It may log that its gossip port is taken"
         );
-        let words = command.with_flag(&prepared.config_argument);
         Ok(
-            match apply_peers_json(&words, &context.data, &context.config).await? {
+            match complete_recovery(context, command, &prepared.config_argument).await? {
                 Recovery::Complete => Preparation::Recovered(prepared),
                 Recovery::Failed(code) => Preparation::Exit(code.into()),
             },

@@ -2,7 +2,7 @@
 
 use super::access::{Secret, Token};
 use super::{Error, client};
-use reqwest::{Client, Identity, Method, StatusCode};
+use reqwest::{Client, Identity, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -68,6 +68,19 @@ impl Api {
         body: Vec<u8>,
         within: Duration,
     ) -> Result<Vec<u8>, Error> {
+        let failed = |error| client::failed(format!("{}{path}", self.name), within, &error);
+        let response = self.open(method, path, body, within).await?;
+        Ok(response.bytes().await.map_err(failed)?.to_vec())
+    }
+
+    /// Returns a successful answer, whose body is not read yet.
+    pub(crate) async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<Response, Error> {
         let mut request = self.client.request(method, format!("{}{path}", self.url));
         // The status endpoints need no token, but would refuse an unknown one.
         if !path.starts_with("/v1/status/")
@@ -89,15 +102,15 @@ impl Api {
             .await
             .map_err(failed)?;
         let status = response.status();
-        let body = response.bytes().await.map_err(failed)?;
         if status != StatusCode::OK {
+            let body = response.bytes().await.map_err(failed)?;
             return Err(Error::Status {
                 url,
                 status: status.as_u16(),
                 message: one_line(&body),
             });
         }
-        Ok(body.to_vec())
+        Ok(response)
     }
 }
 

@@ -341,9 +341,11 @@ impl AgentClient {
     }
 
     /// A snapshot of this server's state, for `consul snapshot restore`. Needs `acl:write`, but no
-    /// leader.
-    pub async fn snapshot(&self, within: Duration) -> Result<Vec<u8>, Error> {
-        self.call(Method::GET, "/v1/snapshot?stale", within).await
+    /// leader. The body may not fit into memory.
+    pub async fn snapshot(&self, within: Duration) -> Result<reqwest::Response, Error> {
+        self.api()?
+            .open(Method::GET, "/v1/snapshot?stale", Vec::new(), within)
+            .await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Error> {
@@ -362,13 +364,16 @@ impl AgentClient {
         body: String,
         within: Duration,
     ) -> Result<Vec<u8>, Error> {
+        self.api()?.send(method, path, body.into(), within).await
+    }
+
+    fn api(&self) -> Result<Api, Error> {
         let url = self.url()?;
-        let api = Api {
+        Ok(Api {
             token: self.token.clone(),
             basic_auth: self.basic_auth.clone(),
             ..Api::new(self.client()?, url)
-        };
-        api.send(method, path, body.into(), within).await
+        })
     }
 
     fn url(&self) -> Result<String, Error> {

@@ -33,6 +33,9 @@ const SIGNALS: [Signal; 9] = {
 /// not prepare the agent again.
 pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
+/// Set for an agent that asks a stand-in, and so drops no entries at its start.
+pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
+
 /// The name under which convene starts itself, so that this second process becomes the agent.
 pub const AGENT: &str = "convene-agent";
 /// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
@@ -190,6 +193,7 @@ impl Process {
 /// if a variable names a missing file. The other files stay, since a wrapper may read them.
 fn direct_to(command: &mut Command, address: SocketAddr) {
     command.env("CONSUL_HTTP_ADDR", format!("http://{address}"));
+    command.env(HAS_STAND_IN, "true");
     command.env_remove("CONSUL_HTTP_SSL");
     for name in CLIENT_FILES {
         if variable(name).is_some_and(|file| !Path::new(&file).exists()) {
