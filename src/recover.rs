@@ -7,7 +7,9 @@ mod end_agent;
 mod facts;
 mod log_snapshot;
 mod others;
+mod own_snapshot;
 mod preconditions;
+mod replay;
 mod this_server;
 
 pub use adopt::adopt;
@@ -16,21 +18,12 @@ use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{read_marker, read_volume, record_on, remember};
 use crate::server::context::Context;
 use crate::volume::Space;
-use convene_consul as consul;
-use convene_consul::rpc::LogEnd;
-use convene_report::{Failure, chain};
+use convene_report::Failure;
 use end_agent::{end_agent, survives_restart};
 use facts::{RecoveryFacts, ask};
 use log_snapshot::{LogSnapshot, Protection};
 use preconditions::{all_hold, preconditions, tell_all};
-use std::error::Error;
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::time::Duration;
-
-/// How long it may take to save a snapshot. A snapshot has a few hundred MB at most.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
+use replay::Hindrance;
 
 /// Recovers the cluster if all preconditions are met and `yes` is set. Returns false if a
 /// precondition is not met. `stopped` names the servers whose data is permanently lost, according
@@ -62,13 +55,21 @@ pub async fn recover(
     if !tell_all(&answers, &tell) {
         return Ok(false);
     }
-    let space = Space::of(&context.data);
-    if let Some(warning) = space.as_ref().and_then(Space::warning) {
+    if let Some(warning) = Space::of(&context.data).as_ref().and_then(Space::warning) {
         tell(warning);
     }
     let protection = Protection::of(context, context.data.state()?.as_ref());
     if let Some(warning) = protection.warning() {
         tell(warning);
+    }
+    let this = &facts.this;
+    let log = replay::read(context)?;
+    let hindrance = Hindrance::of(&log, &protection);
+    if let Some(hindrance) = hindrance {
+        if !this.runs {
+            return Err(hindrance.refusal("No agent runs that could make a snapshot"));
+        }
+        tell(hindrance.plan());
     }
     if !yes {
         tell(
@@ -78,20 +79,23 @@ pub async fn recover(
         );
         return Ok(true);
     }
-    let this = &facts.this;
-    let snapshot = LogSnapshot::make(context, &protection, &this.node_id, &this.raft_peers).await?;
-    if space.is_some_and(|space| !space.has_room_for_copy()) {
-        tell("saved no snapshot, since the recovery may need that space".to_owned());
-    } else if let Some(log_end) = facts.this.log_end {
-        tell(save_snapshot(context, log_end).await);
-    }
+    let log = match hindrance {
+        Some(hindrance) => hindrance.remove(context, this, &protection, &tell).await?,
+        None => {
+            tell(own_snapshot::save_if_harmless(context, this, &log).await);
+            log
+        }
+    };
+    let snapshot =
+        LogSnapshot::make(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
     // Other servers may have returned while the snapshots were made.
     let later = ask(context, stopped).await?;
     let answers = preconditions(&later);
     if !all_hold(&answers) {
         return Ok(tell_all(&answers, &tell));
     }
-    if snapshot.exists() && later.this.log_end != this.log_end {
+    let needs_snapshot = matches!(protection, Protection::SnapshotBy(_));
+    if later.this.log_end != this.log_end && (needs_snapshot || replay::read(context)?.crashes()) {
         tell("nothing was changed, since this server's log has changed: try again".to_owned());
         return Ok(false);
     }
@@ -170,42 +174,6 @@ pub async fn accept_move(
         claim.name
     ));
     Ok(true)
-}
-
-/// Saves a snapshot on the volume, and returns a line that says where. If this fails, the recovery
-/// continues, since it deletes no data.
-async fn save_snapshot(context: &Context, (term, index): LogEnd) -> String {
-    let path = context
-        .data
-        .path
-        .join(format!("recovery-{term}-{index}.snap"));
-    let saved = async {
-        let snapshot = context
-            .config
-            .agent_client
-            .snapshot(SNAPSHOT_TIMEOUT)
-            .await?;
-        // Let only the owner read the file, since a snapshot contains secrets.
-        let mut file = File::options()
-            .create(true)
-            .write(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)?;
-        Ok::<(), Box<dyn Error>>(file.write_all(&snapshot)?)
-    };
-    match saved.await {
-        Ok(()) => format!("saved a snapshot: {}", path.display()),
-        Err(error) if error.downcast_ref().is_some_and(consul::Error::is_denied) => {
-            "saved no snapshot, since the servers' token lacks acl:write: the only copy of the \
-             data is the one that you made yourself"
-                .to_owned()
-        }
-        Err(error) => format!(
-            "saved no snapshot, so the only copy of the data is the one that you made yourself: {}",
-            chain(&*error)
-        ),
-    }
 }
 
 #[cfg(test)]

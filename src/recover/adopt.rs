@@ -4,6 +4,7 @@
 use super::facts::find;
 use super::log_snapshot::{LogSnapshot, Protection};
 use super::preconditions::{Answer, others_found, tell_all};
+use super::replay::{self, Hindrance};
 use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
 use crate::server::cluster::record::{Recorded, Records, read_marker};
 use crate::server::context::Context;
@@ -67,9 +68,13 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     if let Some(warning) = protection.warning() {
         tell(warning);
     }
+    let log = replay::read(context)?;
+    if let Some(hindrance) = Hindrance::of(&log, &protection) {
+        return Err(hindrance.refusal("Make a snapshot of this copy on your machine instead"));
+    }
     if yes {
         let node_id = node_id.unwrap_or_default();
-        let snapshot = LogSnapshot::make(context, &protection, &node_id, &[]).await?;
+        let snapshot = LogSnapshot::make(context, &protection, &log, &node_id, &[]).await?;
         // First forget the addresses of the original cluster.
         data.delete_directory("serf")?;
         let id = new_id();

@@ -2,12 +2,19 @@
 //!
 //! Such an agent applies `peers.json` without convene, and would drop entries of its log. With this
 //! snapshot, it has no entry to apply. A second agent makes the snapshot of a copy of the log.
+//!
+//! `snapshot-log.sh` of a rescue and the runbook's "Use saved data" take the same steps, but cannot
+//! call this code. The first runs in a container without convene. The second runs on a person's
+//! machine, which may have no Linux, and has only an archive. This code needs no shell, and its
+//! stand-in saves the memory of a third agent.
 
+use super::replay::lacks_memory;
 use crate::server::cluster::peers_json::{self, SNAPSHOTS};
 use crate::server::context::Context;
 use crate::server::run::recovery_agent::{Recovery, apply_peers_json};
 use crate::volume::{DataDir, LOG_COPY, RaftPeer, State};
 use convene_consul::agent_command::RunningAgent;
+use convene_consul::raft_files::{ELECT_INSTEAD, Replay};
 use convene_consul::survivors::{SNAPSHOT_MARK, recovery_drops_entries};
 use convene_report::{Failure, Reason};
 use serde_json::json;
@@ -55,6 +62,19 @@ impl Protection {
         }
     }
 
+    /// Returns the program that must make a snapshot of this log, if any. A copy also shows
+    /// whether Consul can recover the log, so only a lack of memory spares an optional one.
+    pub fn consul_for(&self, log: &Replay) -> Option<&Path> {
+        match self {
+            Self::SnapshotBy(consul)
+                if log.has_droppable() != Some(false) || !lacks_memory(log) =>
+            {
+                Some(consul)
+            }
+            _ => None,
+        }
+    }
+
     /// What a person must know before they agree to the recovery.
     pub fn warning(&self) -> Option<String> {
         (*self == Self::Missing).then(|| {
@@ -75,6 +95,7 @@ impl<'a> LogSnapshot<'a> {
     pub async fn make(
         context: &'a Context,
         protection: &Protection,
+        log: &Replay,
         node_id: &str,
         peers: &[RaftPeer],
     ) -> Result<Self, Failure> {
@@ -83,7 +104,7 @@ impl<'a> LogSnapshot<'a> {
             data,
             directory: None,
         };
-        let Protection::SnapshotBy(consul) = protection else {
+        let Some(consul) = protection.consul_for(log) else {
             return Ok(this);
         };
         let copy = data.copy_raft_data(LOG_COPY).map_err(failed)?;
@@ -93,16 +114,12 @@ impl<'a> LogSnapshot<'a> {
             peers_json::write_peers(&copy, peers)?;
         }
         let words = agent_command(consul, &copy).map_err(failed)?;
-        if let Recovery::Failed(code) = apply_peers_json(&words, &copy, config).await? {
+        if let Recovery::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
             return Err(failed(format!("Consul has ended with exit code {code}")));
         }
         let directory = peers_json::last_snapshot(&copy)?;
         this.directory = Some(directory.ok_or_else(|| failed("Consul has written none"))?);
         Ok(this)
-    }
-
-    pub fn exists(&self) -> bool {
-        self.directory.is_some()
     }
 
     /// Moves the snapshot to Consul's own ones, and runs `record`, which writes `peers.json`. If
@@ -146,10 +163,9 @@ fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
 
 fn failed(why: impl std::fmt::Display) -> Failure {
     let message = format!(
-        "nothing was changed, since the log could not be put into a snapshot: {why}. Without that \
-         snapshot, the recovery would drop intentions, proxies and configuration entries. Give the \
-         server space and memory for a second copy of its data, or see \
-         docs/recovery.md#the-servers-own-container-does-not-run"
+        "nothing was changed, since the log could not be put into a snapshot: {why}. The same \
+         could happen to the server itself. Give it space and memory for a second copy of its \
+         data. {ELECT_INSTEAD}"
     );
     Failure::new(Reason::RecoveryDropsEntries, message)
 }

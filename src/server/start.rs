@@ -35,7 +35,7 @@ use crate::volume::START_NOW;
 use advertise::Advertised;
 use commit::{record_start, settings};
 use convene_report::{Failure, Reason};
-use decide::{Decision, Rule, Start, decide, servers_with_data, start_now};
+use decide::{Decision, Rule, Start, decide, helps_to_start_now, servers_with_data, start_now};
 use observation::{Observation, VolumeAndMarker, observe, read_volume_and_marker};
 use progress::Progress;
 use render::write_config;
@@ -123,18 +123,30 @@ async fn wait_for_start(
     own: &BTreeSet<IpAddr>,
 ) -> Result<(Start, Observation), Failure> {
     let (mut progress, begun) = (Progress::new(context), Instant::now());
+    let fatal_recovery = pending_recovery::why_fatal(context);
     loop {
         let mut stored = read_volume_and_marker(context).await?;
         record_own_loss(context, &mut stored).await;
         let mut observed = observe(context, stored, own, begun).await;
         state_file::replace_if_safe(context, &mut observed).await?;
         cancel_void_recovery(context, &mut observed)?;
+        if let Some(obstacle) = &fatal_recovery
+            && observed.volume.has_peers_json
+        {
+            progress.wait(obstacle.clone()).await;
+            continue;
+        }
         let mut decision = decide_start(context, &observed).await?;
         if let Decision::Start(start) = decision {
             decision = record_start(context, start, &observed, address).await?;
         }
         match decision {
             Decision::Start(start) => return Ok((start, observed)),
+            Decision::Wait(obstacle)
+                if helps_to_start_now(&observed.facts(context, &observed.marker), &obstacle) =>
+            {
+                progress.wait_or_start_now(obstacle.into()).await
+            }
             Decision::Wait(obstacle) => progress.wait(obstacle.into()).await,
             Decision::Refuse(obstacle) => return Err(obstacle.into()),
         }
@@ -175,7 +187,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
             override_wait(context, pending.reason, &pending.message).await;
             return Ok(advertise::of_pod(config, Vec::new()));
         }
-        progress.wait(pending).await;
+        progress.wait_or_start_now(pending).await;
     }
 }
 

@@ -15,6 +15,7 @@ use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::volume::{Space, State};
 use convene_consul::quorum::is_majority;
+use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 use convene_report::{Failure, Reason, chain};
 use tracing::warn;
 
@@ -63,11 +64,28 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns why the agent must not start while this volume has its `peers.json`. A log that cannot
+/// be read is left to Consul.
+pub fn why_fatal(context: &Context) -> Option<Failure> {
+    let data = &context.data;
+    let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.crashes();
+    crashes.then(|| {
+        let message = format!(
+            "waiting until you remove raft/peers.json, since this server {SPLIT_CRASHES}. \
+             {ELECT_INSTEAD}"
+        );
+        Failure::new(Reason::RecoveryWouldCrash, message)
+    })
+}
+
 /// Copies the log into the archive if the agent is about to apply it for a `peers.json` without
 /// convene's help. An init container has no Consul that could make a snapshot first.
 pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
-    if !peers_json::exists(data)? || peers_json::has_snapshot(data)? {
+    if !peers_json::exists(data)?
+        || peers_json::has_snapshot(data)?
+        || Replay::read(&data.path).is_ok_and(|log| log.has_droppable() == Some(false))
+    {
         return Ok(());
     }
     let copy = if Space::of(data).is_some_and(|space| !space.has_room_for_copy()) {

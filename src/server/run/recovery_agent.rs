@@ -6,11 +6,13 @@
 use super::process::Process;
 use super::stand_in::StandIn;
 use crate::server::cluster::peers_json;
+use crate::server::context::Context;
 use crate::settings::Config;
 use crate::volume::DataDir;
-use convene_report::Failure;
+use convene_consul::agent_command::AgentCommand;
+use convene_report::{Failure, Reason};
 use serde_json::json;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -28,8 +30,34 @@ pub enum Recovery {
     Failed(u8),
 }
 
-/// Runs the agent's command `words` until it has applied the `peers.json` in `data`.
+/// Applies this server's `peers.json` by the user's command, with `last_flag` at its end.
+pub async fn complete_recovery(
+    context: &Context,
+    command: &AgentCommand,
+    last_flag: &OsStr,
+) -> Result<Recovery, Failure> {
+    let Context { config, data, .. } = context;
+    let words = command.with_flag(last_flag);
+    let (wrapper, agent) = words.split_at(command.wrapper_words());
+    let recovery = apply_peers_json(wrapper, agent, data, config).await?;
+    // A higher code stands for a signal, which says nothing about the wrapper.
+    if wrapper.is_empty() || !matches!(recovery, Recovery::Failed(..128)) {
+        return Ok(recovery);
+    }
+    let message = "the wrapper has not run the recovery through `env`, so it gets its usual \
+                   arguments. If it sets CONSUL_HTTP_ADDR, Consul 1.22 and later now drops entries: \
+                   docs/runbook.md#intentions-are-missing-after-a-recovery";
+    context
+        .events
+        .warn(Reason::RecoveryDropsEntries, message)
+        .await;
+    apply_peers_json(&[], &words, data, config).await
+}
+
+/// Runs the agent's command `words`, behind `wrapper`, until it has applied the `peers.json` in
+/// `data`.
 pub async fn apply_peers_json(
+    wrapper: &[OsString],
     words: &[OsString],
     data: &DataDir,
     config: &Config,
@@ -42,8 +70,15 @@ pub async fn apply_peers_json(
         "serf_lan": address.ip(),
         "ports": {"serf_lan": address.port(), "serf_wan": -1},
     });
-    let words = [words, &[format!("-hcl={isolated}").into()]].concat();
-    let mut agent = Process::start(&words, stand_in.launch())?;
+    let mut command = wrapper.to_vec();
+    // A wrapper can set these variables for its own calls, so `env` has the last word.
+    if !wrapper.is_empty() {
+        let api = format!("CONSUL_HTTP_ADDR=http://{address}");
+        command.extend(["env", &api, "CONSUL_HTTP_SSL=false"].map(OsString::from));
+    }
+    command.extend_from_slice(words);
+    command.push(format!("-hcl={isolated}").into());
+    let mut agent = Process::start(&command, stand_in.launch())?;
     let recovery = until_applied(&mut agent, data).await;
     // The agent would first load the new snapshot, which takes long and serves nobody.
     if !agent.is_gone() {

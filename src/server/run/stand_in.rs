@@ -20,10 +20,12 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Once;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tracing::info;
 
 /// The pause after a connection could not be accepted, for example for a lack of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,6 +53,7 @@ impl StandIn {
     /// inherit its address, and take it for that of the API.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
         if config.role == Role::Client || command.runs_other_programs() {
+            report_absence(config);
             return None;
         }
         Self::open(config).await.ok()
@@ -66,6 +69,22 @@ impl Drop for StandIn {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+/// Says once that a server starts without a stand-in. That matters only to the service mesh.
+pub fn report_absence(config: &Config) {
+    static REPORTED: Once = Once::new();
+    if config.role == Role::Client {
+        return;
+    }
+    REPORTED.call_once(|| {
+        info!(
+            reason = %Reason::StartCanDropEntries,
+            "at each restart of this server, Consul 1.22 and later can drop its newest intentions. \
+             If you use the service mesh, take `convene run`, without --exec, a wrapper, watches or \
+             script checks: docs/limits.md#entries-that-consul-drops-at-a-start"
+        );
+    });
 }
 
 async fn serve(listener: TcpListener, bound: &'static str) -> Infallible {

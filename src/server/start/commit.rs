@@ -1,7 +1,7 @@
 //! Records a start before the agent runs: in the cluster marker, and on the volume.
 
 use super::advertise::Advertised;
-use super::decide::{Decision, Rule, Start, decide, inherited_node_id, wait};
+use super::decide::{Decision, Rule, Start, decide, inherited_node_id, takes_old_vote, wait};
 use super::not_writable;
 use super::observation::Observation;
 use crate::server::cluster::ledger::{AgentStart, NodeId};
@@ -28,7 +28,11 @@ pub(super) async fn record_start(
     }
     let starting = AgentStart {
         archive: start.archive,
-        votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
+        votes: match start.rule {
+            Rule::Vote | Rule::Bootstrap => true,
+            Rule::StartNow => takes_old_vote(&observed.facts(context, &observed.marker)),
+            _ => false,
+        },
         node_id: node_id(context, start, &observed.discovery),
         cluster_id: new_id(),
         settings: settings(context, address, start.bootstrap_expect),

@@ -327,6 +327,30 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Sta
     (may_start && is_safe).then_some(start)
 }
 
+/// Whether to offer [`start_now`]. Without a leader, an empty server helps only if it completes a
+/// majority, in its predecessor's place.
+pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> bool {
+    let helps = match obstacle.reason {
+        Reason::ClusterMarkerExists => false,
+        Reason::NoLeader => takes_old_vote(facts) && vote::completes_majority(facts),
+        _ => true,
+    };
+    helps && start_now(facts, obstacle).is_some()
+}
+
+/// Whether a server that [`start_now`] lets into a cluster without a leader keeps its predecessor's
+/// node ID. With a new ID, the next leader removes the old one, and can lose its quorum by that.
+/// But while the earlier data can return, only a new ID makes that data old.
+pub fn takes_old_vote(facts: &StartFacts<'_>) -> bool {
+    let discovery = facts.discovery;
+    let is_possible = match facts.marker {
+        MarkerStatus::Present(marker) => marker.has_lost(facts.pod_name),
+        MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
+        MarkerStatus::Unreadable(_) => false,
+    };
+    is_possible && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
+}
+
 /// Returns the node ID that an empty server takes over from its predecessor, if there is no marker
 /// to remember it. With this ID, the server has its predecessor's vote at once.
 pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {

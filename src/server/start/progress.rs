@@ -41,15 +41,18 @@ impl<'a> Progress<'a> {
 
     /// Reports an obstacle, and waits until it is time for the next try.
     pub(super) async fn wait(&mut self, obstacle: Failure) {
-        self.report(obstacle).await;
+        self.report(obstacle, "").await;
         sleep(INTERVAL).await;
     }
 
-    /// Says how a person can end the wait. Empty if nobody can.
-    fn way_out(&self, reason: Reason) -> String {
-        if !reason.can_be_overridden() {
-            return String::new();
-        }
+    /// Works like [`Self::wait`], and also offers [`START_NOW`].
+    pub(super) async fn wait_or_start_now(&mut self, obstacle: Failure) {
+        self.report(obstacle, &self.way_out()).await;
+        sleep(INTERVAL).await;
+    }
+
+    /// Says how a person can end the wait.
+    fn way_out(&self) -> String {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
@@ -86,10 +89,10 @@ impl<'a> Progress<'a> {
         }
     }
 
-    async fn report(&mut self, failure: Failure) {
+    async fn report(&mut self, failure: Failure, way_out: &str) {
         self.context.obstacle.set(Some(failure.clone()));
         let Failure { reason, message } = failure;
-        let message = message + self.hint(reason) + &self.way_out(reason);
+        let message = message + self.hint(reason) + way_out;
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);

@@ -41,7 +41,10 @@ pub(super) async fn replace_if_safe(
 /// Whether this volume has this server's latest data.
 async fn is_own_volume(context: &Context, observed: &Observation) -> bool {
     let Context { config, .. } = context;
-    let listed = observed.discovery.listed_id(&config.node_name);
+    let listed = observed
+        .discovery
+        .listed_id(&config.node_name)
+        .or_else(|| listed_by_marker(context, observed));
     let is_listed = listed.is_some() && listed == observed.volume.node_id.as_ref();
     match &observed.marker {
         // On another claim, the volume is a copy.
@@ -55,6 +58,22 @@ async fn is_own_volume(context: &Context, observed: &Observation) -> bool {
         }
         MarkerStatus::Unreadable(_) => false,
     }
+}
+
+/// Returns the node ID that the marker has for this server, if the others list it. After a stop of
+/// all servers, they know no name for that ID.
+fn listed_by_marker<'a>(context: &Context, observed: &'a Observation) -> Option<&'a String> {
+    let id = observed
+        .marker
+        .content()?
+        .node_ids
+        .get(&context.config.pod_name)?;
+    observed
+        .discovery
+        .in_cluster()
+        .flat_map(|(_, view)| view.servers())
+        .any(|server| server.id == *id)
+        .then_some(id)
 }
 
 /// Returns the name that convene last gave the agent of this volume.

@@ -894,3 +894,29 @@ fn a_volume_with_a_damaged_state_file_starts_only_anew() {
     }
     .starts_anew(Rule::Join);
 }
+
+#[test]
+fn start_now_is_offered_only_where_it_brings_a_leader_that_stays() {
+    for (is_lost, peers, expected) in [
+        (true, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], true),
+        (false, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], false),
+        (true, vec![in_cluster(0, None, &[0, 1, 2, 3, 4])], false),
+        (true, vec![gone(0), gone(1)], false),
+        (false, two_with(&[0, 1, 2]), true),
+    ] {
+        let mut marker = Marker {
+            formed: true,
+            ..Marker::default()
+        };
+        if is_lost {
+            marker.record_loss(THIS);
+        }
+        let world = World {
+            marker: MarkerStatus::Present(marker),
+            peers,
+            ..World::default()
+        };
+        let helps = world.with_facts(|facts| helps_to_start_now(facts, &decide(facts).obstacle()));
+        assert_eq!(helps, expected);
+    }
+}

@@ -23,10 +23,24 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
         Reason::NoLeader,
         format!(
             "waiting for a leader, which is normal while servers start: a cluster exists, but no \
-             leader answers, and {why}. If this wait lasts for minutes, and half of the servers or \
-             more have permanently lost their data, run `convene rescue` on your own machine"
+             leader answers, and {why}. If this wait lasts for minutes, bring the missing servers \
+             back, or run `convene rescue` on your own machine"
         ),
     )
+}
+
+/// Whether the voters that answer, with or without data, are a majority together with this server.
+pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
+    facts.discovery.in_cluster().any(|(_, view)| {
+        let voters = voters(view);
+        let answering = facts
+            .discovery
+            .peers
+            .iter()
+            .filter(|peer| peer.runs() || peer.status == Status::Empty)
+            .filter(|peer| voters.iter().any(|voter| voter.is(peer)));
+        is_majority(1 + answering.count(), voters.len())
+    })
 }
 
 /// Returns the servers that run with data. Those that have started without data to vote count only
