@@ -2,6 +2,7 @@
 //! restored volume.
 
 mod entries;
+mod large_value;
 mod scripted;
 
 use crate::run::cluster::{start, three, three_formed, until_voters};
@@ -33,6 +34,13 @@ pub fn recover(server: &Server, arguments: &[&str]) -> (i32, Vec<String>) {
         output.status.code().unwrap(),
         refused.map(|(_, name)| name.to_owned()).collect(),
     )
+}
+
+/// Follows HashiCorp's guide.
+fn write_peers_json(server: &Server) {
+    let id = fs::read_to_string(server.data.join("node-id")).unwrap();
+    let alone = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
+    fs::write(server.data.join("raft/peers.json"), alone.to_string()).unwrap();
 }
 
 fn refused(names: &[&str]) -> (i32, Vec<String>) {
@@ -148,9 +156,7 @@ fn a_recovery_is_void_once_another_server_leads() {
         code == 1 && names.contains(&"NoLeader".to_owned()),
         "{names:?}"
     );
-    let id = fs::read_to_string(first.data.join("node-id")).unwrap();
-    let alone = json!([{"id": id, "address": format!("{}:8300", first.ip)}]);
-    fs::write(first.data.join("raft/peers.json"), alone.to_string()).unwrap();
+    write_peers_json(first);
     start(first, &consul, &options);
     first.until("one leader for all", || {
         first
@@ -221,7 +227,7 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
     original
         .iter()
         .for_each(|server| _ = server.until_logged("Ready"));
-    let state = original[0].store_whole_state();
+    let state = original[0].store_without_large_value();
     original[0].assert_has(&state);
     let mut copy = Server::new("drill-0");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));

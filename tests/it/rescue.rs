@@ -11,7 +11,8 @@ use std::process::Command;
 use support::command::run;
 use support::http::{Request, serve};
 use support::kubernetes::Kubernetes;
-use support::server::new_ip;
+use support::server::{Server, new_ip};
+use support::skip::needs_consul;
 use tempfile::TempDir;
 
 /// Each server has a directory with its address and its files. Commands that only read files really run
@@ -36,6 +37,11 @@ case "$*" in
     # As in a terminal, Ctrl-C reaches the whole process group.
     [ ! -e interrupt ] || { kill -INT "-$PPID"; exec sleep 600; }
     [ ! -e pasted ] || exec tar c -C "$pod" raft
+    # A slow line loses the end, unless the command in the container waits for its input.
+    [ ! -e slow ] || {
+      tar c -C "$pod" raft >whole; head -c 300 whole
+      timeout 0.2 cat || case "$*" in *' -i '*' cat') tail -c +301 whole; cat;; esac; exit
+    }
     # At first, all or a part is lost, without an error and then with one.
     echo >>saved
     case $(wc -l <saved) in
@@ -44,6 +50,7 @@ case "$*" in
       3) tar c -C "$pod" raft | head -c 300; exit 1;;
       *) tar c -C "$pod" raft;;
     esac;;
+  *raft.copy*) [ ! -e copy-crashes ];;
   *'raft/peers.json'*) [ ! -e interrupt-change ] || kill -INT "-$PPID"; touch led; exit 137;;
 esac
 "#;
@@ -295,6 +302,47 @@ fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
         )
         .unwrap();
         assert_eq!(seen(), before);
+    }
+}
+
+#[test]
+fn a_slow_line_loses_no_end_of_the_data() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("slow");
+    cluster.rescue(&["--yes"], 0);
+    assert_eq!(cluster.read("calls").matches("tar c ").count(), 1);
+}
+
+#[test]
+fn no_flag_forces_a_leader_whose_copy_has_crashed() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("copy-crashes");
+    cluster.rescue(&["--yes", "--lose-writes"], 78);
+    assert!(!cluster.path("led").exists());
+}
+
+/// The simulated agents refuse a snapshot, as with ACLs.
+#[test]
+fn a_split_write_in_the_saved_log_stops_a_rescue_without_a_token() {
+    let Some(consul) = needs_consul("a_split_write_in_the_saved_log_stops_a_rescue") else {
+        return;
+    };
+    for backend in ["wal", "boltdb"] {
+        let (cluster, mut server) = (Cluster::without_majority(), Server::new("consul-0"));
+        let store = format!(r#"-hcl=raft_logstore {{ backend = "{backend}" }}"#);
+        server.run_plain(&consul, &["-server", "-bootstrap", &store]);
+        server.store_whole_state();
+        server.kill();
+        fs::rename(server.data.join("raft"), cluster.path("consul-0/raft")).unwrap();
+        let shown = cluster.rescue(&["--yes", "--lose-writes"], 78);
+        assert!(shown.contains("CONSUL_HTTP_TOKEN") && shown.contains("#an-election-instead"));
+        assert!(
+            cluster
+                .read("calls")
+                .lines()
+                .all(|call| call.contains("tar c "))
+        );
+        assert_eq!(cluster.annotation(), Value::Null);
     }
 }
 

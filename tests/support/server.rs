@@ -332,6 +332,12 @@ impl Server {
 
     /// Stores one object of each kind.
     pub fn store_whole_state(&self) -> WholeState {
+        self.store_without_large_value()
+            .with_large_value(&self.agent())
+    }
+
+    /// Stores what a recovery can keep although the agent has stopped.
+    pub fn store_without_large_value(&self) -> WholeState {
         self.until("the whole state", || {
             WholeState::store(Acls::Off, &self.agent())
         })

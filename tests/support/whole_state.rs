@@ -2,6 +2,7 @@
 //! drops intentions.
 
 use crate::agent::Agent;
+use crate::wait::until;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -32,8 +33,21 @@ struct Kind {
 impl WholeState {
     /// Stores each kind that is missing. Returns `None` if a request fails: then call it again.
     pub fn store(acls: Acls, agent: &Agent) -> Option<Self> {
-        let mut stored: Vec<(Kind, Value)> = Vec::new();
-        for mut kind in kinds(acls) {
+        Self::default().with(kinds(acls), agent)
+    }
+
+    /// Also stores the largest value that Consul accepts, which it splits in its log. Only a server
+    /// that has applied that log can then be recovered by `peers.json`.
+    pub fn with_large_value(self, agent: &Agent) -> Self {
+        // The quotes are two more bytes.
+        let value = json!("x".repeat((512 << 10) - 2));
+        let kind = put("large value", "kv/whole/large", value, "kv/whole/large");
+        until(kind.name, || self.clone().with(vec![kind.clone()], agent))
+    }
+
+    fn with(self, kinds: Vec<Kind>, agent: &Agent) -> Option<Self> {
+        let mut stored = self.0;
+        for mut kind in kinds {
             if kind.name == "lock" {
                 let (_, sessions) = stored.iter().find(|(kind, _)| kind.name == "session")?;
                 kind.write += sessions[0]["ID"].as_str()?;

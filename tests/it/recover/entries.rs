@@ -1,13 +1,17 @@
 //! Tests that a recovery keeps every kind of data, however the server is started.
 
-use super::recover;
+use super::{recover, write_peers_json};
 use crate::init::{init, start_agent};
+use crate::run::ALONE;
 use crate::run::cluster::{three, until_ready, until_voters};
+use convene_consul::raft_files::Replay;
+use reqwest::Method;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use support::server::{Server, descendants};
-use support::skip::needs_consul;
+use support::skip::{needs_consul, needs_unshare};
 use support::whole_state::WholeState;
 
 /// How convene starts an agent.
@@ -41,7 +45,7 @@ impl Cluster {
         (0..3).for_each(|number| this.start(number));
         this.servers.iter().for_each(until_ready);
         let [first, others @ ..] = &mut this.servers;
-        let state = first.store_whole_state();
+        let state = first.store_without_large_value();
         first.assert_has(&state);
         this.state = Some(state);
         others.iter_mut().for_each(Server::kill);
@@ -109,6 +113,8 @@ fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() 
     };
     for way in [Way::Run, Way::Exec] {
         let mut cluster = Cluster::without_quorum(&consul, way);
+        let notices = cluster.servers[0].count("StartCanDropEntries");
+        assert_eq!(notices, usize::from(matches!(way, Way::Exec)));
         cluster.servers[0].kill();
         cluster.recover();
         // With this variable, Consul's own client fails before it sends a request.
@@ -217,7 +223,9 @@ fn a_cancelled_recovery_takes_its_snapshot_with_it() {
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.recover();
     let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
-    assert!(cluster.files("raft/snapshots").iter().any(is_marked));
+    // The agent's own snapshot would be newer, and can lack entries.
+    let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
+    assert!(is_marked(&snapshot));
     cluster.servers[0].kill();
     (1..3).for_each(|number| cluster.start(number));
     until_voters(&cluster.servers[1], 3);
@@ -227,4 +235,92 @@ fn a_cancelled_recovery_takes_its_snapshot_with_it() {
     cluster.servers[0].until_logged("RecoveryVoid");
     assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
     cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
+}
+
+#[test]
+fn in_a_small_container_the_agent_makes_the_snapshot_itself() {
+    let test = "in_a_small_container_the_agent_makes_the_snapshot_itself";
+    let Some(consul) = needs_consul(test).filter(|_| needs_unshare(test)) else {
+        return;
+    };
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let [first, second, third] = &cluster.servers;
+    assert_eq!(first.count("StartCanDropEntries"), 1);
+    let lost = format!("--lost={},{}", second.ip, third.ip);
+    let recover = first.convene(["recover", "--yes", &lost]);
+    let in_small_container = r#"mount -t tmpfs none /sys/fs/cgroup && cd /sys/fs/cgroup &&
+        echo 209715200 >memory.max && echo anon 120000000 >memory.stat && exec "$0" "$@""#;
+    let recovered = Command::new("unshare")
+        .args(["--mount", "sh", "-c", in_small_container])
+        .arg(recover.get_program())
+        .args(recover.get_args())
+        .env_clear()
+        .envs(
+            recover
+                .get_envs()
+                .map(|(name, value)| (name, value.unwrap())),
+        )
+        .output()
+        .unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
+    assert!(!snapshot.join("for-recovery").exists());
+    assert_eq!(cluster.files("convene/archive").len(), 1);
+    cluster.servers[0].kill();
+    cluster.start(0);
+    cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+#[test]
+fn a_recovery_keeps_all_entries_behind_a_wrapper() {
+    let Some(consul) = needs_consul("a_recovery_keeps_all_entries_behind_a_wrapper") else {
+        return;
+    };
+    for (script, warnings) in [
+        (
+            r#"export CONSUL_HTTP_ADDR=$POD_IP:8501 CONSUL_HTTP_SSL=true; exec "$@""#,
+            0,
+        ),
+        (r#"[ "$2" = agent ] && exec "$@""#, 1),
+    ] {
+        let mut server = Server::new("consul-server-0");
+        let wrapper = ["sh", "-c", script, "sh"].map(str::to_owned).to_vec();
+        let command = [wrapper, server.consul(&consul, &["-server"])].concat();
+        server.run(&ALONE, &command);
+        let state = server.store_without_large_value();
+        assert_eq!(server.count("StartCanDropEntries"), 1);
+        server.kill();
+        write_peers_json(&server);
+        server.run(&ALONE, &command);
+        server.assert_has(&state);
+        assert_eq!(server.count("RecoveryDropsEntries"), warnings);
+    }
+}
+
+/// A leader's log often ends with a registration when it loses its quorum.
+#[test]
+fn only_a_service_of_the_mesh_needs_a_copy_of_the_log() {
+    let Some(consul) = needs_consul("only_a_service_of_the_mesh_needs_a_copy_of_the_log") else {
+        return;
+    };
+    let mut server = Server::new("consul-0");
+    server.run_plain(&consul, &["-server", "-bootstrap"]);
+    for (name, is_native) in [("plain", false), ("native", true)] {
+        let service = json!({"Service": name, "Port": 80, "Connect": {"Native": is_native}});
+        let body = json!({"Node": "outside", "Address": "192.0.2.1", "Service": service});
+        let index = server.until("a registration", || {
+            server
+                .agent()
+                .ask(Method::PUT, "/v1/catalog/register", &body.to_string())?;
+            server.get(&format!("/v1/catalog/service/{name}"))[0]["CreateIndex"].as_u64()
+        });
+        let last = Replay::read(&server.data).unwrap().last_droppable.unwrap();
+        // A new cluster deletes all intentions once, which can come later.
+        assert!(if is_native {
+            last >= index
+        } else {
+            last != index
+        });
+    }
 }

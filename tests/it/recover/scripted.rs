@@ -15,6 +15,7 @@ use support::http::serve;
 use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::rpc::serve_peer;
 use support::server::{Server, new_ip};
+use support::skip::skip;
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 
@@ -275,7 +276,10 @@ fn no_container_restarts_that_has_the_data_itself() {
     let (_kubernetes, [mut first, ..]) = three();
     let device = |path: &Path| fs::metadata(path).unwrap().dev();
     if device(&first.data) != device(Path::new("/")) {
-        println!("skipped: the directory for temporary files is on a volume");
+        skip(
+            "no_container_restarts_that_has_the_data_itself",
+            "the directory for temporary files is on a volume",
+        );
         return;
     }
     first.set("KUBERNETES_SERVICE_HOST", "127.0.0.1");

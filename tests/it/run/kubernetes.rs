@@ -378,15 +378,24 @@ fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
 /// `convene recover` on another server changes neither the node IDs nor the claims in the marker.
 #[test]
 fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_server() {
-    for (listed, code) in [("own", 7), ("other", 78)] {
+    // After a stop of all servers, Consul knows no name for a server that does not run.
+    for (listed, name, recorded, code) in [
+        ("own", "consul-server-0", "other", 7),
+        ("other", "consul-server-0", "own", 78),
+        ("own", "(unknown)", "own", 7),
+        ("own", "(unknown)", "other", 78),
+        ("other", "(unknown)", "own", 78),
+    ] {
         let (kubernetes, mut server) = one();
-        assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
         write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "node-id", recorded);
+        assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
         write_file(&server, "node-id", "own");
         write_file(&server, "convene/state.json", "");
         let peer = new_ip();
         let leader = format!("{peer}:8300");
-        let this = json!({"ID": listed, "Node": server.name, "Address": leader, "Leader": false, "Voter": true});
+        let this =
+            json!({"ID": listed, "Node": name, "Address": leader, "Leader": false, "Voter": true});
         serve_peer(
             peer,
             json!({
@@ -400,7 +409,7 @@ fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_
         assert_eq!(
             server.run_to_end(&[&discover], &agent(&server)),
             code,
-            "{listed}"
+            "{listed} {name} {recorded}"
         );
         server.until_logged("StateFileDamaged");
     }

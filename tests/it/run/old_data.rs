@@ -107,6 +107,28 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     until_only_key(&second, "kept");
 }
 
+#[test]
+fn after_start_now_a_server_without_its_disk_has_its_old_vote() {
+    let Some(consul) = needs_consul("after_start_now_a_server_without_its_disk") else {
+        return;
+    };
+    let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    let state = first.store_whole_state();
+    first.assert_has(&state);
+    let id = fs::read(second.data.join("node-id")).unwrap();
+    last.kill();
+    lose(&kubernetes, &mut second);
+    first.until_no_leader();
+    start(&mut second, &consul);
+    second.until("the offer", || {
+        (second.count_naming("NoLeader", "start-now") > 0).then_some(())
+    });
+    fs::write(second.data.join("convene/start-now"), "").unwrap();
+    until_returned(&second);
+    assert_eq!(fs::read(second.data.join("node-id")).unwrap(), id);
+    second.assert_has(&state);
+}
+
 /// The recovery begins a new cluster, also if the Kubernetes API fails while its server starts.
 /// Otherwise the other servers could return with their data, and elect a leader without it.
 #[test]
