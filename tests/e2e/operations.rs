@@ -41,6 +41,9 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
                     .any(|pod| pod["spec"]["containers"][0]["image"] == "missing")
             });
         }
+        if situation == "Start without convene" {
+            servers.snapshot_logs();
+        }
         let lost = [("LOST", "consul-server-2")];
         let run = || servers.run_commands_with(page, situation, &lost);
         if situation == "Not sure what is wrong" {

@@ -58,7 +58,7 @@ fn scale(servers: &Servers, replicas: usize) {
 }
 
 /// Empties two disks under their claims, and follows "Recover by hand".
-fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter]) {
+fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter], token: &str) {
     for server in &before[1..] {
         servers.wipe(&server.name);
     }
@@ -72,7 +72,11 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter]) {
     // The last command can end with an error, since the restart of the container closes the
     // connection.
     servers.wait_for("the last command", || {
-        let ended = servers.run_commands("recovery.md", "Recover by hand");
+        let ended = servers.run_commands_with(
+            "recovery.md",
+            "Recover by hand",
+            &[("CONSUL_HTTP_TOKEN", token)],
+        );
         println!("{ended:?}");
         ended.map_or_else(|error| error.contains("exit code 137"), |()| true)
     });
@@ -89,6 +93,8 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter]) {
 #[test]
 fn a_server_with_data_leads_when_the_others_lost_theirs() {
     let (servers, before, state) = secure(&["secure"]);
+    let state = state.with_large_value(&servers.agent(before[0].ip));
+    servers.assert_whole(&state);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
     servers.kill(&[1, 2]);
     let after = servers.formed(3);
@@ -97,7 +103,8 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
     let events = servers.get("events --field-selector=reason=DataLost");
     assert!(!events.is_empty());
 
-    lose_two_disks_and_recover_by_hand(&servers, &after);
+    let token = servers.secret("consul-management-acl", "token").unwrap();
+    lose_two_disks_and_recover_by_hand(&servers, &after, &token);
     servers.assert_whole(&state);
 }
 
@@ -105,9 +112,9 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
 fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     let (servers, before, state) = secure(&["secure"]);
     servers.customize("recover", &[], json!([]));
-    servers
-        .run_commands("recovery.md", "The server's own container does not run")
-        .unwrap();
+    // The Pod refuses, since it names no lost servers. The servers must return all the same.
+    let refused = servers.run_commands("recovery.md", "The server's own container does not run");
+    assert!(refused.unwrap_err().contains("kubectl logs"));
     assert_eq!(servers.formed(3), before);
     scale(&servers, 0);
     assert_eq!(

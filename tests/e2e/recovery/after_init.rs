@@ -14,7 +14,7 @@ const COMPONENTS: &[&str] = &["secure", "init-container"];
 #[test]
 fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
     let (servers, before, state) = secure(COMPONENTS);
-    lose_two_disks_and_recover_by_hand(&servers, &before);
+    lose_two_disks_and_recover_by_hand(&servers, &before, "");
     servers.assert_whole(&state);
 
     // Consul drops only entries that no snapshot has yet.
