@@ -8,7 +8,7 @@ use crate::server::monitor::observer::Observer;
 use crate::server::observe::disk::Disk;
 use crate::server::run::probes::{ProbePort, Probes};
 use crate::server::run::process::{Launch, Signals, exec, find};
-use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is};
+use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is, stand_in};
 use crate::server::thread::Thread;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
@@ -39,6 +39,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     }
     let context = Context::new(read_config(&args.start, &command)).await?;
     if args.exec {
+        stand_in::report_absence(&context.config);
         let (context, thread) = (Arc::new(context), Thread::default());
         return match prepare_start(&mut signals, &context, &thread, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(

@@ -330,9 +330,11 @@ impl AgentClient {
     }
 
     /// A snapshot of this server's state, for `consul snapshot restore`. Needs `acl:write`, but no
-    /// leader.
-    pub async fn snapshot(&self, within: Duration) -> Result<Vec<u8>, Error> {
-        self.call(Method::GET, "/v1/snapshot?stale", within).await
+    /// leader. The body may not fit into memory.
+    pub async fn snapshot(&self, within: Duration) -> Result<reqwest::Response, Error> {
+        self.api()?
+            .open(Method::GET, "/v1/snapshot?stale", Vec::new(), within)
+            .await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Error> {

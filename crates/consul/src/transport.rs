@@ -71,14 +71,24 @@ impl AgentClient {
     }
 
     async fn send_by(&self, client: Client, request: &Request<'_>) -> Result<Vec<u8>, Error> {
-        let api = Api {
+        let body = request.body.clone().into();
+        self.api_by(client)?
+            .send(request.method.clone(), request.path, body, request.within)
+            .await
+    }
+
+    /// Returns the way for a call that must not be repeated.
+    pub(super) fn api(&self) -> Result<Api, Error> {
+        let files = Certificates::read_identity(&self.tls).unwrap_or_default();
+        self.api_by(self.client(files.identity.as_deref())?)
+    }
+
+    fn api_by(&self, client: Client) -> Result<Api, Error> {
+        Ok(Api {
             token: self.token.clone(),
             basic_auth: self.basic_auth.clone(),
             ..Api::new(client, self.url()?)
-        };
-        let body = request.body.clone().into();
-        api.send(request.method.clone(), request.path, body, request.within)
-            .await
+        })
     }
 
     fn url(&self) -> Result<String, Error> {
