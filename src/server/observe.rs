@@ -6,6 +6,7 @@
 pub mod catch_up;
 pub mod disk;
 pub mod port;
+pub mod query;
 pub mod vote;
 
 use crate::server::view::{Answer, ClusterView, Report, Servers};

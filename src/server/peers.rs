@@ -5,11 +5,11 @@
 //! has not answered stays in the result.
 
 mod candidates;
-mod query;
 
 pub use candidates::{OwnService, service_addresses, service_by_api};
 pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
+use crate::server::observe::query;
 use crate::settings::Config;
 use convene_consul::quorum::is_majority;
 use convene_consul::source::Source;

@@ -54,7 +54,7 @@ fn one_module_asks_server_ports_and_one_counts_the_voters_of_a_view() {
     };
     assert_eq!(
         using("Connection::"),
-        ["server/observe/port", "server/peers/query"]
+        ["server/observe/port", "server/observe/query"]
     );
     // A start has no agent, and so no view. The failover counts Pods.
     let others = [

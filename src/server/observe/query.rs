@@ -1,4 +1,4 @@
-//! Asks one server what it knows about a cluster.
+//! Asks a server that discovery has found what it knows about a cluster. It may have no agent yet.
 
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, LogEnd, connect, known_end};
@@ -53,10 +53,10 @@ pub struct View {
 }
 
 /// What a server has answered.
-pub(super) struct PeerAnswer {
-    pub(super) status: Status,
+pub struct PeerAnswer {
+    pub status: Status,
     /// The name that an empty server gives in its greeting.
-    pub(super) node_name: Option<String>,
+    pub node_name: Option<String>,
 }
 
 impl From<Status> for PeerAnswer {
@@ -92,7 +92,7 @@ impl View {
     }
 }
 
-pub(super) async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> PeerAnswer {
+pub async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> PeerAnswer {
     let address = SocketAddr::new(ip, config.server_port);
     match answer(config, address).await {
         Ok(status) => status.into(),
