@@ -13,7 +13,7 @@ use crate::server::context::Context;
 use crate::server::monitor::observer::{Observer, Probe};
 use crate::server::monitor::rules::{UNREADY_AFTER, not_storing};
 use crate::server::observe::disk::Disk;
-use crate::server::observe::{Local, REPLICATION_TIME, catch_up};
+use crate::server::observe::{Local, REPLICATION_TIME, catch_up, port};
 use crate::server::rejoin::join_running_servers;
 use crate::server::view::{DiskView, Position, Servers};
 use crate::settings::{Config, Role};
@@ -21,6 +21,7 @@ use crate::volume::{DataDir, State};
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, chain};
 use k8s_openapi::api::core::v1::Pod;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -86,19 +87,26 @@ async fn answer(what: Probe, observer: &Observer) -> Result<String, Failure> {
         observer.with(|history| history.vote = Some(Ok(line)));
     }
     let line = observer.answer(what)?;
-    if is_left_behind(&local, &data).await {
+    if let Some(leader) = observer.with(|history| history.answer.leader())
+        && is_left_behind(&local, leader, &data).await
+    {
         return Err(not_storing(&DiskView::default()));
     }
     Ok(line)
 }
 
 /// The age of Consul's files says how long the log has stood still.
-async fn is_left_behind(local: &Local, data: &DataDir) -> bool {
+async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bool {
     let is_still = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
         age.is_some_and(|age| age >= UNREADY_AFTER)
     };
     if !is_still() {
+        return false;
+    }
+    // A healthy server must not wait for a silent follower.
+    let leaders = port::report(&local.agent, leader, port::ANSWER_TIMEOUT).await;
+    if local.report().await.and_then(|own| own.log_end) >= leaders.and_then(|it| it.log_end) {
         return false;
     }
     let view = local.cluster(&Servers::new(), REPLICATION_TIME).await;

@@ -172,8 +172,6 @@ pub async fn run(
         if restart == RestartCause::VolumeHasSpace {
             sealed_at = monitor.observer.with(|history| history.log_end);
         }
-        monitor.observer = Observer::new(&monitor.context.config, disk.clone());
-        probes.observer.send_replace(monitor.observer.clone());
         match restart {
             RestartCause::AddressChanged(_) => {}
             RestartCause::DiskHangs(_) => {
@@ -198,6 +196,8 @@ pub async fn run(
             Ok(renewed) => Arc::new(renewed?),
             Err(code) => return Ok(code),
         };
+        monitor.observer = Observer::new(&monitor.context.config, disk.clone());
+        probes.observer.send_replace(monitor.observer.clone());
         monitor.context.obstacle.set(None);
     }
 }

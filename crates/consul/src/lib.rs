@@ -161,19 +161,11 @@ impl AgentClient {
         }
     }
 
-    /// Consul's own error if this server cannot pass a request on to the leader. `None` if it can,
-    /// or if that is unknown. Needs no token.
-    pub async fn forwarding_error(&self) -> Option<String> {
+    /// Makes a request that this server must pass on to the leader. Needs no token.
+    pub async fn reach_leader(&self) -> Result<(), Error> {
         // Any node will do. Consul itself tries for 7 s.
         let answer = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
-        match answer.await {
-            Err(Error::Status {
-                status: 500,
-                message,
-                ..
-            }) => Some(message),
-            _ => None,
-        }
+        answer.await.map(drop)
     }
 
     /// Whether the leader says that its ACLs are off, as while a rollout turns them on.

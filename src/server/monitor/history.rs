@@ -146,7 +146,7 @@ impl History {
     pub fn note_answer(&mut self, answer: Answer, api_failure: Option<Failure>) {
         if answer != self.answer {
             self.schedule.hasten(Task::Ask(Question::Vote));
-            self.note_forwarding(None, false);
+            self.note(Condition::MissesLeader, false);
         }
         let is_lost = match answer {
             Answer::Leader(_) => self.no_server_alive.is_some() || self.not_a_member.is_some(),

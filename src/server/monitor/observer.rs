@@ -172,7 +172,15 @@ impl Observer {
                 self.with(|history| history.note_vote(vote));
             }
             Question::Forwarding => {
-                let error = agent.forwarding_error().await;
+                let error = match agent.reach_leader().await {
+                    Ok(()) => None,
+                    Err(Error::Status {
+                        status: 500,
+                        message,
+                        ..
+                    }) => Some(message),
+                    Err(_) => return,
+                };
                 let misses_leader = error
                     .as_ref()
                     .is_some_and(|it| Logged::LeaderNotTracked.is_in(it))

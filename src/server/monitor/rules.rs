@@ -6,22 +6,22 @@
 //!
 //! | convene | when | but not |
 //! |---|---|---|
-//! | takes a server out of its Services | `/ready` has failed for 30 s | for a failed call, while the API or the server port names a leader |
+//! | takes a server out of its Services | `/ready` has failed for 30 s | for a call that is denied, limited or slow, while the API or the server port names a leader |
 //! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader | |
 //! | makes a server unready (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
 //! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
 //! | makes a server join others | it knows no leader for 5 s, or does not vote after its start | while the agent leaves |
 //! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
-//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | unless a majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
+//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
 //! | transfers leadership, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
 //! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, or a snapshot grows |
-//! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | unless its gossip lists the leader as alive, and a majority keeps up without the server |
+//! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority keeps up without the server |
 //! | restarts a server in its turn (`AddressChanged`) | its own Service has a new address, twice in 10 s | if the Service is missing |
 //! | restarts the container (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
-//! | restarts a client * | its gossip has ended, or it sees no leader 60 s after it has joined servers | unless those servers have a leader, or reject the client's certificate |
-//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, or unless a majority has just stored a write |
+//! | restarts a client * | its gossip has ended, or it sees no leader 60 s after it has joined servers that have one, or that reject its certificate | while it only limits its requests |
+//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, or if no majority has just stored a write |
 //!
-//! The pause between restarts with * doubles from a minute up to an hour.
+//! The pause after a restart, before an action with *, doubles from a minute up to an hour.
 
 use super::history::Condition::{
     ApiFails, ApiRefuses, Behind, CutOff, Lost, MissesLeader, Moved, NoSnapshot, Sealed, Still,

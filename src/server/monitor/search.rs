@@ -35,9 +35,9 @@ impl Monitor {
         });
         let Some(obstacle) = obstacle else { return };
         warn!(reason = %obstacle.reason, waited_s, "{obstacle}; searching for servers");
-        // A client whose servers are only slow has not lost them.
-        let leader = config.agent_client.leader_patiently().await;
         let discovery = discover(config, kube.as_ref(), &self.context.own_addresses()).await;
+        // The servers may have elected by now. And a client with slow servers has not lost them.
+        let leader = config.agent_client.leader_patiently().await;
         let are_led = match &leader {
             // Servers that reject the client's certificate do not tell convene about their leader.
             Err(error) if error.is_about_closed_connection() => Some(true),

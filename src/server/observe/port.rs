@@ -47,13 +47,13 @@ async fn leader(
     Ok((server, leader))
 }
 
-/// Whether an agent runs at this server port. A slow agent still accepts connections.
+/// Whether an agent runs at this server port. It may be slow, or convene may lack its certificate.
 pub async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
-        && matches!(
-            leader(agent, server).await,
-            Ok(_) | Err(Error::Timeout { .. })
-        )
+        && match leader(agent, server).await {
+            Ok(_) | Err(Error::Timeout { .. } | Error::File { .. } | Error::Tls { .. }) => true,
+            Err(error) => error.is_about_certificate(),
+        }
 }
 
 /// Whether a leader's Raft stands still. Its log does not show that, since it stands still too.

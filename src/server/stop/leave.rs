@@ -85,7 +85,7 @@ impl Shutdown<'_> {
         let id = known.map(|it| it.config.node_id.as_str());
         let mut left = HasLeft::Unknown;
         tokio::select! {
-            Err(failure) = self.ask_to_leave(&described, until - begun) => return Err(failure),
+            Err(failure) = self.ask_to_leave(known.is_some(), until - begun) => return Err(failure),
             _ = timeout_at(until, self.wait_until_removed(&mut left, id, until)) => {}
         }
         self.left = left;
@@ -101,26 +101,15 @@ impl Shutdown<'_> {
     }
 
     /// Asks the agent to leave: by Consul's API, or else by a signal.
-    async fn ask_to_leave(
-        &self,
-        described: &Result<AgentSelf, Error>,
-        limit: Duration,
-    ) -> Result<(), Failure> {
-        // Nothing has shown that the API is that of this server's agent.
-        if let Err(error) = described
-            && !error.is_denied()
-        {
-            return self.leave_by_signal(error);
-        }
+    async fn ask_to_leave(&self, has_answered: bool, limit: Duration) -> Result<(), Failure> {
         match self.local.agent.leave(limit).await {
             Err(
-                error @ (Error::Status {
+                error @ Error::Status {
                     status: 401 | 403 | 429,
                     ..
-                }
-                | Error::File { .. }
-                | Error::Tls { .. }),
+                },
             ) => self.leave_by_signal(&error),
+            Err(error) if !has_answered => self.leave_by_signal(&error),
             // An agent that has left may exit before it answers.
             _ => Ok(()),
         }

@@ -95,6 +95,8 @@ pub struct Progress {
     /// The last result for the restart lock, and since when it has been the same.
     pub lock: Option<Lock>,
     pub lock_since: Duration,
+    /// Since when the requests for the lock fail. A failure does not replace a known holder.
+    pub lock_fails_since: Option<Duration>,
     /// When the wait for the restart lock has ended.
     pub lock_ended: Option<Duration>,
     /// Since when this server lets the others leave first.
@@ -147,7 +149,11 @@ impl Progress {
 
     pub fn note_lock(&mut self, lock: Lock, now: Duration) {
         self.now = now;
-        if self.lock.replace(lock) != self.lock {
+        let has_failed = lock == Lock::Unknown;
+        self.lock_fails_since = has_failed.then_some(self.lock_fails_since.unwrap_or(now));
+        if has_failed {
+            self.lock.get_or_insert(lock);
+        } else if self.lock.replace(lock) != self.lock {
             self.lock_since = now;
         }
         self.lock_ended = (!rules::waits_for_lock(self)).then_some(now);

@@ -12,7 +12,8 @@
 //! | The own Services of this server and of others have new addresses. | Stop: none would be ready before the others have restarted. |
 //! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
-//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Give up in an uninstall, after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s. |
+//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway in an uninstall, after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s. |
+//! | That wait took half of the grace period. | Ask for the lock again. |
 //! | None of these applies. | Transfer leadership, leave the own Service, and stop. |
 //!
 //! A stop that costs the quorum is a warning.
@@ -28,7 +29,7 @@
 //! | * | The Pods of all other servers are being deleted too. | Stay. |
 //! | | This server lacks the restart lock. | Ask for it as above, until 15 s are left. |
 //! | * | Another server keeps the restart lock. | Restart. |
-//! | | The external voters stop too. | Stay. |
+//! | | The whole StatefulSet stops, and the voters outside of it stop too. | Stay. |
 //! | | The other voters would have no quorum. | Wait, and in the end give up. |
 //! | | Another server has joined, and does not vote yet. | Wait while there is time. |
 //! | | This server still leads, and has no lock. | Let the others leave first. |
@@ -47,9 +48,9 @@
 //!
 //! | this server | step |
 //! |---|---|
-//! | has the first ordinal | Keep the vote: transfer leadership, and restart. |
+//! | has the first ordinal | Keep the vote: let begun leaves end, transfer leadership, and restart. Stay if a leader that stops has just handed over. |
 //! | sees the first ordinal stop | Stay. If this server ran on, the cluster would keep a leader, whose autopilot would remove the first ordinal. |
-//! | sees the first ordinal run for some seconds | Go on with the rules above, and so leave. |
+//! | sees the first ordinal run for 5 s, or until 7 s are left | Go on with the rules above, and so leave. |
 //!
 //! # Several servers leave at once
 //!
@@ -287,12 +288,12 @@ pub fn lock_deadline(stop: &Progress) -> Duration {
 
 /// Whether to ask for the restart lock again. Without a leader, its holder may wait for this server.
 pub fn waits_for_lock(stop: &Progress) -> bool {
-    match stop.lock {
-        _ if stop.now >= lock_deadline(stop) => false,
-        Some(Lock::HeldBy(_)) => !stop.is_quorum_gone(),
-        Some(Lock::Unknown) => stop.since(stop.lock_since) < KUBERNETES_TIMEOUT,
-        _ => false,
-    }
+    matches!(stop.lock, Some(Lock::HeldBy(_) | Lock::Unknown))
+        && stop.now < lock_deadline(stop)
+        && !stop.is_quorum_gone()
+        && stop
+            .lock_fails_since
+            .is_none_or(|time| stop.since(time) < KUBERNETES_TIMEOUT)
 }
 
 /// Returns the server from which this one takes the restart lock over.

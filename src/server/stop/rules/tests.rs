@@ -398,3 +398,19 @@ fn a_stop_ends_within_each_grace_period() {
     assert!(!is_any_stop_late(0));
     assert!(is_any_stop_late(2));
 }
+
+#[test]
+fn a_failure_of_kubernetes_does_not_delay_the_takeover_of_the_lock() {
+    let mut stop = Progress::new(in_pod(), Duration::ZERO);
+    for (second, lock) in [
+        (0, held()),
+        (7, Lock::Unknown),
+        (8, held()),
+        (15, Lock::Unknown),
+    ] {
+        stop.note(healthy(), Duration::from_secs(second));
+        stop.note_lock(lock, stop.now);
+    }
+    assert_eq!(overdue_holder(&stop), Some(STUCK));
+    assert_eq!(next_step(&stop), KeepVote(WhyRestart::LockHeld));
+}

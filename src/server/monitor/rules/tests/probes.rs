@@ -190,3 +190,17 @@ fn an_idle_or_limited_client_scans_its_members_once_a_minute_and_never_searches(
         );
     }
 }
+
+#[test]
+fn only_a_success_makes_a_server_ready_whose_requests_did_not_reach_the_leader() {
+    let mut history = History::default();
+    check(&mut history, Ready);
+    history.note_vote(Err(NotProved::Unknown(failure())));
+    history.note_forwarding(Some(failure()), false);
+    for answer in [Answer::Silent, Answer::Leader(at(1))] {
+        history.note_answer(answer, None);
+        assert!(ready(&history).is_err());
+    }
+    history.note_forwarding(None, false);
+    assert!(ready(&history).is_ok());
+}
