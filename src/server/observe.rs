@@ -27,7 +27,7 @@ pub struct Local {
     pub agent: AgentClient,
     /// The addresses of the server port.
     pub own: Servers,
-    advertised: Option<SocketAddr>,
+    pub advertised: Option<SocketAddr>,
 }
 
 /// Returns what a call for the leader has brought.

@@ -260,3 +260,26 @@ fn without_rights_a_person_learns_why_a_server_leaves() {
     server.end();
     assert_eq!(server.count("KubernetesForbidden"), 1);
 }
+
+/// `kubectl delete -k` deletes the Role and the Services before the StatefulSet.
+#[test]
+fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
+    for (has_service, reason) in [(false, "Stopping"), (true, "Restarting")] {
+        let ((kubernetes, mut server), service) = (one(), new_ip());
+        let state =
+            json!({"server": true, "outlives_pod": true, "advertise": service, "marker_id": "a"});
+        write_file(&server, "convene/state.json", state.to_string());
+        let mut answers = healthy(&server);
+        answers["/v1/status/peers"] =
+            json!([service, new_ip(), new_ip()].map(|ip| format!("{ip}:8300")));
+        if has_service {
+            serve_peer(service, answers.clone());
+        }
+        let address = SocketAddr::new(server.ip, 8500);
+        serve_agent(address, answers);
+        server.set("CONSUL_HTTP_ADDR", &address.to_string());
+        kubernetes.fail("GET", "", 403);
+        server.spawn(server.convene(["leave", "--grace-period=12s"]));
+        assert_eq!((server.end(), server.count(reason)), (0, 1));
+    }
+}

@@ -157,6 +157,7 @@ pub fn interval(history: &History, question: Question) -> Option<Duration> {
         Cluster if history.answer == Answer::Refused => None,
         Cluster if history.serves && history.holds(Condition::CutOff) => Some(URGENT),
         Cluster if looks_wrong(history) => Some(OFTEN),
+        Cluster if history.volume == Volume::Full => Some(SOON),
         Cluster => Some(CALM),
     }
 }

@@ -38,8 +38,14 @@ pub(super) enum SiblingCheck {
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&mut self) -> Observation {
-        let (cluster, is_uninstalled) = tokio::join!(self.cluster(), self.is_uninstalled());
-        let request = &self.progress.request;
+        let (request, is_uninstalled) = (&self.progress.request, self.is_uninstalled().await);
+        if is_uninstalled && request.plan == Plan::Restart {
+            return Observation {
+                is_uninstalled,
+                ..Observation::default()
+            };
+        }
+        let cluster = self.cluster().await;
         if request.plan == Plan::Leave
             && request.is_expected_back
             && self.sibling_check.is_none()
@@ -78,13 +84,23 @@ impl Shutdown<'_> {
     }
 
     /// Whether the servers are being uninstalled, so that the others stop too. The API server
-    /// refuses the token of a deleted ServiceAccount only some seconds after the deletion.
+    /// refuses the token of a deleted ServiceAccount only after 10 s. Until then, it is enough that
+    /// both the Role and this server's own Service have gone.
     async fn is_uninstalled(&self) -> bool {
         let Some(kube) = &self.context.kube else {
             return false;
         };
         let pod = kube.get::<Pod>(&self.context.config.pod_name);
-        matches!(timeout(POLL_INTERVAL, pod).await, Ok(Err(error)) if error.is_unauthorized())
+        let Ok(Err(error)) = timeout(POLL_INTERVAL, pod).await else {
+            return false;
+        };
+        let had_both = self.state.marker_id.is_some() && self.state.outlives_pod;
+        match self.local.advertised {
+            Some(service) if had_both && error.is_forbidden() => {
+                gossip::connect(service).await.is_err()
+            }
+            _ => error.is_unauthorized(),
+        }
     }
 
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {

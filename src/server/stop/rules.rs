@@ -8,11 +8,11 @@
 //!
 //! | situation | step |
 //! |---|---|
-//! | The agent does not run, or was never part of a cluster. | Stop. |
+//! | The servers are being uninstalled. Or the agent does not run, or was never part of a cluster. | Stop. |
 //! | The own Services of this server and of others have new addresses. | Stop: none would be ready before the others have restarted. |
 //! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
-//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway in an uninstall, after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s. |
+//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s. |
 //! | That wait took half of the grace period. | Ask for the lock again. |
 //! | None of these applies. | Transfer leadership, leave the own Service, and stop. |
 //!
@@ -223,6 +223,9 @@ fn restart(stop: &Progress) -> Step {
         request, observed, ..
     } = stop;
     let cluster = &observed.cluster;
+    if observed.is_uninstalled {
+        return Step::End(End::Stay(WhyStay::AllStop));
+    }
     if cluster.answer == Answer::Refused || cluster.peers.as_ref().is_some_and(Servers::is_empty) {
         return Step::End(End::NoCluster);
     }
