@@ -170,7 +170,7 @@ pub async fn run(
             Next::Restart(restart) => restart,
         };
         if restart == RestartCause::VolumeHasSpace {
-            sealed_at = monitor.observer.with(|history| history.log_end);
+            sealed_at = monitor.observer.with(|history| history.seal());
         }
         match restart {
             RestartCause::AddressChanged(_) => {}

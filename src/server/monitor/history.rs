@@ -65,7 +65,7 @@ pub struct History {
     pub spread: Duration,
     /// Restarts that may not help wait for this time.
     pub earliest_restart: Duration,
-    /// Where the log ended when an earlier agent was restarted for a full volume.
+    /// The [seal](Self::seal) of an earlier agent that was restarted for a full volume.
     pub sealed_at: Option<LogEnd>,
 
     pub now: Duration,
@@ -256,6 +256,13 @@ impl History {
     pub fn note_address(&mut self, new: Option<IpAddr>) {
         self.note(Condition::Moved, new.is_some() && new == self.new_address);
         self.new_address = new;
+    }
+
+    /// Returns the leader's term, and the index at which this log ends. A sealed log has no entry
+    /// of a leader that was elected later.
+    pub fn seal(&self) -> Option<LogEnd> {
+        let ((term, _), (_, index)) = self.cluster.leaders_end().zip(self.log_end)?;
+        Some((term, index))
     }
 
     /// Returns the snapshot that is being restored: it is of this term, and beyond the log's end.

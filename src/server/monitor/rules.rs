@@ -204,9 +204,9 @@ fn must_transfer(history: &History) -> bool {
 }
 
 /// After a follower has failed to store a write, the leader can stop sending it the log until the
-/// next election (hashicorp/raft#612). Returns where this follower's log ends in that case.
+/// next election (hashicorp/raft#612). Returns this follower's seal in that case.
 pub fn starved_at(history: &History) -> Option<LogEnd> {
-    let is_starved = history.log_end == history.sealed_at
+    let is_starved = history.seal() == history.sealed_at
         && history.snapshots.as_ref().is_some_and(Vec::is_empty)
         && history.volume == Volume::Harmless
         && history.lasted(Behind) >= SEALED_AFTER;

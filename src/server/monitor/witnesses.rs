@@ -28,7 +28,7 @@ pub struct Witness {
     pub addresses: Servers,
     /// The leader that its agent names. This shows that the agent runs, and in which cluster.
     pub leader: Option<SocketAddr>,
-    /// Where its log ends, if it has space again, and the leader sends it nothing.
+    /// The leader's term and its own last index, if it has space again, and gets nothing.
     pub starved_at: Option<LogEnd>,
     /// How long its writes have lately waited. Earlier versions do not tell.
     pub busy: Option<Duration>,

@@ -567,3 +567,21 @@ fn a_server_that_stores_nothing_passes_its_disks_error_on() {
     };
     assert!(not_storing(&disk).message.contains(&error));
 }
+
+#[test]
+fn a_leader_that_was_elected_while_the_volume_was_full_can_starve_too_but_not_its_successor() {
+    let behind_leader_of = |term| {
+        let (mut history, mut view) = (History::default(), IDLE.at(Behind).view());
+        view.others.get_mut(&at(1)).unwrap().log_end = Some((term, 2));
+        history.note_snapshots(Vec::new());
+        history.note_cluster(view.clone());
+        history.now = SEALED_AFTER;
+        history.note_cluster(view);
+        history
+    };
+    for (term, expected) in [(36, Some((36, 1))), (37, None)] {
+        let mut history = behind_leader_of(term);
+        history.sealed_at = behind_leader_of(36).seal();
+        assert_eq!(starved_at(&history), expected);
+    }
+}
