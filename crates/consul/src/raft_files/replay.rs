@@ -61,8 +61,9 @@ struct Connect {
 }
 
 impl Registration {
-    fn is_of_mesh(self) -> bool {
+    fn is_of_mesh(&self) -> bool {
         self.service
+            .as_ref()
             .is_some_and(|service| !service.kind.is_empty() || service.connect.native)
     }
 }
@@ -122,7 +123,7 @@ fn may_need_virtual_ip(command: &[u8]) -> bool {
         return false;
     };
     match kind & !OPTIONAL {
-        REGISTER => rmp_serde::from_slice(data).map_or(true, Registration::is_of_mesh),
+        REGISTER => rmp_serde::from_slice(data).map_or(true, |it: Registration| it.is_of_mesh()),
         kind => kind >= FIRST_UNKNOWN || OF_MESH.contains(&kind),
     }
 }
