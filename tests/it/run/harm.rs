@@ -143,7 +143,7 @@ fn a_leader_without_free_connections_still_transfers_leadership_and_leaves() {
     else {
         return;
     };
-    let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS]);
+    let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, CALM]);
     let [stays, leaves] = &mut pods.servers[..] else {
         unreachable!()
     };
@@ -237,8 +237,9 @@ fn a_frozen_agent_leaves_the_service_before_its_30_s() {
     };
     // Nobody works without the single server, so it has the 30 s.
     let pods = in_parallel([1, 3], |size| {
-        Pods::formed_with(consul.clone(), size, &[KEEPS_VOTERS], with_probes)
+        Pods::formed_with(consul.clone(), size, &[KEEPS_VOTERS, CALM], with_probes)
     });
+    make_leader(&pods[1].servers[1]);
     for pods in &pods {
         until_passes(&pods.servers[0], "/serving");
         kill(descendants(pods.servers[0].pid())[1], Signal::SIGSTOP).unwrap();
