@@ -55,11 +55,13 @@ impl Monitor {
                 running.push(self.observer.track(task, self.perform(task)));
             }
             for warning in &verdict.warnings {
-                if !told.contains(&warning.reason) {
+                let topic = topic(warning);
+                if !told.contains(&topic) {
                     self.warn(warning.clone());
+                    told.push(topic);
                 }
             }
-            told = verdict.warnings.iter().map(|it| it.reason).collect();
+            told.retain(|(reason, _)| verdict.warnings.iter().any(|it| it.reason == *reason));
             tokio::select! {
                 Some(()) = running.next() => {}
                 () = sleep(TICK) => {}
@@ -76,4 +78,14 @@ impl Monitor {
         let events = self.context.events.clone();
         tokio::spawn(async move { events.warn(reason, &message).await });
     }
+}
+
+/// Each topic is told once while its reason lasts. An API can fail in ways that need different
+/// fixes, which end the message.
+fn topic(warning: &Failure) -> (Reason, Option<String>) {
+    let fix = match (warning.reason, warning.message.rsplit_once("; ")) {
+        (Reason::AgentUnavailable, Some((_, fix))) => Some(fix.to_owned()),
+        _ => None,
+    };
+    (warning.reason, fix)
 }

@@ -9,6 +9,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use support::http::{accept, request};
 use support::kubernetes::Kubernetes;
@@ -77,6 +78,23 @@ fn an_agent_that_opens_its_api_late_can_still_demand_a_certificate() {
     server.until_logged("AgentUnavailable");
     assert_eq!(missed_certificates(&server), 0);
     accept(SocketAddr::new(server.ip, 8500), drop);
+    until_certificate_missed(&server);
+}
+
+#[test]
+fn an_agent_that_is_slow_at_first_can_still_demand_a_certificate() {
+    static IS_SLOW: AtomicBool = AtomicBool::new(true);
+    let mut server = fake("sleep 1000");
+    accept(SocketAddr::new(server.ip, 8500), |_connection| {
+        while IS_SLOW.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    server.run(&ALONE, &command);
+    server.until_logged("AgentUnavailable");
+    assert_eq!(missed_certificates(&server), 0);
+    IS_SLOW.store(false, Ordering::Relaxed);
     until_certificate_missed(&server);
 }
 
