@@ -25,6 +25,7 @@
 
 pub mod context;
 mod gossip;
+pub mod kubernetes;
 pub mod monitor;
 pub mod observe;
 #[doc(hidden)]

@@ -167,10 +167,7 @@ async fn confirm(config: Config, state: State) {
 /// Whether this Pod is being deleted, or the Kubernetes API fails. Without the right to ask, there
 /// is no restart lock to keep.
 async fn may_be_deleted(context: &Context) -> bool {
-    let Some(kube) = &context.kube else {
-        return false;
-    };
-    match kube.get::<Pod>(&context.config.pod_name).await {
+    match context.kube.get::<Pod>(&context.config.pod_name).await {
         Ok(found) => found.is_none_or(|found| pod::is_terminating(&found)),
         Err(error) => !error.is_forbidden(),
     }

@@ -3,6 +3,7 @@
 
 use super::{find_agent, warn_of};
 use crate::cli::{DiscoverArgs, Output};
+use crate::server::kubernetes::KubeApi;
 use crate::server::peers::{self, Peer};
 use crate::settings::Config;
 use crate::volume::DataDir;
@@ -17,8 +18,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let state = state.ok().flatten();
     let config = Config::for_discovery(&args.discovery, running, state.as_ref(), &data_dir);
     warn_of(&config);
-    let kube = Kube::new(config.namespace.as_deref(), true).await.ok();
-    let service = peers::service_addresses(&config, kube.as_ref(), &config.pod_name)
+    let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
+    let service = peers::service_addresses(&config, &kube, &config.pod_name)
         .await
         .unwrap_or_default();
     let own = config
@@ -26,8 +27,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(service.addresses)
         .collect();
-    let mut found = peers::discover(&config, kube.as_ref(), &own).await;
-    peers::merge_by_pod(&config, kube.as_ref(), &mut found).await;
+    let mut found = peers::discover(&config, &kube, &own).await;
+    peers::merge_by_pod(&config, &kube, &mut found).await;
     let hints = found.hints(&config);
     match args.output {
         Output::Table => {

@@ -64,7 +64,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
 
 /// Reads this Pod, which shows the agent's container. `None` if it cannot be read.
 async fn read_this_pod(context: &Context) -> Option<Pod> {
-    let pod = context.kube.as_ref()?.get(&context.config.pod_name);
+    let pod = context.kube.get(&context.config.pod_name);
     match context.config.role {
         Role::Server => pod.await.ok()?,
         Role::Client => timeout(CLIENT_TIMEOUT, pod).await.ok()?.ok()?,

@@ -6,7 +6,7 @@ use super::log_snapshot::{LogSnapshot, Protection};
 use super::preconditions::{Answer, others_found, tell_all};
 use super::replay::{self, Hindrance};
 use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
-use crate::server::cluster::record::{Recorded, Records, read_marker};
+use crate::server::cluster::record::{Recorded, read_marker, try_record};
 use crate::server::context::Context;
 use crate::server::start::decide::is_another_server;
 use crate::volume::State;
@@ -78,9 +78,10 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
         // First forget the addresses of the original cluster.
         data.delete_directory("serf")?;
         let id = new_id();
-        let mut records = Records::read(context, marker).await?;
-        let recorded = records.try_record(|ledger| ledger.adopt(&id));
-        if let Recorded::Changed(_) = snapshot.install_with(recorded).await?? {
+        let recorded = try_record(context, marker, |ledger| ledger.adopt(&id));
+        if let Recorded::Changed(_) | Recorded::Refused(_) =
+            snapshot.install_with(recorded).await??
+        {
             return Err(Failure::new(
                 Reason::ClusterMarkerExists,
                 "another server has changed the cluster marker: try again",

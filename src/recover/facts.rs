@@ -91,7 +91,7 @@ pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     if config.ordinal.is_some() {
         config.sources.insert(0, Source::StatefulSet);
     }
-    discover(&config, context.kube.as_ref(), &context.own_addresses()).await
+    discover(&config, &context.kube, &context.own_addresses()).await
 }
 
 /// Returns the leader that this server's agent names, unless the agent is a candidate. Asks for its

@@ -1,8 +1,9 @@
 //! What happened to each of the other servers.
 
 use super::this_server::ThisServer;
-use crate::server::cluster::if_allowed;
+use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
+use crate::server::kubernetes::if_allowed;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
 use convene_consul::rpc::{Connection, LogEnd, connect};
 use convene_consul::survivors::{OldVolume, Remembered, is_lost, name_of_peer};
@@ -87,13 +88,10 @@ impl Others<'_> {
             }
         }
         // The others have a PersistentVolumeClaim in the cluster marker.
-        let Some(cluster) = self.context.cluster().await else {
-            return Ok(others);
-        };
-        let marker = if_allowed(cluster.marker().await)
+        let marker = if_allowed(Marker::read(self.context).await)
             .map_err(|error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error))?;
         let prefix = claim_prefix(self.context).await;
-        for claim in marker.unwrap_or_default().owners {
+        for claim in marker.flatten().unwrap_or_default().owners {
             let name = prefix.and_then(|prefix| claim.name.strip_prefix(prefix));
             if let Some(name) = name
                 && name != self.context.config.pod_name
@@ -279,7 +277,7 @@ async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
     };
     let greeted = timeout(GREETED, greeting(stream)).await;
     let is_prepared = greeted.is_ok_and(|text| text.starts_with(GREETING));
-    !is_prepared || context.cluster().await.is_none()
+    !is_prepared || matches!(context.try_claim().await, Ok(None))
 }
 
 /// A server's PersistentVolumeClaim.
@@ -292,7 +290,7 @@ enum ClaimStatus {
 /// Returns whether a server's claim was deleted. A Pod that waits for its volume is no proof of
 /// that.
 async fn claim(context: &Context, server: &str) -> ClaimStatus {
-    let (Some((kube, stateful_set)), Some(prefix)) =
+    let (Ok((kube, stateful_set)), Some(prefix)) =
         (context.stateful_set_api(), claim_prefix(context).await)
     else {
         return ClaimStatus::Unknown;
@@ -321,7 +319,7 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
 /// Whether Kubernetes reports a server as ready. A ready server sees a leader, even if this server
 /// cannot reach it. Without any rights in Kubernetes, the user's word counts.
 async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
-    let Some((kube, stateful_set)) = context.stateful_set_api() else {
+    let Ok((kube, stateful_set)) = context.stateful_set_api() else {
         return Ok(false);
     };
     match kube.get::<Pod>(server).await {

@@ -3,6 +3,7 @@
 //! If the Kubernetes API does not answer at the start, convene queries it again when it needs the
 //! answer.
 
+use crate::server::kubernetes::{KubeApi, if_allowed};
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State, create};
 use convene_consul::access::{self, AgentClient, Token};
@@ -12,7 +13,6 @@ use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::Limit;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
-use futures_util::future::OptionFuture;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -20,23 +20,24 @@ use kube::Resource as _;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::{OnceCell, watch};
 use tracing::info;
 
-#[derive(Clone)]
 pub struct Context {
     pub config: Config,
     pub data: DataDir,
-    pub kube: Option<Kube>,
+    pub kube: KubeApi,
     pub events: Events,
     pub obstacle: CurrentObstacle,
     /// The PersistentVolumeClaim with the agent's data. `None` for any other volume, such as an
     /// emptyDir: its data is meant to end with the Pod.
     claim: OnceCell<Option<OwnerReference>>,
-    in_service: OnceCell<()>,
+    /// Whether the Pod is known to have the label by which its own Service selects it.
+    in_service: AtomicBool,
     /// For messages about calls that convene repeats.
-    log: Arc<Mutex<Limit>>,
+    log: Mutex<Limit>,
 }
 
 /// What the agent's start waits for now. The start sets it, and the probes show it.
@@ -79,13 +80,10 @@ impl Context {
         {
             config.node_name = name;
         }
-        let kube = OptionFuture::from(
-            config
-                .namespace
-                .as_deref()
-                .map(|namespace| Kube::new(Some(namespace), true)),
-        );
-        let kube = kube.await.and_then(Result::ok);
+        let kube = match &config.namespace {
+            Some(namespace) => Kube::new(Some(namespace), true).await.ok(),
+            None => None,
+        };
         // Clients have no rights in the Kubernetes API, so they write no Events.
         let server = kube.as_ref().filter(|_| config.role == Role::Server);
         let events = server
@@ -94,23 +92,15 @@ impl Context {
         let mut this = Self {
             config,
             data,
-            kube,
+            kube: KubeApi(kube),
             events,
             obstacle: CurrentObstacle::default(),
             claim: OnceCell::new(),
-            in_service: OnceCell::new(),
-            log: Arc::default(),
+            in_service: AtomicBool::new(false),
+            log: Mutex::default(),
         };
         this.config.agent_client = this.agent_client().await;
         Ok(this)
-    }
-
-    /// Forgets what was found out, for the agent's next start.
-    pub async fn renewed(self) -> Result<Self, Failure> {
-        Ok(Self {
-            obstacle: self.obstacle,
-            ..Self::new(self.config).await?
-        })
     }
 
     /// Returns what the volume says about this agent. If the state file was damaged or deleted
@@ -159,13 +149,13 @@ impl Context {
     }
 
     async fn find_claim(&self) -> Result<Option<OwnerReference>, Error> {
-        let Some((kube, name)) = self.stateful_set_api() else {
+        if self.stateful_set_api().is_err() {
             return Ok(None);
-        };
-        let found = kube.get::<StatefulSet>(name).await?;
+        }
+        let found = self.stateful_set().await?;
         let spec = found.and_then(|found| found.spec).unwrap_or_default();
         if let Some(name) = pod::claim_at(&spec, &self.config.pod_name, &self.data.path) {
-            let claim = kube.get::<PersistentVolumeClaim>(&name).await?;
+            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             return owner.map(Some).ok_or(Error::Missing { name });
         }
@@ -181,22 +171,29 @@ impl Context {
         Ok(None)
     }
 
-    /// Sets the label by which this server's own Service selects the Pod, since an earlier shutdown
-    /// may have set it to `false`. Does nothing after the first success.
+    /// Adds this Pod to its own Service, since an earlier shutdown may have removed it. Does nothing
+    /// after a success.
     pub async fn add_to_service(&self) {
-        let Some(kube) = &self.kube else { return };
-        let change = json!({"metadata": {"labels": {pod::REACHABLE: "true"}}});
-        let labelled = self.in_service.get_or_try_init(async || {
-            match kube.patch::<Pod>(&self.config.pod_name, &change).await {
-                Err(error) if !error.is_forbidden() => Err(error),
-                _ => Ok(()),
-            }
-        });
-        if let Err(error) = labelled.await
-            && self.may_log()
-        {
-            info!(%error, "could not set this Pod's label {}; trying again", pod::REACHABLE);
+        if self.in_service.load(Relaxed) {
+            return;
         }
+        match if_allowed(self.set_reachable(true).await) {
+            Ok(_) => self.in_service.store(true, Relaxed),
+            Err(error) if self.may_log() => {
+                info!(%error, "could not set this Pod's label {}; trying again", pod::REACHABLE);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Sets the label by which this server's own Service selects the Pod.
+    pub async fn set_reachable(&self, is_reachable: bool) -> Result<(), Error> {
+        self.in_service.store(false, Relaxed);
+        let change = json!({"metadata": {"labels": {pod::REACHABLE: is_reachable.to_string()}}});
+        self.kube
+            .client()?
+            .patch::<Pod>(&self.config.pod_name, &change)
+            .await
     }
 
     /// Whether to log that a call still fails: once in 10 s, whatever convene tries.
@@ -206,11 +203,19 @@ impl Context {
 
     /// The Kubernetes API and the StatefulSet's name. The names of the cluster marker and the
     /// restart lock begin with it.
-    pub fn stateful_set_api(&self) -> Option<(&Kube, &str)> {
-        Some((
-            self.kube.as_ref()?,
-            &self.config.ordinal.as_ref()?.stateful_set,
-        ))
+    pub fn stateful_set_api(&self) -> Result<(&Kube, &str), Error> {
+        let Some(ordinal) = &self.config.ordinal else {
+            return Err(Error::NoAccess(
+                "this is no Pod of a StatefulSet".to_owned(),
+            ));
+        };
+        Ok((self.kube.client()?, &ordinal.stateful_set))
+    }
+
+    /// Reads this server's StatefulSet. For any other Pod, that is forbidden.
+    pub async fn stateful_set(&self) -> Result<Option<StatefulSet>, Error> {
+        let (kube, name) = self.stateful_set_api()?;
+        kube.get(name).await
     }
 
     /// How to reach Consul's APIs. If the user configured no token, uses that of HashiCorp's Helm
@@ -218,8 +223,7 @@ impl Context {
     pub async fn agent_client(&self) -> AgentClient {
         let mut agent_client = self.config.agent_client.clone();
         if let Some(name) = self.config.chart_secret()
-            && let Some(kube) = &self.kube
-            && let Ok(Some(secret)) = kube.get::<Secret>(&name).await
+            && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
         {
             let token = secret
                 .data

@@ -9,11 +9,11 @@ mod candidates;
 pub use candidates::{OwnService, service_addresses, service_by_api};
 pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
+use crate::server::kubernetes::KubeApi;
 use crate::server::observe::query;
 use crate::settings::Config;
 use convene_consul::quorum::is_majority;
 use convene_consul::source::Source;
-use convene_kubernetes::Kube;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -53,7 +53,7 @@ pub struct Discovery {
 }
 
 /// Finds the other servers and queries them. `own` has this server's addresses.
-pub async fn discover(config: &Config, kube: Option<&Kube>, own: &BTreeSet<IpAddr>) -> Discovery {
+pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     discover_within(config, kube, own, Duration::MAX).await
 }
 
@@ -61,7 +61,7 @@ pub async fn discover(config: &Config, kube: Option<&Kube>, own: &BTreeSet<IpAdd
 /// is unknown.
 pub async fn discover_within(
     config: &Config,
-    kube: Option<&Kube>,
+    kube: &KubeApi,
     own: &BTreeSet<IpAddr>,
     limit: Duration,
 ) -> Discovery {
@@ -103,7 +103,7 @@ pub async fn discover_within(
 
 /// Finds the servers for a client, without querying them. Host names stay as they are, since Consul
 /// resolves them at each attempt.
-pub async fn find_for_client(config: &Config, kube: Option<&Kube>) -> Discovery {
+pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
     let others = config
         .sources
         .iter()
@@ -120,7 +120,7 @@ pub async fn find_for_client(config: &Config, kube: Option<&Kube>) -> Discovery 
 
 /// Leaves one entry for each server. DNS and a selector find a server at its Pod's address, while
 /// the other servers list it at the address of its own Service.
-pub async fn merge_by_pod(config: &Config, kube: Option<&Kube>, found: &mut Discovery) {
+pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery) {
     for mut pod in candidates::pods_with_services(config, kube, found).await {
         let Some(first) = found.peers.iter().position(|peer| pod.is_same(peer)) else {
             continue;

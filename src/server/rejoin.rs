@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn join_running_servers(context: &Context) -> Discovery {
     let Context { config, kube, .. } = context;
     let own = context.own_addresses();
-    let discovery = discover_within(config, kube.as_ref(), &own, ANSWER_TIMEOUT).await;
+    let discovery = discover_within(config, kube, &own, ANSWER_TIMEOUT).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()

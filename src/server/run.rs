@@ -190,12 +190,6 @@ pub async fn run(
             }
             _ => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
         }
-        let context = Arc::unwrap_or_clone(monitor.context);
-        let renewed = monitor.thread.run(async move || context.renewed().await);
-        monitor.context = match until_stopped(&mut signals, renewed).await {
-            Ok(renewed) => Arc::new(renewed?),
-            Err(code) => return Ok(code),
-        };
         monitor.observer = Observer::new(&monitor.context.config, disk.clone());
         probes.observer.send_replace(monitor.observer.clone());
         monitor.context.obstacle.set(None);

@@ -181,7 +181,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let mut progress = Progress::new(context);
     loop {
         let state = data.state()?;
-        let pending = match advertise::find(config, context.kube.as_ref(), state.as_ref()).await {
+        let pending = match advertise::find(config, &context.kube, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             observed => return observed,
         };
@@ -196,16 +196,13 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
 /// Records in the marker if this server's data is lost permanently. A failure does no harm: the
 /// marker then still says that the data can return.
 async fn record_own_loss(context: &Context, stored: &mut VolumeAndMarker) {
-    let Some(cluster) = context.cluster().await else {
-        return;
-    };
     let MarkerStatus::Present(marker) = &stored.marker else {
         return;
     };
     if stored.volume.has_data || !marker.formed {
         return;
     }
-    let Ok(deleted) = deleted_claim(cluster, marker, cluster.server).await else {
+    let Ok(deleted) = deleted_claim(context, marker, &context.config.pod_name).await else {
         return;
     };
     let deleted = deleted.map(|claim| claim.uid);
@@ -292,7 +289,7 @@ async fn report_loss(context: &Context, observed: &Observation) {
 /// since a client cannot harm the cluster.
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
-    let discovery = find_for_client(&context.config, context.kube.as_ref()).await;
+    let discovery = find_for_client(&context.config, &context.kube).await;
     let address = advertise::of_client(&context.config);
     let remembered = remember(context, |volume| {
         // Without an ID, Consul chooses a random one.

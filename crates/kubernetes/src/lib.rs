@@ -132,8 +132,9 @@ pub struct Kube {
 }
 
 impl Error {
+    /// Whether the right for this call is missing, or any access to the API.
     pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Forbidden(_))
+        matches!(self, Self::Forbidden(_) | Self::NoAccess(_))
     }
 
     pub fn is_unauthorized(&self) -> bool {

@@ -2,25 +2,24 @@
 //! is a copy.
 
 use super::marker::{ClaimId, Marker};
-use super::{Cluster, if_allowed};
 use crate::server::context::Context;
+use crate::server::kubernetes::if_allowed;
 use crate::volume::State;
 use convene_kubernetes::Error;
 use convene_kubernetes::pod::{claim_at, mounts_claim};
-use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Returns the PersistentVolumeClaim with a server's latest data, if that claim was deleted. The
 /// UID of a deleted claim never returns, so this stays true.
 pub async fn deleted_claim(
-    cluster: Cluster<'_>,
+    context: &Context,
     marker: &Marker,
     server: &str,
 ) -> Result<Option<ClaimId>, Error> {
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };
-    let found = if_allowed(cluster.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
+    let found = if_allowed(context.kube.get::<PersistentVolumeClaim>(&claim.name).await)?;
     let exists = match found {
         Some(Some(found)) => found.metadata.uid.as_ref() == Some(&claim.uid),
         Some(None) => false,
@@ -34,20 +33,14 @@ pub async fn deleted_claim(
 /// on a new one: then it may be an older copy. `None` if all servers have new claims: then somebody
 /// has moved or restored all volumes, and none is older than the others.
 pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Option<String>, Error> {
-    if_allowed(context.try_claim().await)?;
-    let Some(Cluster {
-        kube,
-        stateful_set,
-        claim: Some(claim),
-        ..
-    }) = context.cluster().await
-    else {
+    let Some(claim) = if_allowed(context.try_claim().await)?.flatten() else {
         return Ok(None);
     };
+    let (kube, stateful_set) = context.stateful_set_api()?;
     if state.claim_uid.as_ref().is_none_or(|uid| *uid == claim.uid) {
         return Ok(None);
     }
-    let found = if_allowed(kube.get::<StatefulSet>(stateful_set).await)?.flatten();
+    let found = if_allowed(context.stateful_set().await)?.flatten();
     let spec = found.and_then(|found| found.spec).unwrap_or_default();
     for (name, uid) in &state.claims {
         // The name of a claim ends with that of its Pod.

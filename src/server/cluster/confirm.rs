@@ -8,8 +8,9 @@ use super::ledger::ReadyView;
 use super::marker::new_id;
 use super::record::{Error, record};
 use super::remove::{can_remove_peers, remove_scaled_away};
-use super::{if_allowed, pending_recovery, restart_lock};
+use super::{pending_recovery, restart_lock};
 use crate::server::context::Context;
+use crate::server::kubernetes::if_allowed;
 use crate::settings::Role;
 use convene_consul::{self as consul, AgentClient, AgentSelf};
 use convene_report::Reason;
@@ -102,13 +103,10 @@ async fn leads(context: &Context, agent_client: &AgentClient) -> bool {
 /// claim and its data only when the Pod stops.
 async fn warn_of_deletion(context: &Context) {
     static TOLD: AtomicBool = AtomicBool::new(false);
-    let Some(cluster) = context.cluster().await else {
+    let Some(claim) = context.claim().await.filter(|_| !TOLD.load(Relaxed)) else {
         return;
     };
-    let Some(claim) = cluster.claim.filter(|_| !TOLD.load(Relaxed)) else {
-        return;
-    };
-    let found = cluster.kube.get::<PersistentVolumeClaim>(&claim.name).await;
+    let found = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
     let Ok(Some(found)) = found else { return };
     if found.metadata.deletion_timestamp.is_none() || TOLD.swap(true, Relaxed) {
         return;

@@ -2,14 +2,12 @@
 //! the state file.
 
 use super::ledger::{Ledger, Volume, WriteFirst};
-use super::marker::MarkerStatus;
-use super::{if_allowed, peers_json};
+use super::marker::{Marker, MarkerStatus};
+use super::peers_json;
 use crate::server::context::Context;
 use crate::settings::Role;
 use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
 use convene_report::{Failure, Reason};
-use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::sync::Once;
 use tracing::{info, warn};
 
@@ -54,117 +52,82 @@ pub async fn record(
 /// server has changed the marker since, makes the change to the newer one.
 pub async fn record_on(
     context: &Context,
-    marker: MarkerStatus,
+    mut marker: MarkerStatus,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<MarkerStatus, Error> {
-    let mut records = Records::read(context, marker).await?;
     loop {
-        match records.try_record(&change).await? {
+        marker = match try_record(context, marker, &change).await? {
             Recorded::Done(marker) => return Ok(marker),
-            Recorded::Changed(_) => {}
-        }
+            Recorded::Changed(marker) => marker,
+            Recorded::Refused(_) => MarkerStatus::Unused,
+        };
     }
 }
 
-/// The marker and this server's volume, as this process last saw them.
-pub struct Records<'a> {
-    context: &'a Context,
-    claim: Option<&'a OwnerReference>,
-    marker: MarkerStatus,
-    volume: Volume,
-    /// Why Kubernetes has refused to write the marker, which then counts as unused.
-    pub refusal: Option<String>,
-}
-
-/// The result of [`Records::try_record`], with the marker as it is now.
+/// The result of [`try_record`], with the marker as it is now.
 #[must_use]
 pub enum Recorded {
     Done(MarkerStatus),
-    /// The marker was not written: another server has changed it, or the Kubernetes API has refused
-    /// or failed. The next try begins with this marker.
+    /// The marker was not written: another server has changed it, or the Kubernetes API has failed.
     Changed(MarkerStatus),
+    /// Kubernetes has refused to write the marker, for this reason.
+    Refused(String),
 }
 
-impl<'a> Records<'a> {
-    /// Reads the volume. `marker` was read before.
-    pub async fn read(context: &'a Context, marker: MarkerStatus) -> Result<Self, Error> {
+/// Records a change, unless the marker has changed since it was read. If the marker is unreadable,
+/// records what concerns only the volume, and fails.
+pub async fn try_record(
+    context: &Context,
+    mut marker: MarkerStatus,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<Recorded, Error> {
+    let claim = context.claim().await;
+    loop {
         let volume = read_volume(&context.data)?;
-        let claim = context.cluster().await.and_then(|cluster| cluster.claim);
-        Ok(Self {
-            context,
+        let mut ledger = Ledger {
+            server: &context.config.pod_name,
             claim,
-            marker,
-            volume,
-            refusal: None,
-        })
-    }
-
-    /// Records a change, unless the marker has changed. If the marker is unreadable, records what
-    /// concerns only the volume, and fails.
-    pub async fn try_record(
-        &mut self,
-        change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
-    ) -> Result<Recorded, Error> {
-        let context = self.context;
-        loop {
-            let mut ledger = Ledger {
-                server: &context.config.pod_name,
-                claim: self.claim,
-                marker: self.marker.clone(),
-                volume: self.volume.clone(),
-            };
-            let first = change(&mut ledger);
-            if first == WriteFirst::Volume {
-                write_volume(context, &self.volume, &ledger.volume)?;
-                self.volume.clone_from(&ledger.volume);
-            }
-            if let Err(now) = self.write_marker(&ledger.marker).await {
-                self.marker.clone_from(&now);
-                return Ok(Recorded::Changed(now));
-            }
-            if first == WriteFirst::Marker {
-                // Another process, such as `convene recover`, may have changed the volume
-                // meanwhile.
-                let now = read_volume(&context.data)?;
-                if now != self.volume {
-                    self.marker = ledger.marker;
-                    self.volume = now;
-                    continue;
-                }
-                write_volume(context, &self.volume, &ledger.volume)?;
-            }
-            return match ledger.marker {
-                MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
-                marker => Ok(Recorded::Done(marker)),
-            };
-        }
-    }
-
-    /// Writes the marker if it has changed. If it could not be written, the error says what is
-    /// known of it now.
-    async fn write_marker(&mut self, new: &MarkerStatus) -> Result<(), MarkerStatus> {
-        let context = self.context;
-        let (MarkerStatus::Present(marker), Some(cluster)) = (new, context.cluster().await) else {
-            return Ok(());
+            marker: marker.clone(),
+            volume: volume.clone(),
         };
-        if self.marker == *new {
-            return Ok(());
+        let first = change(&mut ledger);
+        if first == WriteFirst::Volume {
+            write_volume(context, &volume, &ledger.volume)?;
         }
-        match marker.write(cluster.kube, cluster.stateful_set).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(read_marker(context).await),
-            Err(error) if error.is_forbidden() => {
-                let refusal = format!("could not write the cluster marker: {error}");
-                // An empty server reports this as the reason of its wait.
-                if self.volume.has_data && context.may_log() {
-                    warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
-                }
-                self.refusal = Some(refusal);
-                Err(MarkerStatus::Unused)
+        if ledger.marker != marker
+            && let MarkerStatus::Present(new) = &ledger.marker
+        {
+            match new.write(context).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(Recorded::Changed(read_marker(context).await)),
+                Err(error) => return Ok(not_written(context, &volume, &error)),
             }
-            Err(error) => Err(MarkerStatus::Unreadable(error.to_string())),
         }
+        marker = ledger.marker;
+        if first == WriteFirst::Marker {
+            // Another process, such as `convene recover`, may have changed the volume meanwhile.
+            if read_volume(&context.data)? != volume {
+                continue;
+            }
+            write_volume(context, &volume, &ledger.volume)?;
+        }
+        return match marker {
+            MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
+            marker => Ok(Recorded::Done(marker)),
+        };
     }
+}
+
+fn not_written(context: &Context, volume: &Volume, error: &convene_kubernetes::Error) -> Recorded {
+    if !error.is_forbidden() {
+        return Recorded::Changed(MarkerStatus::Unreadable(error.to_string()));
+    }
+    let refusal = format!("could not write the cluster marker: {error}");
+    // An empty server reports this as the reason of its wait.
+    if volume.has_data && context.may_log() {
+        warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
+    }
+    Recorded::Refused(refusal)
 }
 
 /// Records what concerns only this server's volume.
@@ -176,25 +139,25 @@ pub fn remember(context: &Context, change: impl FnOnce(&mut Volume)) -> Result<(
 }
 
 pub async fn read_marker(context: &Context) -> MarkerStatus {
-    let Some(cluster) = context.cluster().await else {
-        return MarkerStatus::Unused;
-    };
-    match cluster.marker().await {
-        Ok(marker) => MarkerStatus::Present(marker),
+    match Marker::read(context).await {
+        Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),
         // Without convene's Role, the service account can read neither the marker nor the
         // StatefulSet. That is not an error: convene then uses DNS. The right to read Pods does not
         // show that the Role exists, since Consul's own go-discover needs that right too.
         Err(error)
             if error.is_forbidden()
-                && matches!(
-                    if_allowed(cluster.kube.get::<StatefulSet>(cluster.stateful_set).await),
-                    Ok(None)
-                ) =>
+                && context
+                    .stateful_set()
+                    .await
+                    .is_err_and(|error| error.is_forbidden()) =>
         {
             static TOLD: Once = Once::new();
-            TOLD.call_once(
-                || info!(reason = %Reason::KubernetesForbidden, %error, "continuing without the cluster marker"),
-            );
+            TOLD.call_once(|| {
+                info!(
+                    reason = %Reason::KubernetesForbidden, %error,
+                    "continuing without the cluster marker"
+                );
+            });
             MarkerStatus::Unused
         }
         Err(error) => MarkerStatus::Unreadable(error.to_string()),

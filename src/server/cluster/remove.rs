@@ -5,17 +5,15 @@
 //! convene first records in the cluster marker that the server may be removed. The next server that
 //! is ready sees whether it was.
 
-use super::if_allowed;
 use super::marker::Marker;
 use super::record::record;
 use crate::server::context::Context;
+use crate::server::kubernetes::if_allowed;
 use crate::server::observe::port;
 use convene_consul::quorum::needed;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
-use convene_kubernetes as kubernetes;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_report::{Failure, Reason};
-use k8s_openapi::api::apps::v1::StatefulSet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -150,47 +148,35 @@ impl DividedPeers {
     }
 }
 
-/// Reads the cluster marker. `None` if this server uses none, or has no right to read it.
-async fn marker(context: &Context) -> Result<Option<Marker>, kubernetes::Error> {
-    match context.cluster().await {
-        Some(cluster) => if_allowed(cluster.marker().await),
-        None => Ok(None),
-    }
-}
-
 /// Returns the Raft peers that are no longer in the StatefulSet, since it was scaled down. Returns
 /// an empty list if convene has no right to find out, and `None` if Kubernetes or the leader does
 /// not answer.
 pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
-    let Some((kube, stateful_set)) = context.stateful_set_api() else {
+    let Some(found) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
     };
-    let (found, marker, servers) = tokio::join!(
-        kube.get::<StatefulSet>(stateful_set),
-        marker(context),
-        agent.raft_configuration()
-    );
-    let is_denied = found.as_ref().is_err_and(kubernetes::Error::is_forbidden)
-        || servers.as_ref().is_err_and(Error::is_denied);
-    if is_denied {
+    let (marker, servers) = tokio::join!(Marker::read(context), agent.raft_configuration());
+    if servers.as_ref().is_err_and(Error::is_denied) {
         return Some(Vec::new());
     }
-    let (Some(found), marker, servers) = (found.ok()?, marker.ok()?, servers.ok()?) else {
-        return Some(Vec::new());
-    };
-    let peers = DividedPeers::new(stateful_set, marker.as_ref(), servers);
+    let marker = if_allowed(marker).ok()?.flatten();
+    let peers = DividedPeers::new(
+        found.metadata.name.as_ref()?,
+        marker.as_ref(),
+        servers.ok()?,
+    );
     Some(peers.scaled_away(ordinals(&found)))
 }
 
 /// Returns the voters that are not servers of this StatefulSet, if they need its servers to leave.
 /// Returns an empty list otherwise, and if this is unknown.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
-    let (Some((_, stateful_set)), Some(ordinal)) =
+    let (Ok((_, stateful_set)), Some(ordinal)) =
         (context.stateful_set_api(), &context.config.ordinal)
     else {
         return Vec::new();
     };
-    let (marker, servers) = tokio::join!(marker(context), agent.stale_raft_configuration());
+    let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
     // While the servers are uninstalled, the marker cannot be read any more.
     let marker = marker.ok().flatten();
     let peers = DividedPeers::new(stateful_set, marker.as_ref(), servers.unwrap_or_default());

@@ -69,7 +69,7 @@ impl Monitor {
 
     /// Reads the Pods, also before a mark, since a rollout may have begun.
     pub(super) async fn fail_over(&self, task: Task) {
-        let Some((kube, name)) = self.context.stateful_set_api() else {
+        let Ok((kube, name)) = self.context.stateful_set_api() else {
             return;
         };
         let mut result = self.read_pods(kube, name).await;

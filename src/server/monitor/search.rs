@@ -35,7 +35,7 @@ impl Monitor {
         });
         let Some(obstacle) = obstacle else { return };
         warn!(reason = %obstacle.reason, waited_s, "{obstacle}; searching for servers");
-        let discovery = discover(config, kube.as_ref(), &self.context.own_addresses()).await;
+        let discovery = discover(config, kube, &self.context.own_addresses()).await;
         // The servers may have elected by now. And a client with slow servers has not lost them.
         let leader = config.agent_client.leader_patiently().await;
         let are_led = match &leader {
@@ -86,15 +86,14 @@ impl Monitor {
 async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     let state = context.state();
     let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;
-    let (kube, stateful_set) = context.stateful_set_api()?;
-    if Marker::read(kube, stateful_set)
+    if Marker::read(context)
         .await
         .ok()?
         .is_some_and(|marker| marker.formed)
     {
         return None;
     }
-    let (_, replicas) = ordinals(&kube.get(stateful_set).await.ok()??);
+    let (_, replicas) = ordinals(&context.stateful_set().await.ok()??);
     let new = bootstrap_expect(context.config.expect, Some(replicas))?;
     (new != old).then_some(RestartCause::ExpectChanged { old, new })
 }

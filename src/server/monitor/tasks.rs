@@ -170,11 +170,12 @@ impl Monitor {
 /// missing Service or a failed call is no new address.
 async fn new_address(context: &Context) -> Option<IpAddr> {
     let (config, state) = (&context.config, context.state());
-    let (kube, _) = context.stateful_set_api()?;
     let old = state
         .advertise
         .filter(|_| state.outlives_pod && config.advertise == Advertise::Auto)?;
-    let service = service_by_api(config, kube, &config.pod_name).await.ok()?;
+    let service = service_by_api(config, &context.kube, &config.pod_name)
+        .await
+        .ok()?;
     let known = service.problem.is_some() || service.addresses.contains(&old);
     service.addresses.first().copied().filter(|_| !known)
 }

@@ -76,7 +76,7 @@ impl Monitor {
             .observer
             .with(|history| history.peers.iter().map(SocketAddr::ip).collect());
         // A server's own Service does not have the probe port, so its Pod's address is needed.
-        for peer in discover_within(config, kube.as_ref(), &own, Duration::ZERO)
+        for peer in discover_within(config, kube, &own, Duration::ZERO)
             .await
             .peers
         {

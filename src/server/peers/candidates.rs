@@ -1,15 +1,15 @@
 //! Lists the addresses where other servers may be, without connecting to them.
 
 use super::{Discovery, Peer};
+use crate::server::kubernetes::KubeApi;
 use crate::settings::Config;
 use convene_consul::source::{Host, Selector, Source};
+use convene_kubernetes as kubernetes;
 use convene_kubernetes::pod::{addresses, annotation, is_over, is_terminating};
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
-use convene_kubernetes::{self as kubernetes, Kube};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
-use futures_util::future::{OptionFuture, join_all};
-use k8s_openapi::api::apps::v1::StatefulSet;
+use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use std::collections::BTreeSet;
@@ -31,11 +31,7 @@ type AnyError = Box<dyn Error>;
 
 /// Looks for servers in all configured sources, such as the StatefulSet and DNS. Does not query the
 /// servers. `own` has this server's addresses.
-pub(super) async fn find(
-    config: &Config,
-    kube: Option<&Kube>,
-    own: &BTreeSet<IpAddr>,
-) -> Discovery {
+pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     let found = config.sources.iter().map(async |source| match source {
         Source::StatefulSet => siblings(config, kube).await,
         Source::Pods(selector) => Ok(selected(config, kube, selector).await),
@@ -69,7 +65,7 @@ pub(super) async fn find(
 /// Service.
 pub(super) async fn pods_with_services(
     config: &Config,
-    kube: Option<&Kube>,
+    kube: &KubeApi,
     found: &Discovery,
 ) -> Vec<Peer> {
     let mut pods = Vec::new();
@@ -85,9 +81,7 @@ pub(super) async fn pods_with_services(
             continue;
         }
         let mut pod = peer.clone();
-        if let Some(kube) = kube
-            && let Ok(service) = service_by_api(config, kube, &pod.name).await
-        {
+        if let Ok(service) = service_by_api(config, kube, &pod.name).await {
             pod.service = service.addresses;
         }
         pods.push(pod);
@@ -105,23 +99,22 @@ fn is_outside(peers: &[Peer], inside: &BTreeSet<IpAddr>) -> bool {
 
 /// Finds the StatefulSet's other servers. If the Kubernetes API does not return the StatefulSet,
 /// the user must set the number of servers.
-async fn siblings(config: &Config, kube: Option<&Kube>) -> Result<Discovery, AnyError> {
+async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError> {
     let ordinal = config
         .ordinal
         .as_ref()
         .ok_or("this Pod's name does not end with a number, as in a StatefulSet")?;
-    let stateful_set =
-        OptionFuture::from(kube.map(|kube| kube.get::<StatefulSet>(&ordinal.stateful_set)));
-    let (mut first, mut api, mut reason) = (0, None, String::new());
+    // Without the StatefulSet, its Pods are looked up in DNS.
+    let (mut first, mut api, mut reason) = (0, &KubeApi(None), String::new());
     let mut found = Discovery::default();
-    match stateful_set.await {
-        Some(Ok(Some(stateful_set))) => {
+    match kube.get(&ordinal.stateful_set).await {
+        Ok(Some(stateful_set)) => {
             let (start, count) = ordinals(&stateful_set);
             (first, api) = (start, kube);
             found.replicas = Some(count);
         }
-        Some(Err(error)) => reason = format!(" ({error})"),
-        _ => {}
+        Ok(None) => {}
+        Err(error) => reason = format!(" ({error})"),
     }
     // A StatefulSet that was scaled to 0 does not show how many servers the cluster has.
     let count = found.replicas.filter(|count| *count > 0).or(config.expect);
@@ -150,18 +143,17 @@ async fn siblings(config: &Config, kube: Option<&Kube>) -> Result<Discovery, Any
 /// there earlier than in DNS.
 async fn sibling(
     config: &Config,
-    kube: Option<&Kube>,
+    kube: &KubeApi,
     ordinal: &Ordinal,
     name: &str,
 ) -> Result<Peer, AnyError> {
     let name = name.to_owned();
-    let pod = OptionFuture::from(kube.map(|kube| kube.get::<Pod>(&name)));
-    let (pod, service) = tokio::join!(pod, service_addresses(config, kube, &name));
-    let mut peer = match pod.and_then(Result::ok) {
-        Some(None) => Peer::new(name, [], "has no Pod"),
-        Some(Some(pod)) if is_over(&pod) => Peer::new(name, [], "has ended"),
-        Some(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
-        None => {
+    let (pod, service) = tokio::join!(kube.get(&name), service_addresses(config, kube, &name));
+    let mut peer = match pod {
+        Ok(None) => Peer::new(name, [], "has no Pod"),
+        Ok(Some(pod)) if is_over(&pod) => Peer::new(name, [], "has ended"),
+        Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
+        Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
             let host = pod_host(config, &name)
                 .unwrap_or_else(|| in_cluster(config, &format!("{name}.{}", ordinal.stateful_set)));
@@ -203,14 +195,13 @@ pub struct OwnService {
 /// Finds the Service that has a Pod's name. Fails if neither the Kubernetes API nor DNS answers.
 pub async fn service_addresses(
     config: &Config,
-    kube: Option<&Kube>,
+    kube: &KubeApi,
     pod: &str,
 ) -> Result<OwnService, dns::Error> {
-    let by_api = OptionFuture::from(kube.map(|kube| service_by_api(config, kube, pod))).await;
-    let api_fails = matches!(&by_api, Some(Err(error)) if !error.is_forbidden());
-    if let Some(Ok(service)) = by_api {
-        return Ok(service);
-    }
+    let api_fails = match service_by_api(config, kube, pod).await {
+        Ok(service) => return Ok(service),
+        Err(error) => !error.is_forbidden(),
+    };
     let found = config.dns.addresses(&in_cluster(config, pod)).await?;
     Ok(OwnService {
         addresses: by_family(
@@ -228,7 +219,7 @@ pub async fn service_addresses(
 /// Asks the Kubernetes API for the Service that has a Pod's name.
 pub async fn service_by_api(
     config: &Config,
-    kube: &Kube,
+    kube: &KubeApi,
     pod: &str,
 ) -> Result<OwnService, kubernetes::Error> {
     let service = kube.get::<Service>(pod).await?;
@@ -306,7 +297,7 @@ fn pod_host(config: &Config, pod: &str) -> Option<String> {
 }
 
 /// Finds the Pods that match a selector.
-async fn selected(config: &Config, kube: Option<&Kube>, selector: &Selector) -> Discovery {
+async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
     let mut found = Discovery::default();
     match pods(config, kube, selector).await {
         Ok(peers) => found.peers = peers,
@@ -324,13 +315,8 @@ async fn selected(config: &Config, kube: Option<&Kube>, selector: &Selector) -> 
     found
 }
 
-async fn pods(
-    config: &Config,
-    kube: Option<&Kube>,
-    selector: &Selector,
-) -> Result<Vec<Peer>, AnyError> {
-    let kube =
-        kube.ok_or("there is no access to the Kubernetes API: mount the service account's token")?;
+async fn pods(config: &Config, kube: &KubeApi, selector: &Selector) -> Result<Vec<Peer>, AnyError> {
+    let kube = kube.client()?;
     let kube = selector
         .namespace
         .as_ref()

@@ -1,10 +1,10 @@
 //! Chooses the address that this server advertises: that of the Service with the Pod's name, which
 //! outlives the Pod, or else the Pod's.
 
+use crate::server::kubernetes::KubeApi;
 use crate::server::peers::{EMPTY_GREETING, GREETING, OwnService, greeting, service_addresses};
 use crate::settings::{Advertise, Config};
 use crate::volume::State;
-use convene_kubernetes::Kube;
 use convene_report::{Failure, Reason};
 use futures_util::future::join_all;
 use std::convert::Infallible;
@@ -42,7 +42,7 @@ pub struct Advertised {
 /// server at its advertised address, including the leader itself.
 pub async fn find(
     config: &Config,
-    kube: Option<&Kube>,
+    kube: &KubeApi,
     state: Option<&State>,
 ) -> Result<Advertised, Failure> {
     // Any other Pod than that of a StatefulSet has the name of a Service only by chance.

@@ -6,7 +6,7 @@ use super::not_writable;
 use super::observation::Observation;
 use crate::server::cluster::ledger::{AgentStart, NodeId};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
-use crate::server::cluster::record::{self, Recorded, Records, archive};
+use crate::server::cluster::record::{self, Recorded, archive, record_on, try_record};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::settings::{Container, Role};
@@ -60,20 +60,22 @@ async fn try_record_start(
     starting: &AgentStart,
     observed: &Observation,
 ) -> Result<Decision, record::Error> {
-    let mut records = Records::read(context, observed.marker.clone()).await?;
-    let mut decision = Decision::Start(start);
-    while decision == Decision::Start(start)
-        && let Recorded::Changed(marker) =
-            records.try_record(|ledger| ledger.start(starting)).await?
-    {
-        if needs_marker(start, observed) {
-            decision = match &records.refusal {
-                Some(refusal) => wait(Reason::ClusterMarkerRefused, refusal),
-                None => recheck(context, start, observed, &marker),
-            };
+    let mut marker = observed.marker.clone();
+    if !needs_marker(start, observed) {
+        record_on(context, marker, |ledger| ledger.start(starting)).await?;
+        return Ok(Decision::Start(start));
+    }
+    loop {
+        marker = match try_record(context, marker, |ledger| ledger.start(starting)).await? {
+            Recorded::Done(_) => return Ok(Decision::Start(start)),
+            Recorded::Refused(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
+            Recorded::Changed(marker) => marker,
+        };
+        let decision = recheck(context, start, observed, &marker);
+        if decision != Decision::Start(start) {
+            return Ok(decision);
         }
     }
-    Ok(decision)
 }
 
 /// Whether the start must wait until the marker is written. A server with data does not wait, and

@@ -156,7 +156,7 @@ async fn find_servers(
         Duration::MAX
     };
     loop {
-        let discovery = discover_within(config, context.kube.as_ref(), own, limit).await;
+        let discovery = discover_within(config, &context.kube, own, limit).await;
         if !is_early(config, &discovery) || begun.elapsed() >= ADDRESSES_TIMEOUT {
             return discovery;
         }
@@ -217,13 +217,10 @@ async fn find_other_losses(
     discovery: &mut Discovery,
 ) -> BTreeMap<String, String> {
     let mut lost = BTreeMap::new();
-    let Some(cluster) = context.cluster().await else {
-        return lost;
-    };
     for server in marker
         .latest_data
         .keys()
-        .filter(|name| *name != cluster.server)
+        .filter(|name| **name != context.config.pod_name)
     {
         let pod = discovery.peers.iter().find(|peer| peer.name == *server);
         let may_be_lost = match pod {
@@ -234,7 +231,7 @@ async fn find_other_losses(
             continue;
         }
         let has_pod = pod.is_some();
-        let deleted = deleted_claim(cluster, marker, server).await.ok().flatten();
+        let deleted = deleted_claim(context, marker, server).await.ok().flatten();
         if deleted.is_none() && !marker.has_lost(server) {
             continue;
         }
@@ -248,10 +245,7 @@ async fn find_other_losses(
 /// Finds the Raft peer of a server without a Pod by its Service, and takes it for an empty server.
 /// Returns false if there is none, or if somebody answers there.
 async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
-    let Some(kube) = &context.kube else {
-        return false;
-    };
-    let service = service_by_api(&context.config, kube, server).await;
+    let service = service_by_api(&context.config, &context.kube, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();
     let peer = discovery
         .peers

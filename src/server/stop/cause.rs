@@ -23,9 +23,8 @@ use crate::server::context::Context;
 use crate::settings::args::Leave;
 use clap::ValueEnum;
 use convene_kubernetes::stateful_set::ordinals;
-use convene_kubernetes::{self as kubernetes, Kube, pod};
+use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::Reason;
-use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
 use std::time::Duration;
@@ -147,10 +146,7 @@ pub async fn find_cause(context: &Context, limit: Instant) -> StopRequest {
 
 async fn ask_for_cause(context: &Context) -> StopRequest {
     let stop = StopRequest::from;
-    let Some(kube) = &context.kube else {
-        return stop(Cause::NoAccess);
-    };
-    let pod: Pod = match kube.get(&context.config.pod_name).await {
+    let pod: Pod = match context.kube.get(&context.config.pod_name).await {
         Ok(Some(pod)) => pod,
         // The Pod does not exist any more if it was deleted by force.
         Ok(None) => return stop(Cause::PodDeleted),
@@ -162,7 +158,7 @@ async fn ask_for_cause(context: &Context) -> StopRequest {
     let seconds = |seconds: i64| seconds.try_into().ok().map(Duration::from_secs);
     let grace_period = pod.metadata.deletion_grace_period_seconds.and_then(seconds);
     let cause = if pod::is_terminating(&pod) {
-        cause_of_deletion(context, kube).await
+        cause_of_deletion(context).await
     } else {
         Cause::ContainerRestarted
     };
@@ -190,11 +186,11 @@ async fn leave_override(context: &Context, pod: &Pod) -> Option<Leave> {
     (leave != Leave::Auto).then_some(leave)
 }
 
-async fn cause_of_deletion(context: &Context, kube: &Kube) -> Cause {
-    let Some(ordinal) = &context.config.ordinal else {
+async fn cause_of_deletion(context: &Context) -> Cause {
+    let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
         return Cause::PodDeleted;
     };
-    match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
+    match context.stateful_set().await {
         Ok(None) => Cause::TornDown,
         Ok(Some(found)) if found.metadata.deletion_timestamp.is_some() => Cause::TornDown,
         Ok(Some(found)) => match ordinals(&found) {

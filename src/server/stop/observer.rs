@@ -87,10 +87,7 @@ impl Shutdown<'_> {
     /// refuses the token of a deleted ServiceAccount only after 10 s. Until then, it is enough that
     /// both the Role and this server's own Service have gone.
     async fn is_uninstalled(&self) -> bool {
-        let Some(kube) = &self.context.kube else {
-            return false;
-        };
-        let pod = kube.get::<Pod>(&self.context.config.pod_name);
+        let pod = self.context.kube.get::<Pod>(&self.context.config.pod_name);
         let Ok(Err(error)) = timeout(POLL_INTERVAL, pod).await else {
             return false;
         };
@@ -106,7 +103,7 @@ impl Shutdown<'_> {
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
         if self.progress.request.has_moved && !cluster.allow_restart() {
-            let found = discover(config, kube.as_ref(), &self.context.own_addresses()).await;
+            let found = discover(config, kube, &self.context.own_addresses()).await;
             if found.in_cluster().count() > cluster.led().len() {
                 return Siblings::HaveMoved;
             }
@@ -157,7 +154,7 @@ async fn choose_check(stop: &Shutdown<'_>, peers: &Servers) -> SiblingCheck {
     let Some(ordinal) = &config.ordinal else {
         return SiblingCheck::None;
     };
-    if let Some(kube) = kube {
+    if let Ok(kube) = kube.client() {
         match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
             Ok(Some(found)) => {
                 let mut names = pod_names(&ordinal.stateful_set, &found);
@@ -220,11 +217,8 @@ fn first_ordinal(
 
 /// Whether all of these Pods are being deleted, or are gone.
 async fn are_all_terminating(context: &Context, names: &[String]) -> bool {
-    let Some(kube) = &context.kube else {
-        return false;
-    };
     for name in names {
-        let found = kube.get::<Pod>(name).await;
+        let found = context.kube.get::<Pod>(name).await;
         if !found.is_ok_and(|pod| pod.is_none_or(|pod| pod::is_terminating(&pod))) {
             return false;
         }

@@ -8,10 +8,8 @@ use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
 use crate::server::view::Servers;
-use convene_kubernetes::{Error, pod};
+use convene_kubernetes::Error;
 use convene_report::Reason;
-use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -114,7 +112,8 @@ impl Shutdown<'_> {
         let kube = self
             .context
             .kube
-            .as_ref()
+            .client()
+            .ok()
             .filter(|_| self.state.outlives_pod);
         let transferred = transfer(kube, &self.local, choice, &Servers::new()).await;
         let text = match &transferred {
@@ -129,22 +128,15 @@ impl Shutdown<'_> {
     /// Removes this Pod from its Service, so that connections of other servers are refused
     /// at once, and do not hang.
     async fn remove_from_service(&mut self) {
-        if !self.state.outlives_pod {
-            return;
-        }
-        let (Some(kube), Some(ip)) = (&self.context.kube, self.state.advertise) else {
+        let has_service = self.state.outlives_pod && self.progress.request.is_in_pod;
+        let Some(address) = self.local.advertised.filter(|_| has_service) else {
             return;
         };
         let begun = Instant::now();
-        let change = json!({"metadata": {"labels": {pod::REACHABLE: "false"}}});
-        if let Err(error) = kube
-            .patch::<Pod>(&self.context.config.pod_name, &change)
-            .await
-        {
+        if let Err(error) = self.context.set_reachable(false).await {
             info!(%error, "could not remove this Pod from its Service");
             return;
         }
-        let address = (ip, self.context.config.server_port);
         let mut silent = 0;
         while begun.elapsed() < WITHDRAW_TIMEOUT && silent < 2 {
             match timeout(POLL_INTERVAL, TcpStream::connect(address)).await {

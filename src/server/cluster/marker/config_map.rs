@@ -2,8 +2,9 @@
 
 use super::{ClaimId, LatestData, Marker};
 use crate::formats;
+use crate::server::context::Context;
+use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::marker_name;
-use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -22,21 +23,23 @@ const LOST: &str = "lost";
 const VOTES: &str = "/votes";
 
 impl Marker {
-    /// Reads a StatefulSet's marker. Returns `None` if there is no marker. After an error, it is
-    /// unknown whether a cluster exists.
-    pub async fn read(kube: &Kube, stateful_set: &str) -> Result<Option<Self>, Error> {
-        Ok(kube
-            .get::<ConfigMap>(&marker_name(stateful_set))
-            .await?
-            .map(Self::from))
+    /// Reads the marker of this server's StatefulSet. A missing marker counts as an empty one. After
+    /// an error, it is unknown whether a cluster exists.
+    ///
+    /// Returns `None` without access to the Kubernetes API, and for a server without a
+    /// PersistentVolumeClaim: its data is deleted with its Pod.
+    pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
+        if let Ok(None) = context.try_claim().await {
+            return Ok(None);
+        }
+        let (kube, stateful_set) = context.stateful_set_api()?;
+        let found = kube.get::<ConfigMap>(&marker_name(stateful_set)).await?;
+        Ok(Some(found.map(Self::from).unwrap_or_default()))
     }
 
     /// Writes the marker. Returns false if another server has changed it since it was read.
-    pub(in crate::server::cluster) async fn write(
-        &self,
-        kube: &Kube,
-        stateful_set: &str,
-    ) -> Result<bool, Error> {
+    pub(in crate::server::cluster) async fn write(&self, context: &Context) -> Result<bool, Error> {
+        let (kube, stateful_set) = context.stateful_set_api()?;
         let mut object = (*self.object).clone();
         let data = object.data.get_or_insert_default();
         formats::write_marker(data);
