@@ -5,7 +5,7 @@ use crate::server::cluster::marker::Marker;
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
 use crate::server::peers::{Discovery, GREETING, Peer, Status, View, greeting};
-use convene_consul::rpc::{Connection, LogEnd, connect};
+use convene_consul::rpc::{Connection, LogEnd};
 use convene_consul::survivors::{OldVolume, Remembered, is_lost, name_of_peer};
 use convene_consul::{Member, RaftPeer};
 use convene_kubernetes::{self as kubernetes, pod};
@@ -13,11 +13,6 @@ use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
-use tokio::time::timeout;
-
-/// How long to wait for the greeting of a server that convene prepares.
-const GREETED: Duration = Duration::from_millis(300);
 
 /// Another server of the cluster. Its `name` is the name of its Pod, or its address if the name is
 /// unknown.
@@ -272,11 +267,10 @@ fn has_name(peer: &Peer) -> bool {
 /// Whether an agent may run at this address. Where convene still prepares a server, the cluster
 /// marker keeps that server from starting with data that the user has given up.
 async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
-    let Ok(stream) = connect(address).await else {
+    let Ok(greeted) = greeting(address).await else {
         return false;
     };
-    let greeted = timeout(GREETED, greeting(stream)).await;
-    let is_prepared = greeted.is_ok_and(|text| text.starts_with(GREETING));
+    let is_prepared = greeted.is_some_and(|text| text.starts_with(GREETING));
     !is_prepared || matches!(context.try_claim().await, Ok(None))
 }
 

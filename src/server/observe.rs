@@ -9,10 +9,13 @@ pub mod port;
 pub mod query;
 pub mod vote;
 
-use crate::server::view::{Answer, ClusterView, Report, Servers};
+use crate::server::context::Context;
+use crate::server::view::{Answer, ClusterView, Replicas, Report, Servers};
 use crate::settings::Config;
 use convene_consul::{AgentClient, AgentSelf, Error, Member, RaftServer};
+use convene_kubernetes::{self as kubernetes, stateful_set::pod_names};
 use convene_report::{Failure, Reason};
+use futures_util::future::try_join_all;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -93,6 +96,21 @@ pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, 
 pub async fn is_leaving(agent: &AgentClient) -> bool {
     let member = agent.describe().await.ok().and_then(|agent| agent.member);
     member.is_some_and(|member| !member.is_alive())
+}
+
+/// Reads this server's StatefulSet and its Pods.
+pub async fn replicas(context: &Context) -> Result<Replicas, kubernetes::Error> {
+    let (kube, name) = context.stateful_set_api()?;
+    let stateful_set = kube.get(name).await?.ok_or(kubernetes::Error::Missing {
+        name: name.to_owned(),
+    })?;
+    let names = pod_names(name, &stateful_set);
+    let pods = try_join_all(names.iter().map(|pod| kube.get(pod))).await?;
+    Ok(Replicas {
+        stateful_set,
+        count: names.len(),
+        pods: pods.into_iter().flatten().collect(),
+    })
 }
 
 impl Local {

@@ -12,7 +12,6 @@ pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
 use crate::server::kubernetes::KubeApi;
 use crate::server::observe::query;
 use crate::settings::Config;
-use convene_consul::quorum::is_majority;
 use convene_consul::source::Source;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,17 +169,12 @@ impl Discovery {
         })
     }
 
-    /// Whether a majority of the voters answers, and sees the same leader.
-    pub fn has_quorum(&self) -> bool {
-        let Some((_, view, leader)) = self.leader() else {
-            return false;
-        };
-        let voters = view.possible_voters();
-        let following = voters.iter().filter(|voter| {
-            self.in_cluster()
-                .any(|(peer, view)| peer.is_at(voter.ip()) && view.leader == Some(leader))
-        });
-        is_majority(following.count(), voters.len())
+    /// Returns what the server at this address of a Raft peer has answered.
+    pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &View> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.is_at(server.ip()))
+            .filter_map(Peer::view)
     }
 
     /// Says what to check if no source has failed, and yet none has led to another server.
@@ -290,8 +284,7 @@ impl Peer {
     async fn ask_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
-            let answer = query::ask(config, *ip, serf_port).await;
-            (self.status, self.node_name) = (answer.status, answer.node_name);
+            (self.status, self.node_name) = query::ask(config, *ip, serf_port).await;
             if !matches!(self.status, Status::NotRunning(_) | Status::Unknown(_)) {
                 break;
             }

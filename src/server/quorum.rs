@@ -1,13 +1,32 @@
-//! Counts the voters in a [`ClusterView`]: do the others work without this server?
+//! The only code of a server that counts majorities:
+//!
+//! | in | for | question |
+//! |---|---|---|
+//! | [`ClusterView`] | the monitor and the stop | Do the others work without this server? |
+//! | [`Discovery`] | the start, which has no agent to ask | Do the others have a leader, or can they elect one? |
+//! | [`Replicas`] | fast failover | Do most Pods answer? |
 //!
 //! Raft's heartbeats do not touch the disk, so a server that names a leader may store nothing. A
 //! voter **keeps up** if its log has reached the entry at which the leader's log ended. If that is
 //! unknown, the voter counts for a stop, which happens anyway. It never counts for an action that
 //! convene takes by itself.
 
-use crate::server::view::{ClusterView, Servers};
-use convene_consul::quorum::is_majority;
+use crate::server::peers::{Discovery, Peer, View};
+use crate::server::view::{ClusterView, Replicas, Servers};
+use convene_consul::RaftPeer;
+use convene_consul::quorum::{is_majority, needed};
+use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
+
+/// Whether `holds` is true of a majority of `servers`.
+fn most(servers: &Servers, holds: impl Fn(&SocketAddr) -> bool) -> bool {
+    is_majority(servers.iter().filter(|it| holds(it)).count(), servers.len())
+}
+
+/// Whether the voters that stay need fewer votes for a quorum after some others have left.
+pub fn leave_lowers_quorum(leaving: usize, staying: usize) -> bool {
+    staying > 0 && needed(leaving + staying) > needed(staying)
+}
 
 impl ClusterView {
     /// The voters, with this server. Empty while the peers are unknown, so nothing is a majority.
@@ -23,8 +42,14 @@ impl ClusterView {
     /// The other voters that name a leader.
     pub fn led(&self) -> Servers {
         let mut voters = self.voters();
-        voters.retain(|voter| self.others.get(voter).is_some_and(|it| it.leader.is_some()));
+        voters.retain(|voter| self.is_led(voter));
         voters
+    }
+
+    fn is_led(&self, server: &SocketAddr) -> bool {
+        self.others
+            .get(server)
+            .is_some_and(|it| it.leader.is_some())
     }
 
     /// The voters in [`Self::led`] that are known not to keep up.
@@ -46,18 +71,16 @@ impl ClusterView {
 
     /// Whether `servers` are a majority of the voters without this server.
     pub fn are_majority(&self, servers: &Servers) -> bool {
-        let voters = self.voters();
-        is_majority(
-            (servers - &self.own).intersection(&voters).count(),
-            voters.len(),
-        )
+        most(&self.voters(), |voter| {
+            servers.contains(voter) && !self.own.contains(voter)
+        })
     }
 
     /// Whether a majority is known to keep up without this server.
     pub fn majority_keeps_up(&self) -> bool {
-        let mut voters = self.led();
-        voters.retain(|voter| self.keeps_up(voter) == Some(true));
-        self.are_majority(&voters)
+        most(&self.voters(), |voter| {
+            self.is_led(voter) && self.keeps_up(voter) == Some(true)
+        })
     }
 
     /// Whether this server can restart now and the cluster keeps its leader. With one or two
@@ -82,8 +105,7 @@ impl ClusterView {
     /// Whether the `external` voters can continue the cluster by themselves: all of them still
     /// vote, and most of them see a leader.
     pub fn go_on(&self, external: &Servers) -> bool {
-        external.is_subset(&self.voters())
-            && is_majority(self.led().intersection(external).count(), external.len())
+        external.is_subset(&self.voters()) && most(external, |voter| self.is_led(voter))
     }
 
     /// Whether another server and its followers are a majority of `peers`. A follower names a dead
@@ -101,6 +123,51 @@ impl ClusterView {
             let followers = named.iter().filter(|other| *other == leader).count();
             is_majority(followers + 1, peers.len())
         })
+    }
+}
+
+impl Discovery {
+    /// Whether a majority of the leader's voters sees that leader, with a view that `agrees`.
+    pub fn most_follow_leader(&self, agrees: impl Fn(&View) -> bool) -> bool {
+        self.leader().is_some_and(|(_, leaders_view, leader)| {
+            most(&leaders_view.possible_voters(), |voter| {
+                self.views_at(voter)
+                    .any(|view| view.leader == Some(leader) && agrees(view))
+            })
+        })
+    }
+
+    /// Whether this server and the others that `counts` accepts are a majority of so many `servers`.
+    pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
+        is_majority(
+            1 + self.peers.iter().filter(|it| counts(it)).count(),
+            servers,
+        )
+    }
+
+    /// Whether this server and those that run with their data are a majority of the voters.
+    pub fn can_elect(&self, raft_peers: &[RaftPeer], node_id: Option<&str>) -> bool {
+        let voters = raft_peers.iter().filter(|peer| peer.voter);
+        let running = voters
+            .clone()
+            .filter(|voter| self.views_at(&voter.address).next().is_some());
+        // A server that has left the cluster has no vote.
+        let votes = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
+        is_majority(usize::from(votes) + running.count(), voters.count())
+    }
+}
+
+impl View {
+    /// Whether the servers that have these views are enough to elect a leader of this cluster.
+    pub fn can_be_led_by(&self, voters: &[&Self]) -> bool {
+        is_majority(voters.len(), self.possible_voters().len())
+    }
+}
+
+impl Replicas {
+    /// Whether `holds` is true of a majority of the Pods that the StatefulSet should have.
+    pub fn most(&self, holds: impl Fn(&Pod) -> bool) -> bool {
+        is_majority(self.pods.iter().filter(|it| holds(it)).count(), self.count)
     }
 }
 

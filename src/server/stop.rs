@@ -37,14 +37,15 @@ use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
 use leave::HasLeft;
 use nix::sys::signal::Signal;
-use observer::SiblingCheck;
 use progress::{Progress, Request};
 use rules::{
     End, KILL_AFTER, KUBERNETES_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIME, WhyRestart,
     WhyStay,
 };
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -105,8 +106,8 @@ struct Shutdown<'a> {
     state: State,
     begun: Instant,
     progress: Progress,
-    /// Chosen as soon as the Raft peers are known.
-    sibling_check: Option<SiblingCheck>,
+    /// The Raft peer that this server watches, since it may not read its StatefulSet.
+    first_ordinal: OnceCell<Option<SocketAddr>>,
     costs_quorum: bool,
     left: HasLeft,
     /// What each step did. The last Event reports these texts.
@@ -178,7 +179,7 @@ pub async fn shut_down(
         state,
         begun,
         progress: Progress::new(request, begun.elapsed()),
-        sibling_check: None,
+        first_ordinal: OnceCell::new(),
         costs_quorum: false,
         left: HasLeft::No,
         steps: Vec::new(),

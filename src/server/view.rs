@@ -4,6 +4,8 @@
 //! `None` means unknown, unless a comment says otherwise. Unknown is no evidence.
 
 use convene_consul::rpc::LogEnd;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -55,6 +57,15 @@ pub struct ClusterView {
     pub others: BTreeMap<SocketAddr, Report>,
     /// Whether the leader is known to take no writes, as while it waits for its disk.
     pub is_leader_blocked: bool,
+}
+
+/// This server's StatefulSet and its Pods, as the Kubernetes API has returned them.
+#[derive(Debug, Clone, Default)]
+pub struct Replicas {
+    pub stateful_set: StatefulSet,
+    /// How many Pods there should be.
+    pub count: usize,
+    pub pods: Vec<Pod>,
 }
 
 /// How this server's log compares with the leader's.

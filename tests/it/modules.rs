@@ -46,7 +46,7 @@ fn the_reference_has_the_table_of_the_monitors_rules() {
 }
 
 #[test]
-fn one_module_asks_server_ports_and_one_counts_the_voters_of_a_view() {
+fn one_module_asks_server_ports_and_one_counts_majorities() {
     let using = |word: &str| {
         let mut sources = sources();
         sources.retain(|file, code| file.starts_with("server/") && code.contains(word));
@@ -56,16 +56,13 @@ fn one_module_asks_server_ports_and_one_counts_the_voters_of_a_view() {
         using("Connection::"),
         ["server/observe/port", "server/observe/query"]
     );
-    // A start has no agent, and so no view. The failover counts Pods.
-    let others = [
-        "server/start",
-        "server/peers",
-        "server/cluster",
-        "server/monitor/failover",
-    ];
-    let mut counting = using("is_majority");
-    counting.retain(|file| !others.iter().any(|other| file.starts_with(other)));
-    assert_eq!(counting, ["server/quorum"]);
+    assert_eq!(
+        using("TcpStream::connect"),
+        ["server/gossip", "server/observe/port"]
+    );
+    for count in ["is_majority(", "needed("] {
+        assert_eq!(using(count), ["server/quorum"]);
+    }
 }
 
 /// Returns the code of each file in `src/`, without comments and tests.

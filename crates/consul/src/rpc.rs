@@ -162,8 +162,13 @@ pub fn known_end(end: LogEnd) -> Option<LogEnd> {
 /// Connects to a server, and tries a second time if there is no answer. Then the error is
 /// [`ErrorKind::TimedOut`].
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
+    connect_within(address, CONNECT_TIMEOUT).await
+}
+
+/// Works like [`connect`], with a `limit` for each of the two attempts.
+pub async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpStream, ErrorKind> {
     for _ in 0..2 {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        match timeout(limit, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => return Err(error.kind()),
             Err(_) => {}

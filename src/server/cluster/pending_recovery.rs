@@ -14,7 +14,6 @@ use super::record::{Error, remember};
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::volume::{Space, State};
-use convene_consul::quorum::is_majority;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 use convene_report::{Failure, Reason, chain};
 use tracing::warn;
@@ -36,7 +35,9 @@ pub fn why_void(
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("there was a later one on another server".to_owned());
     }
-    let can_elect = !is_recorded(state, marker) && has_quorum(state, node_id, discovery);
+    // If the voters are unknown, so is their majority.
+    let can_elect =
+        !is_recorded(state, marker) && discovery.can_elect(state.raft_peers.as_ref()?, node_id);
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
 
@@ -112,21 +113,4 @@ fn is_recorded(state: &State, marker: Option<&Marker>) -> bool {
     marker
         .zip(recovery)
         .is_some_and(|(marker, recovery)| marker.ids.contains(&recovery.id))
-}
-
-/// Whether this server and those that run with their data are a majority of the voters. If the
-/// voters are unknown, so is their majority.
-fn has_quorum(state: &State, node_id: Option<&str>, discovery: &Discovery) -> bool {
-    let Some(raft_peers) = &state.raft_peers else {
-        return false;
-    };
-    let voters = raft_peers.iter().filter(|peer| peer.voter);
-    let running = voters.clone().filter(|voter| {
-        discovery
-            .in_cluster()
-            .any(|(peer, _)| peer.is_at(voter.address.ip()))
-    });
-    // A server that has left the cluster has no vote.
-    let votes = node_id.is_none_or(|id| voters.clone().any(|voter| voter.id == id));
-    is_majority(usize::from(votes) + running.count(), voters.count())
 }

@@ -10,7 +10,7 @@ use super::record::record;
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
 use crate::server::observe::port;
-use convene_consul::quorum::needed;
+use crate::server::quorum::leave_lowers_quorum;
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_report::{Failure, Reason};
@@ -133,8 +133,8 @@ impl DividedPeers {
     /// StatefulSet, they do not: then all servers may stop at the same time, and return together.
     fn others_need_fewer_votes(&self) -> bool {
         let own = self.siblings.iter().filter(|server| server.peer.voter);
-        let others = self.others.iter().filter(|peer| peer.voter).count();
-        others > 0 && needed(own.count() + others) > needed(others)
+        let others = self.others.iter().filter(|peer| peer.voter);
+        leave_lowers_quorum(own.count(), others.count())
     }
 
     /// Returns the servers that are no longer in the StatefulSet. With 0 replicas, all servers

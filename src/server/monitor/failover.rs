@@ -9,22 +9,19 @@
 //! The right to patch `pods/status` turns this on.
 
 use super::Monitor;
-use super::schedule::Task;
-use convene_consul::quorum::is_majority;
+use crate::server::observe::{port, replicas};
+use crate::server::view::Replicas;
 use convene_kubernetes::events::Events;
-use convene_kubernetes::stateful_set::{Ordinal, ordinals, pod_names};
-use convene_kubernetes::{Error, Kube, pod};
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
+use convene_kubernetes::{Error, pod};
 use convene_report::Reason;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tracing::debug;
 
 /// How often to connect to each Pod, and how long to wait for its answer.
@@ -32,11 +29,10 @@ pub const ROUND: Duration = Duration::from_millis(500);
 /// In how many rounds a Pod must be silent. Together they take three seconds.
 const SILENT_ROUNDS: u32 = 6;
 
-/// A StatefulSet and its Pods, as the Kubernetes API last returned them. Empty without the right.
 #[derive(Clone, Default)]
 pub struct Failover {
-    stateful_set: StatefulSet,
-    pods: Vec<Pod>,
+    /// Empty without the right.
+    replicas: Replicas,
     /// The addresses that did not answer in the last round.
     silent: BTreeMap<IpAddr, Silence>,
 }
@@ -49,92 +45,58 @@ struct Silence {
 
 impl Monitor {
     pub(super) async fn connect_to_pods(&self) {
-        let port = self.context.config.server_port;
-        let ips: Vec<_> = self.observer.with(|history| {
-            history
-                .failover
-                .pods
-                .iter()
-                .filter_map(address_of)
-                .collect()
-        });
-        let answers = join_all(
-            ips.into_iter()
-                .map(async |ip| Some((ip, answers(ip, port).await?))),
-        );
-        let answers: Vec<_> = answers.await.into_iter().flatten().collect();
+        let server_port = self.context.config.server_port;
+        let ips = self.observer.with(|history| history.failover.addresses());
+        let asked = ips
+            .into_iter()
+            .map(async |ip| Some((ip, port::node_lives((ip, server_port).into(), ROUND).await?)));
+        let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         self.observer
             .with(|history| history.failover.count(&answers));
     }
 
-    /// Reads the Pods, also before a mark, since a rollout may have begun.
-    pub(super) async fn fail_over(&self, task: Task) {
-        let Ok((kube, name)) = self.context.stateful_set_api() else {
-            return;
-        };
-        let mut result = self.read_pods(kube, name).await;
-        if result.is_ok() && task == Task::MarkSilentServer {
-            result = self.mark(kube).await;
-        }
-        if let Err(error) = result {
-            debug!(%error, "could not look for silent servers");
-            if error.is_forbidden() {
-                self.observer
-                    .with(|history| history.failover = Failover::default());
-            }
+    /// Turns the failover off if a call was forbidden.
+    pub(super) fn note_right(&self, result: Result<(), Error>) {
+        let Err(error) = result else { return };
+        debug!(%error, "could not look for silent servers");
+        if error.is_forbidden() {
+            self.observer
+                .with(|history| history.failover = Failover::default());
         }
     }
 
-    async fn read_pods(&self, kube: &Kube, name: &str) -> Result<(), Error> {
+    pub(super) async fn read_pods(&self) -> Result<(), Error> {
+        let (kube, _) = self.context.stateful_set_api()?;
         let has_right = self.observer.with(|history| history.failover.has_right());
-        if !has_right
-            && !kube
+        if has_right
+            || kube
                 .may_set_conditions(&self.context.config.pod_name)
                 .await?
         {
-            return Ok(());
+            let replicas = replicas(&self.context).await?;
+            self.observer
+                .with(|history| history.failover.replicas = replicas);
         }
-        let stateful_set = kube.get(name).await?.ok_or(Error::Missing {
-            name: name.to_owned(),
-        })?;
-        let names = pod_names(name, &stateful_set);
-        let pods = try_join_all(names.iter().map(|pod| kube.get::<Pod>(pod))).await?;
-        self.observer.with(|history| {
-            history.failover.stateful_set = stateful_set;
-            history.failover.pods = pods.into_iter().flatten().collect();
-        });
         Ok(())
     }
 
-    async fn mark(&self, kube: &Kube) -> Result<(), Error> {
-        let failover = self.observer.with(|history| history.failover.clone());
-        let Some((pod, address)) = failover.to_mark() else {
+    pub(super) async fn mark_silent_server(&self) -> Result<(), Error> {
+        // A rollout may have begun.
+        self.read_pods().await?;
+        let Some((pod, address)) = self.observer.with(|history| history.failover.to_mark()) else {
             return Ok(());
         };
+        let kube = self.context.kube.client()?;
         let reason = Reason::ServerSilent;
-        kube.set_not_ready(pod, &reason.to_string()).await?;
+        kube.set_not_ready(&pod, &reason.to_string()).await?;
         self.observer
             .with(|history| history.failover.set_marked(address));
         let message = format!(
             "marked {} as not ready, since nothing has answered at {address} for 3 s",
             pod.name_any()
         );
-        Events::on(kube, pod).warn(reason, &message).await;
+        Events::on(kube, &pod).warn(reason, &message).await;
         Ok(())
-    }
-}
-
-/// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
-/// too: the node lives, so its kubelet knows whether the Pod is ready. `None` if convene could not
-/// try, for example without a free descriptor.
-async fn answers(address: IpAddr, port: u16) -> Option<bool> {
-    let Ok(connected) = timeout(ROUND, TcpStream::connect((address, port))).await else {
-        return Some(false);
-    };
-    match connected.map_err(|error| error.kind()) {
-        Ok(_) | Err(ErrorKind::ConnectionRefused) => Some(true),
-        Err(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => Some(false),
-        Err(_) => None,
     }
 }
 
@@ -142,16 +104,26 @@ fn address_of(pod: &Pod) -> Option<IpAddr> {
     pod::addresses(pod).first().copied()
 }
 
+/// Returns the address of a Pod that is ready, and stays.
+fn serves_at(pod: &Pod) -> Option<IpAddr> {
+    address_of(pod).filter(|_| pod::is_ready(pod) && !pod::is_terminating(pod))
+}
+
 impl Failover {
     pub fn has_right(&self) -> bool {
-        !self.pods.is_empty()
+        !self.replicas.pods.is_empty()
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.replicas.pods.iter().filter_map(address_of).collect()
     }
 
     /// Takes the answers of one round. Silence counts only if a majority has answered: otherwise
     /// this server itself may be cut off.
     pub fn count(&mut self, answers: &[(IpAddr, bool)]) {
-        let answered = answers.iter().filter(|(_, answered)| *answered).count();
-        let counts = is_majority(answered, self.replicas());
+        let counts = self
+            .replicas
+            .most(|pod| address_of(pod).is_some_and(|ip| answers.contains(&(ip, true))));
         self.silent
             .retain(|address, _| answers.contains(&(*address, false)));
         for (address, _) in answers.iter().filter(|(_, answered)| !answered) {
@@ -165,20 +137,18 @@ impl Failover {
 
     /// Returns the Pod to mark as not ready, and its address. A ready Pod counts as a voter:
     /// convene's readiness probe demands that, if its token may read the votes.
-    pub fn to_mark(&self) -> Option<(&Pod, IpAddr)> {
-        let (not_answering, staying): (Vec<_>, Vec<_>) = self
-            .pods
-            .iter()
-            .filter(|pod| pod::is_ready(pod) && !pod::is_terminating(pod))
-            .filter_map(|pod| Some((pod, address_of(pod)?)))
-            .partition(|(_, address)| self.silent.contains_key(address));
-        if !is_majority(staying.len(), self.replicas()) {
+    pub fn to_mark(&self) -> Option<(Pod, IpAddr)> {
+        if !self
+            .replicas
+            .most(|pod| serves_at(pod).is_some_and(|ip| !self.silent.contains_key(&ip)))
+        {
             return None;
         }
-        not_answering.into_iter().find(|(pod, address)| {
-            let silence = self.silent.get(address);
-            silence.is_some_and(|it| it.rounds >= SILENT_ROUNDS && !it.is_marked)
-                && !self.would_replace(pod)
+        self.replicas.pods.iter().find_map(|pod| {
+            let address = serves_at(pod)?;
+            let silence = self.silent.get(&address)?;
+            let is_due = silence.rounds >= SILENT_ROUNDS && !silence.is_marked;
+            (is_due && !self.would_replace(pod)).then(|| (pod.clone(), address))
         })
     }
 
@@ -189,7 +159,7 @@ impl Failover {
             metadata,
             spec,
             status,
-        } = &self.stateful_set;
+        } = &self.replicas.stateful_set;
         let (Some(spec), Some(status)) = (spec, status) else {
             return true;
         };
@@ -198,7 +168,7 @@ impl Failover {
             .rolling_update
             .and_then(|update| u32::try_from(update.partition?).ok())
             .unwrap_or_default();
-        let (first, _) = ordinals(&self.stateful_set);
+        let (first, _) = ordinals(&self.replicas.stateful_set);
         let first_replaced = first.saturating_add(partition);
         let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(&pod.name_any())
@@ -207,11 +177,6 @@ impl Failover {
         let is_outdated = status.observed_generation != metadata.generation
             || pod::revision(pod) != status.update_revision.as_deref();
         spec.pod_management_policy.as_deref() == Some("Parallel") && is_outdated && !is_held_back
-    }
-
-    fn replicas(&self) -> usize {
-        let (_, replicas) = ordinals(&self.stateful_set);
-        replicas as usize
     }
 }
 

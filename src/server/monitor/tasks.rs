@@ -46,7 +46,8 @@ impl Monitor {
                 let new = new_address(&self.context).await;
                 self.observer.with(|history| history.note_address(new));
             }
-            Task::ReadPods | Task::MarkSilentServer => self.fail_over(task).await,
+            Task::ReadPods => self.note_right(self.read_pods().await),
+            Task::MarkSilentServer => self.note_right(self.mark_silent_server().await),
             Task::ConnectToPods => self.connect_to_pods().await,
             Task::AddToService => self.context.add_to_service().await,
             Task::Record if self.observer.with(|history| history.is_confirmed) => self.save().await,

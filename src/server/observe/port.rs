@@ -1,16 +1,38 @@
 //! Calls at the server port of any server. The questions need no token.
 
 use crate::server::view::{Report, Servers};
-use convene_consul::rpc::{Connection, DataEnd, connect};
+use convene_consul::rpc::{Connection, DataEnd, connect, connect_within};
 use convene_consul::{AgentClient, Error, RaftServer};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long a server usually has for its first answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection to this server's own Service may take.
+const OWN_SERVICE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
+/// too. `None` if convene could not try, for example without a free descriptor.
+pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
+    let Ok(connected) = timeout(limit, TcpStream::connect(server)).await else {
+        return Some(false);
+    };
+    match connected.map_err(|error| error.kind()) {
+        Ok(_) | Err(ErrorKind::ConnectionRefused) => Some(true),
+        Err(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => Some(false),
+        Err(_) => None,
+    }
+}
+
+/// Whether this server's own Service leads anywhere.
+pub async fn accepts(service: SocketAddr) -> bool {
+    connect_within(service, OWN_SERVICE_TIMEOUT).await.is_ok()
+}
 
 /// Returns `None` if the server cannot be asked, or does not begin to answer within `limit`.
 pub async fn report(agent: &AgentClient, server: SocketAddr, limit: Duration) -> Option<Report> {

@@ -10,7 +10,6 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long to wait for convene's greeting after a connection is established.
@@ -52,22 +51,6 @@ pub struct View {
     pub log_end: Option<LogEnd>,
 }
 
-/// What a server has answered.
-pub struct PeerAnswer {
-    pub status: Status,
-    /// The name that an empty server gives in its greeting.
-    pub node_name: Option<String>,
-}
-
-impl From<Status> for PeerAnswer {
-    fn from(status: Status) -> Self {
-        Self {
-            status,
-            node_name: None,
-        }
-    }
-}
-
 impl View {
     /// The Raft peers that vote, or all of them if that is unknown.
     pub fn possible_voters(&self) -> BTreeSet<SocketAddr> {
@@ -92,19 +75,21 @@ impl View {
     }
 }
 
-pub async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> PeerAnswer {
+/// Returns a server's status, and the node name that an empty server gives in its greeting.
+pub async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> (Status, Option<String>) {
     let address = SocketAddr::new(ip, config.server_port);
-    match answer(config, address).await {
-        Ok(status) => status.into(),
+    let status = match answer(config, address).await {
+        Ok(status) => status,
         Err(Error::Refused { .. }) => {
-            Status::NotRunning("does not listen on the server port".to_owned()).into()
+            Status::NotRunning("does not listen on the server port".to_owned())
         }
         // This server's own certificates cannot be used.
         Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
-            Status::Unknown(format!("was not asked: {error}")).into()
+            Status::Unknown(format!("was not asked: {error}"))
         }
-        Err(error) => without_answer(config, address, serf_port, &error).await,
-    }
+        Err(error) => return without_answer(config, address, serf_port, &error).await,
+    };
+    (status, None)
 }
 
 async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
@@ -163,19 +148,19 @@ async fn without_answer(
     server: SocketAddr,
     serf_port: u16,
     error: &Error,
-) -> PeerAnswer {
+) -> (Status, Option<String>) {
     let serf = SocketAddr::new(server.ip(), serf_port);
-    let stream = match tokio::join!(connect(server), connect(serf)) {
-        (Ok(stream), _) => stream,
-        (Err(_), Err(ErrorKind::ConnectionRefused)) => {
-            return Status::NotRunning("does not listen on Serf's port".to_owned()).into();
-        }
-        (Err(_), Ok(_)) => {
-            return Status::NotRunning("is a Service without the server port".to_owned()).into();
-        }
-        (Err(_), _) => return Status::Unknown(format!("does not answer: {error}")).into(),
+    let (greeted, serf) = tokio::join!(greeting(server), connect(serf));
+    let Ok(text) = greeted else {
+        let status = match serf {
+            Ok(_) => Status::NotRunning("is a Service without the server port".to_owned()),
+            Err(ErrorKind::ConnectionRefused) => {
+                Status::NotRunning("does not listen on Serf's port".to_owned())
+            }
+            Err(_) => Status::Unknown(format!("does not answer: {error}")),
+        };
+        return (status, None);
     };
-    let text = timeout(GREETED, greeting(stream)).await.ok();
     if let Some(answer) = text.as_deref().and_then(read_greeting) {
         return answer;
     }
@@ -184,8 +169,9 @@ async fn without_answer(
             "runs, but does not answer: {error}. If the servers use TLS, mount the agent's \
              configuration and certificates into convene's container too"
         ),
-        // A service mesh's sidecar accepts connections even if no server is listening.
-        Some("") if closes_again(server).await => format!(
+        // A service mesh's sidecar accepts connections even if no server is listening. A server
+        // that starts or stops closes a connection only once.
+        Some("") if greeting(server).await == Ok(Some(String::new())) => format!(
             "accepts connections, but closes them at once. Consul does that beyond \
              rpc_max_conns_per_client, and so does a service mesh. \
              Exclude the ports {} and {serf_port} from a mesh. In Istio, use the annotations \
@@ -194,33 +180,25 @@ async fn without_answer(
         ),
         _ => format!("runs, but does not answer: {error}"),
     };
-    Status::Unknown(why).into()
-}
-
-/// Whether one more connection ends without a word. A server that starts or stops does that once.
-async fn closes_again(server: SocketAddr) -> bool {
-    let Ok(stream) = connect(server).await else {
-        return false;
-    };
-    timeout(GREETED, greeting(stream)).await.as_deref() == Ok("")
+    (Status::Unknown(why), None)
 }
 
 /// Returns `None` if the text is no greeting of convene.
-fn read_greeting(text: &str) -> Option<PeerAnswer> {
-    let Some(rest) = text.strip_prefix(EMPTY_GREETING) else {
-        return (text == GREETING).then(|| Status::Starting.into());
-    };
-    Some(PeerAnswer {
-        status: Status::Empty,
-        node_name: rest.strip_suffix('\n').map(str::to_owned),
-    })
+fn read_greeting(text: &str) -> Option<(Status, Option<String>)> {
+    match text.strip_prefix(EMPTY_GREETING) {
+        Some(name) => Some((Status::Empty, name.strip_suffix('\n').map(str::to_owned))),
+        None => (text == GREETING).then_some((Status::Starting, None)),
+    }
 }
 
-/// Reads what a server sends before it closes the connection.
-pub async fn greeting(stream: TcpStream) -> String {
-    let mut text = Vec::new();
-    let _ = stream.take(MAX_GREETING).read_to_end(&mut text).await;
-    String::from_utf8_lossy(&text).into_owned()
+/// Connects to a server port, and reads what it sends before it closes the connection. `None` if it
+/// keeps the connection open, as Consul does.
+pub async fn greeting(server: SocketAddr) -> Result<Option<String>, ErrorKind> {
+    let (mut stream, mut text) = (connect(server).await?.take(MAX_GREETING), Vec::new());
+    let has_closed = timeout(GREETED, stream.read_to_end(&mut text))
+        .await
+        .is_ok();
+    Ok(has_closed.then(|| String::from_utf8_lossy(&text).into_owned()))
 }
 
 impl Status {
@@ -276,7 +254,7 @@ mod tests {
             ("convene prepares\nwithout", None),
             ("", None),
         ] {
-            let found = read_greeting(text).map(|answer| (answer.status, answer.node_name));
+            let found = read_greeting(text);
             let expected = expected.map(|(status, name)| (status, name.map(str::to_owned)));
             assert_eq!(found, expected, "{text:?}");
         }

@@ -12,8 +12,8 @@ use std::future::pending;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
@@ -146,25 +146,18 @@ pub fn of_client(config: &Config) -> Advertised {
     }
 }
 
-/// Connects to the server port at `ip` once, and returns whether convene's greeting comes back.
-async fn is_greeted_at(config: &Config, ip: IpAddr) -> bool {
-    match TcpStream::connect((ip, config.server_port)).await {
-        Ok(stream) => greeting(stream).await.starts_with(GREETING),
-        Err(_) => false,
-    }
-}
-
 /// Whether a connection to `ip` reaches this process, while [`greet`] runs.
 async fn reaches_itself(config: &Config, ip: IpAddr, limit: Duration) -> bool {
-    let reached = async {
-        while !timeout(CONNECT_TIMEOUT, is_greeted_at(config, ip))
-            .await
-            .unwrap_or(false)
+    let (address, begun) = ((ip, config.server_port).into(), Instant::now());
+    while begun.elapsed() < limit {
+        if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
+            && text.starts_with(GREETING)
         {
-            sleep(CONNECT_TIMEOUT / 5).await;
+            return true;
         }
-    };
-    timeout(limit, reached).await.is_ok()
+        sleep(CONNECT_TIMEOUT / 5).await;
+    }
+    false
 }
 
 /// Tells other servers that this one is being prepared, and whether it has data. Listens only at

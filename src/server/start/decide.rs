@@ -34,7 +34,7 @@ use crate::settings::Config;
 pub use crate::settings::Identity;
 use crate::settings::args::AdoptVolume;
 use crate::volume::{STATE, State};
-use convene_consul::quorum::{bootstrap_expect, is_majority};
+use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
@@ -539,10 +539,11 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     }
     let peers = &facts.discovery.peers;
     let starting = peers.iter().find(|peer| peer.status == Status::Starting);
-    let empty = peers
-        .iter()
-        .filter(|peer| matches!(peer.status, Status::Empty | Status::Uninitialized));
-    let are_most_empty = is_majority(1 + empty.count(), facts.expect.servers()? as usize);
+    let are_most_empty = facts
+        .discovery
+        .completes_majority(facts.expect.servers()? as usize, |peer| {
+            matches!(peer.status, Status::Empty | Status::Uninitialized)
+        });
     let problem = match starting {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
             format!("{} starts with data", peer.name)

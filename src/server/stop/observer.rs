@@ -6,16 +6,16 @@ use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
 use crate::server::gossip;
-use crate::server::observe::port;
+use crate::server::observe::{port, replicas};
 use crate::server::peers::discover;
-use crate::server::view::{ClusterView, Servers};
+use crate::server::view::{ClusterView, Replicas, Servers};
 use convene_consul::Member;
 use convene_consul::gossip::{Member as GossipMember, State};
 use convene_kubernetes::pod;
-use convene_kubernetes::stateful_set::{Ordinal, pod_names};
+use convene_kubernetes::stateful_set::Ordinal;
 use futures_util::future::join_all;
-use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -26,18 +26,8 @@ const SERF_WAN_PORT: u16 = 8302;
 /// How long a server may take to store what the leader's log has.
 const KEEP_UP_TIME: Duration = Duration::from_secs(2);
 
-/// How this server finds out whether the other servers of its StatefulSet stop too.
-pub(super) enum SiblingCheck {
-    /// It cannot find that out.
-    None,
-    /// It asks the Kubernetes API whether these Pods are being deleted.
-    Pods(Vec<String>),
-    /// It may not read the StatefulSet, so it watches this Raft peer, which has the first ordinal.
-    FirstOrdinal(SocketAddr),
-}
-
 impl Shutdown<'_> {
-    pub(super) async fn observe(&mut self) -> Observation {
+    pub(super) async fn observe(&self) -> Observation {
         let (request, is_uninstalled) = (&self.progress.request, self.is_uninstalled().await);
         if is_uninstalled && request.plan == Plan::Restart {
             return Observation {
@@ -46,13 +36,6 @@ impl Shutdown<'_> {
             };
         }
         let cluster = self.cluster().await;
-        if request.plan == Plan::Leave
-            && request.is_expected_back
-            && self.sibling_check.is_none()
-            && let Some(peers) = &cluster.peers
-        {
-            self.sibling_check = Some(choose_check(self, peers).await);
-        }
         let (siblings, leaving) = tokio::join!(self.siblings(&cluster), self.leaving(&cluster));
         Observation {
             cluster,
@@ -93,35 +76,44 @@ impl Shutdown<'_> {
         };
         let had_both = self.state.marker_id.is_some() && self.state.outlives_pod;
         match self.local.advertised {
-            Some(service) if had_both && error.is_forbidden() => {
-                gossip::connect(service).await.is_err()
-            }
+            Some(service) if had_both && error.is_forbidden() => !port::accepts(service).await,
             _ => error.is_unauthorized(),
         }
     }
 
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
-        if self.progress.request.has_moved && !cluster.allow_restart() {
+        let request = &self.progress.request;
+        if request.has_moved && !cluster.allow_restart() {
             let found = discover(config, kube, &self.context.own_addresses()).await;
             if found.in_cluster().count() > cluster.led().len() {
                 return Siblings::HaveMoved;
             }
         }
-        match &self.sibling_check {
-            Some(SiblingCheck::Pods(names)) if are_all_terminating(self.context, names).await => {
-                Siblings::AllStop
-            }
-            Some(SiblingCheck::FirstOrdinal(first)) => {
-                if cluster.own.contains(first) {
-                    Siblings::FirstIsThis
-                } else if port::runs(&self.local.agent, *first).await {
-                    Siblings::FirstAnswers
-                } else {
-                    Siblings::FirstIsSilent
+        if request.plan != Plan::Leave || !request.is_expected_back {
+            return Siblings::MayRun;
+        }
+        if !self.first_ordinal.initialized() {
+            match replicas(self.context).await {
+                Ok(replicas) if do_others_stop(&replicas, &config.pod_name) => {
+                    return Siblings::AllStop;
                 }
+                Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
+                _ => return Siblings::MayRun,
             }
-            _ => Siblings::MayRun,
+        }
+        let Some(peers) = &cluster.peers else {
+            return Siblings::MayRun;
+        };
+        match *self
+            .first_ordinal
+            .get_or_init(|| find_first_ordinal(self, peers))
+            .await
+        {
+            None => Siblings::MayRun,
+            Some(first) if cluster.own.contains(&first) => Siblings::FirstIsThis,
+            Some(first) if port::runs(&self.local.agent, first).await => Siblings::FirstAnswers,
+            Some(_) => Siblings::FirstIsSilent,
         }
     }
 
@@ -149,26 +141,12 @@ impl Shutdown<'_> {
     }
 }
 
-async fn choose_check(stop: &Shutdown<'_>, peers: &Servers) -> SiblingCheck {
-    let Context { config, kube, .. } = stop.context;
-    let Some(ordinal) = &config.ordinal else {
-        return SiblingCheck::None;
-    };
-    if let Ok(kube) = kube.client() {
-        match kube.get::<StatefulSet>(&ordinal.stateful_set).await {
-            Ok(Some(found)) => {
-                let mut names = pod_names(&ordinal.stateful_set, &found);
-                names.retain(|name| *name != config.pod_name);
-                return SiblingCheck::Pods(names);
-            }
-            Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
-            Ok(None) | Err(_) => return SiblingCheck::None,
-        }
-    }
+async fn find_first_ordinal(stop: &Shutdown<'_>, peers: &Servers) -> Option<SocketAddr> {
+    let config = &stop.context.config;
+    let ordinal = config.ordinal.as_ref()?;
     let names = names(stop).await;
     let own = stop.local.own.iter().find_map(|own| names.get(&own.ip()));
     first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
-        .map_or(SiblingCheck::None, SiblingCheck::FirstOrdinal)
 }
 
 /// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
@@ -215,15 +193,13 @@ fn first_ordinal(
     numbered.into_iter().min().map(|(_, peer)| peer)
 }
 
-/// Whether all of these Pods are being deleted, or are gone.
-async fn are_all_terminating(context: &Context, names: &[String]) -> bool {
-    for name in names {
-        let found = context.kube.get::<Pod>(name).await;
-        if !found.is_ok_and(|pod| pod.is_none_or(|pod| pod::is_terminating(&pod))) {
-            return false;
-        }
-    }
-    !names.is_empty()
+/// Whether all other Pods are being deleted, or are gone. This one may have a successor already.
+fn do_others_stop(replicas: &Replicas, own: &str) -> bool {
+    replicas.count > 1
+        && replicas
+            .pods
+            .iter()
+            .all(|pod| pod::is_terminating(pod) || pod.name_any() == own)
 }
 
 /// Finds out from the members of the WAN whether one of these servers leaves.

@@ -7,12 +7,12 @@ use super::rules::{End, QUICK_TIMEOUT, Step, lock_deadline, next_step, overdue_h
 use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
+use crate::server::observe::port;
 use crate::server::view::Servers;
 use convene_kubernetes::Error;
 use convene_report::Reason;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
 /// How long to wait until this server's Service refuses connections.
@@ -137,15 +137,7 @@ impl Shutdown<'_> {
             info!(%error, "could not remove this Pod from its Service");
             return;
         }
-        let mut silent = 0;
-        while begun.elapsed() < WITHDRAW_TIMEOUT && silent < 2 {
-            match timeout(POLL_INTERVAL, TcpStream::connect(address)).await {
-                // The connection is refused, or in some networks unreachable. The other servers
-                // notice both at once.
-                Ok(Err(_)) => break,
-                Ok(Ok(_)) => silent = 0,
-                Err(_) => silent += 1,
-            }
+        while begun.elapsed() < WITHDRAW_TIMEOUT && port::accepts(address).await {
             sleep(POLL_INTERVAL / 5).await;
         }
         self.step("service", "this Pod was removed from its Service", begun);

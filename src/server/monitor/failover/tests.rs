@@ -27,8 +27,11 @@ pub fn servers(letters: &str) -> Failover {
         "status": {"observedGeneration": 1, "updateRevision": "new"},
     });
     Failover {
-        stateful_set: serde_json::from_value(stateful_set).unwrap(),
-        pods: serde_json::from_value(pods.collect::<Value>()).unwrap(),
+        replicas: Replicas {
+            count: letters.len(),
+            stateful_set: serde_json::from_value(stateful_set).unwrap(),
+            pods: serde_json::from_value(pods.collect::<Value>()).unwrap(),
+        },
         silent: BTreeMap::new(),
     }
 }
@@ -42,7 +45,7 @@ fn address(number: usize) -> IpAddr {
 fn marked(servers: &Failover, rounds: &[(u32, &[usize])]) -> String {
     let (mut servers, mut marked) = (servers.clone(), String::new());
     for (times, numbers) in rounds {
-        let addresses = servers.pods.iter().filter_map(address_of);
+        let addresses = servers.addresses().into_iter();
         let answers: Vec<_> = addresses
             .map(|ip| (ip, numbers.iter().all(|number| address(*number) != ip)))
             .collect();
@@ -103,7 +106,7 @@ fn a_server_is_marked_once_for_each_silence_of_six_rounds() {
 #[test]
 fn a_change_that_kubernetes_has_not_seen_may_be_a_rollout() {
     let mut servers = servers("RRR");
-    servers.stateful_set.metadata.generation = Some(2);
+    servers.replicas.stateful_set.metadata.generation = Some(2);
     assert_eq!(marked(&servers, &[(20, &[2])]), "");
 }
 
@@ -118,7 +121,7 @@ fn an_outdated_server_is_marked_if_kubernetes_would_not_replace_it() {
         ("OrderedReady", partition(0), "1"),
     ] {
         let mut servers = servers("ooo");
-        let spec = servers.stateful_set.spec.as_mut().unwrap();
+        let spec = servers.replicas.stateful_set.spec.as_mut().unwrap();
         spec.pod_management_policy = Some(policy.to_owned());
         spec.update_strategy = serde_json::from_value(strategy.clone()).unwrap();
         let found = marked(&servers, &[(20, &[1])]);
@@ -129,12 +132,13 @@ fn an_outdated_server_is_marked_if_kubernetes_would_not_replace_it() {
 #[test]
 fn a_partition_counts_from_the_first_ordinal() {
     let mut servers = servers("-ooo");
+    servers.replicas.count = 3;
     let spec = json!({
         "replicas": 3,
         "ordinals": {"start": 1},
         "podManagementPolicy": "Parallel",
         "updateStrategy": {"rollingUpdate": {"partition": 1}},
     });
-    servers.stateful_set.spec = serde_json::from_value(spec).unwrap();
+    servers.replicas.stateful_set.spec = serde_json::from_value(spec).unwrap();
     assert_eq!(marked(&servers, &[(20, &[1]), (20, &[2])]), "1");
 }

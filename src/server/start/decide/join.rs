@@ -5,7 +5,6 @@ use super::{Decision, Rule, StartFacts, StartObstacle, wait};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::peers::{Peer, View};
-use convene_consul::quorum::is_majority;
 use convene_report::Reason;
 use std::net::SocketAddr;
 
@@ -22,7 +21,7 @@ pub fn join(facts: &StartFacts<'_>) -> Decision {
     let Some((leading, view, leader)) = facts.discovery.leader() else {
         return vote(facts);
     };
-    if has_majority_removed_this(facts, view, leader) {
+    if has_majority_removed_this(facts, view) {
         return Decision::Start(Rule::Join.start());
     }
     wait_for_removal(facts, leading, view, leader)
@@ -48,19 +47,17 @@ fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
         .discovery
         .in_cluster()
         .flat_map(|(_, view)| &view.raft_peers)
-        .all(|server| has_removed_this(facts, server))
+        .all(|server| {
+            facts
+                .discovery
+                .views_at(server)
+                .any(|view| !lists_this(facts, view))
+        })
 }
 
-fn has_removed_this(facts: &StartFacts<'_>, server: &SocketAddr) -> bool {
-    facts
-        .discovery
-        .in_cluster()
-        .any(|(peer, view)| peer.is_at(server.ip()) && !lists_this(facts, view))
-}
-
-/// Whether a majority of the voters has removed this server and sees this leader. `view` is that of
+/// Whether a majority of the voters has removed this server and sees the leader. `view` is that of
 /// the leader.
-fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View, leader: SocketAddr) -> bool {
+fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
     // Without the right to read who votes, only the agreement of all Raft peers is certain. But
     // without a marker, no convene may be able to remove a dead one, so that could take for ever.
     if view.servers.is_none() && *facts.marker != MarkerStatus::Unused {
@@ -75,16 +72,9 @@ fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View, leader: Socket
     if another_lists_this || lists_this(facts, view) {
         return false;
     }
-    let agreeing = voters.iter().filter(|voter| agrees(facts, voter, leader));
-    is_majority(agreeing.count(), voters.len())
-}
-
-/// Whether another voter has removed this server and sees this leader.
-fn agrees(facts: &StartFacts<'_>, voter: &SocketAddr, leader: SocketAddr) -> bool {
-    !facts.is_own(voter)
-        && facts.discovery.in_cluster().any(|(peer, view)| {
-            peer.is_at(voter.ip()) && !lists_this(facts, view) && view.leader == Some(leader)
-        })
+    facts
+        .discovery
+        .most_follow_leader(|view| !lists_this(facts, view))
 }
 
 /// Returns what this server waits for, before it can join the cluster of this leader.
@@ -108,8 +98,9 @@ fn wait_for_removal(
                  operator raft remove-peer -id={id}",
                 lister.name
             ),
-
-            remove_predecessor_at: leading.address().filter(|_| facts.discovery.has_quorum()),
+            remove_predecessor_at: leading
+                .address()
+                .filter(|_| facts.discovery.most_follow_leader(|_| true)),
         });
     }
     let leaders_differ = views().any(|(_, view)| view.leader.is_some_and(|other| other != leader));
@@ -120,7 +111,12 @@ fn wait_for_removal(
     };
     let missing = voters
         .iter()
-        .find(|voter| !facts.is_own(voter) && !agrees(facts, voter, leader))
+        .find(|voter| {
+            facts
+                .discovery
+                .views_at(voter)
+                .all(|view| view.leader != Some(leader))
+        })
         .map_or_else(String::new, ToString::to_string);
     wait(
         reason,

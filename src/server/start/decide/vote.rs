@@ -5,7 +5,6 @@
 use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::server::peers::{Discovery, Peer, Status, View};
-use convene_consul::quorum::is_majority;
 use convene_report::Reason;
 use std::net::SocketAddr;
 
@@ -33,13 +32,10 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
 pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     facts.discovery.in_cluster().any(|(_, view)| {
         let voters = voters(view);
-        let answering = facts
-            .discovery
-            .peers
-            .iter()
-            .filter(|peer| peer.runs() || peer.status == Status::Empty)
-            .filter(|peer| voters.iter().any(|voter| voter.is(peer)));
-        is_majority(1 + answering.count(), voters.len())
+        facts.discovery.completes_majority(voters.len(), |peer| {
+            (peer.runs() || peer.status == Status::Empty)
+                && voters.iter().any(|voter| voter.is(peer))
+        })
     })
 }
 
@@ -157,7 +153,6 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         return Err("the servers with data have different Raft peers".to_owned());
     }
     let mut voters = voters(view);
-    let count = voters.len();
     forget_old_names(&mut voters, facts);
     let this = voters
         .iter()
@@ -172,12 +167,12 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
     let with_data: Vec<&View> = answering.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
-        _ if is_majority(with_data.len(), count) && view.servers.is_none() => Err(
+        _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
             "enough Raft peers have data to elect one if all of them vote, which convene cannot \
              read. With ACLs, that needs a token"
                 .to_owned(),
         ),
-        _ if is_majority(with_data.len(), count) => {
+        _ if view.can_be_led_by(&with_data) => {
             Err("enough voters have data to elect one".to_owned())
         }
         [first, ref others @ ..] if others.iter().all(|other| end_alike(first, other)) => Ok(()),
