@@ -27,7 +27,7 @@ mod state_file;
 use crate::server::cluster::claims::deleted_claim;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::cluster::pending_recovery;
-use crate::server::cluster::record::{record_on, remember};
+use crate::server::cluster::record::{read_marker, record_on, remember};
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
 use crate::server::peers::find_for_client;
@@ -37,7 +37,7 @@ use advertise::Advertised;
 use commit::{record_start, settings};
 use convene_report::{Failure, Reason};
 use decide::{Decision, Rule, Start, decide, helps_to_start_now, servers_with_data, start_now};
-use observation::{Observation, VolumeAndMarker, observe, read_volume_and_marker};
+use observation::{Observation, observe};
 use progress::Progress;
 use render::write_config;
 use std::collections::BTreeSet;
@@ -127,9 +127,11 @@ async fn wait_for_start(
     let (mut progress, begun) = (Progress::new(context), Instant::now());
     let fatal_recovery = pending_recovery::why_fatal(context);
     loop {
-        let mut stored = read_volume_and_marker(context).await?;
-        record_own_loss(context, &mut stored).await;
-        let mut observed = observe(context, stored, own, begun).await;
+        let mut marker = read_marker(context).await;
+        if !context.data.has_raft_data()? {
+            marker = record_own_loss(context, &marker).await.unwrap_or(marker);
+        }
+        let mut observed = observe(context, marker, own, begun).await?;
         state_file::replace_if_safe(context, &mut observed).await?;
         cancel_void_recovery(context, &mut observed)?;
         if let Some(obstacle) = &fatal_recovery
@@ -193,25 +195,18 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     }
 }
 
-/// Records in the marker if this server's data is lost permanently. A failure does no harm: the
-/// marker then still says that the data can return.
-async fn record_own_loss(context: &Context, stored: &mut VolumeAndMarker) {
-    let MarkerStatus::Present(marker) = &stored.marker else {
-        return;
-    };
-    if stored.volume.has_data || !marker.formed {
-        return;
-    }
-    let Ok(deleted) = deleted_claim(context, marker, &context.config.pod_name).await else {
-        return;
-    };
-    let deleted = deleted.map(|claim| claim.uid);
-    let recorded = record_on(context, stored.marker.clone(), |ledger| {
+/// Records if this empty server's data is lost permanently, and returns the new marker. A failure
+/// does no harm: the marker then still says that the data can return.
+async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
+    let formed = marker.content().filter(|marker| marker.formed)?;
+    let deleted = deleted_claim(context, formed, &context.config.pod_name)
+        .await
+        .ok()?;
+    record_on(context, marker.clone(), |ledger| {
         ledger.find_empty(deleted.as_deref())
-    });
-    if let Ok(marker) = recorded.await {
-        stored.marker = marker;
-    }
+    })
+    .await
+    .ok()
 }
 
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
@@ -299,13 +294,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.state = Some(settings(context, &address, None));
     });
     remembered.or_else(|failure| not_writable(context, failure))?;
-    let start = Start {
-        rule: Rule::Client,
-        bootstrap_expect: None,
-        archive: false,
-    };
     delete_spent_files(context)?;
-    let config_argument = write_config(context, start, &address, &discovery)?;
+    let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
         config_argument,
         lock,

@@ -1,7 +1,7 @@
 //! Asks Kubernetes about the servers' PersistentVolumeClaims: whose data is lost, and which volume
 //! is a copy.
 
-use super::marker::{ClaimId, Marker};
+use super::marker::Marker;
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
 use crate::volume::State;
@@ -9,13 +9,13 @@ use convene_kubernetes::Error;
 use convene_kubernetes::pod::{claim_at, mounts_claim};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-/// Returns the PersistentVolumeClaim with a server's latest data, if that claim was deleted. The
+/// Returns the UID of the claim with a server's latest data, if that claim was deleted. The
 /// UID of a deleted claim never returns, so this stays true.
 pub async fn deleted_claim(
     context: &Context,
     marker: &Marker,
     server: &str,
-) -> Result<Option<ClaimId>, Error> {
+) -> Result<Option<String>, Error> {
     let Some(claim) = marker.claim_of(server) else {
         return Ok(None);
     };
@@ -26,7 +26,7 @@ pub async fn deleted_claim(
         // convene has no right to know.
         None => true,
     };
-    Ok((!exists).then(|| claim.clone()))
+    Ok((!exists).then(|| claim.uid.clone()))
 }
 
 /// Returns the name of another server that still has its PersistentVolumeClaim, if this volume is

@@ -211,8 +211,10 @@ impl Ledger<'_> {
             // The server no longer counts as leaving, or as voting without data. `record_data`
             // records its claim again.
             marker.forget_data(self.server);
-            let address = state.advertise.filter(|_| state.outlives_pod);
-            marker.record_address(self.server, address);
+            match state.advertise.filter(|_| state.outlives_pod) {
+                Some(ip) => marker.addresses.insert(self.server.to_owned(), ip),
+                None => marker.addresses.remove(self.server),
+            };
         }
         self.record_data(&ready.cluster_id);
         if ready.is_committed {
@@ -229,9 +231,8 @@ impl Ledger<'_> {
     /// it records whether others have left, since perhaps no other server remains that could.
     pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
         self.settle(raft_peers);
-        if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
-        {
-            marker.record_leaving(self.server, id);
+        if let Some(id) = self.volume.node_id.clone() {
+            self.remove(self.server, &id);
         }
         WriteFirst::Marker
     }
@@ -242,7 +243,9 @@ impl Ledger<'_> {
     pub fn left(&mut self, returns: bool) -> WriteFirst {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
-            marker.record_departure(self.server, id);
+            // Its data is not old, even if another server has taken it for removed.
+            marker.leaving.remove(self.server);
+            marker.node_ids.insert(self.server.to_owned(), id.clone());
             if !returns {
                 marker.release_claim(self.server);
             }
@@ -253,22 +256,32 @@ impl Ledger<'_> {
     /// Records which of the servers that may have left are no Raft peers any more. If not even this
     /// server is in the list, that says nothing.
     fn settle(&mut self, raft_peers: &[RaftPeer]) {
-        if let MarkerStatus::Present(marker) = &mut self.marker
-            && self
-                .volume
-                .node_id
-                .as_ref()
-                .is_some_and(|id| raft_peers.iter().any(|peer| peer.id == *id))
-        {
-            marker.settle(raft_peers);
+        let is_peer = |id: &String| raft_peers.iter().any(|peer| peer.id == *id);
+        let MarkerStatus::Present(marker) = &mut self.marker else {
+            return;
+        };
+        if !self.volume.node_id.as_ref().is_some_and(is_peer) {
+            return;
+        }
+        for (server, id) in marker.leaving.clone() {
+            if marker
+                .node_ids
+                .get(&server)
+                .is_some_and(|latest| *latest != id)
+            {
+                // The server has begun again with an empty volume.
+                marker.leaving.remove(&server);
+            } else if !is_peer(&id) {
+                marker.record_removal(&server);
+            }
         }
     }
 
-    /// The leader is about to remove a server that does not run. `id` is the node ID of its Raft
-    /// peer.
+    /// The leader is about to remove a server, which may never learn of that. `id` is the node ID of
+    /// its Raft peer.
     pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
-            marker.record_leaving(server, id);
+            marker.leaving.insert(server.to_owned(), id.to_owned());
         }
         WriteFirst::Marker
     }

@@ -9,7 +9,7 @@
 mod config_map;
 
 use crate::volume::State;
-use convene_consul::{RaftPeer, RaftServer};
+use convene_consul::RaftServer;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, BTreeSet};
@@ -166,45 +166,11 @@ impl Marker {
         }
     }
 
-    /// Records at which address Consul lists a server that is ready.
-    pub(super) fn record_address(&mut self, server: &str, address: Option<IpAddr>) {
-        match address {
-            Some(ip) => self.addresses.insert(server.to_owned(), ip),
-            None => self.addresses.remove(server),
-        };
-    }
-
-    /// Records that a server may have been removed from the cluster, or soon will be, and cannot
-    /// know it.
-    pub(super) fn record_leaving(&mut self, server: &str, node_id: &str) {
-        self.leaving.insert(server.to_owned(), node_id.to_owned());
-    }
-
-    /// Records that a server has left, and knows it. So its data is not old, even if another server
-    /// has taken it for removed.
-    pub(super) fn record_departure(&mut self, server: &str, node_id: &str) {
-        self.leaving.remove(server);
-        self.node_ids.insert(server.to_owned(), node_id.to_owned());
-    }
-
     /// Records that a server was removed from the cluster, and may not know it. So its data is old.
     pub fn record_removal(&mut self, server: &str) {
         self.node_ids.insert(server.to_owned(), REMOVED.to_owned());
         self.leaving.remove(server);
         self.release_claim(server);
-    }
-
-    /// Records which of the servers that may have been removed are no Raft peers any more.
-    pub(super) fn settle(&mut self, raft_peers: &[RaftPeer]) {
-        for (server, id) in self.leaving.clone() {
-            let latest = self.node_ids.get(&server);
-            if latest.is_some_and(|latest| *latest != id) {
-                // The server has begun again with an empty volume.
-                self.leaving.remove(&server);
-            } else if raft_peers.iter().all(|peer| peer.id != id) {
-                self.record_removal(&server);
-            }
-        }
     }
 
     /// Records that a server's data is lost permanently. Its new, empty volume does not keep the

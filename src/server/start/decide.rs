@@ -138,7 +138,6 @@ pub struct Start {
 pub struct StartObstacle {
     pub reason: Reason,
     pub message: String,
-
     /// The leader's address, if the leader can now safely remove this server's old Raft peer.
     pub remove_predecessor_at: Option<IpAddr>,
 }
@@ -189,7 +188,7 @@ impl Expect {
 }
 
 impl Rule {
-    const fn start(self) -> Start {
+    pub(super) const fn start(self) -> Start {
         Start {
             rule: self,
             bootstrap_expect: None,

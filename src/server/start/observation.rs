@@ -2,10 +2,10 @@
 //! and from the other servers. Nothing here writes.
 
 use super::decide::{Expect, StartFacts};
-use crate::server::cluster::claims::{deleted_claim, peer_on_old_claim};
+use crate::server::cluster::claims::{self, deleted_claim};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
-use crate::server::cluster::record::{read_marker, read_volume};
+use crate::server::cluster::record::read_volume;
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::peers::{Discovery, Peer, Status, discover_within, service_by_api};
@@ -48,62 +48,27 @@ pub(super) struct Observation {
     begun: Instant,
 }
 
-/// What the volume and the Kubernetes API say about this server's data.
-pub(super) struct VolumeAndMarker {
-    pub(super) volume: Volume,
-    pub(super) marker: MarkerStatus,
-    damage: Option<String>,
-    /// If this volume is on a new claim: another server that still has its old claim. Then this
-    /// volume may be an older copy.
-    peer_on_old_claim: Option<String>,
-}
-
-/// Reads the volume, the cluster marker and the claims.
-pub(super) async fn read_volume_and_marker(context: &Context) -> Result<VolumeAndMarker, Failure> {
-    let volume = read_volume(&context.data)?;
-    let (marker, peer_on_old_claim) = read_marker_and_claims(context, &volume).await;
+/// Reads the volume, asks the other servers, and returns all that [`super::decide`] needs. `own` has
+/// this server's addresses, and `begun` is the time at which it began to look for the others.
+pub(super) async fn observe(
+    context: &Context,
+    mut marker: MarkerStatus,
+    own: &BTreeSet<IpAddr>,
+    begun: Instant,
+) -> Result<Observation, Failure> {
+    let mut volume = read_volume(&context.data)?;
     let damage = match context.data.state_file()? {
         StateFile::Damaged(error) => Some(error.to_string()),
         StateFile::Missing | StateFile::Read(_) => None,
     };
-    Ok(VolumeAndMarker {
-        volume,
-        damage,
-        marker,
-        peer_on_old_claim,
-    })
-}
-
-/// Reads the marker, and finds out whether this volume may be an older copy. If the claims cannot
-/// be read, the marker counts as unreadable too.
-async fn read_marker_and_claims(
-    context: &Context,
-    volume: &Volume,
-) -> (MarkerStatus, Option<String>) {
-    let marker = read_marker(context).await;
-    let Some(state) = &volume.state else {
-        return (marker, None);
-    };
-    match peer_on_old_claim(context, state).await {
-        Ok(peer_on_old_claim) => (marker, peer_on_old_claim),
-        Err(error) => (MarkerStatus::Unreadable(error.to_string()), None),
+    let mut peer_on_old_claim = None;
+    if let Some(state) = &volume.state {
+        match claims::peer_on_old_claim(context, state).await {
+            Ok(peer) => peer_on_old_claim = peer,
+            // Without the claims, the marker does not show whether this volume is an older copy.
+            Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
+        }
     }
-}
-
-/// Asks the other servers, and returns all that [`super::decide`] needs. `own` has this server's
-/// addresses, and `begun` is the time at which it began to look for the others.
-pub(super) async fn observe(
-    context: &Context,
-    stored: VolumeAndMarker,
-    own: &BTreeSet<IpAddr>,
-    begun: Instant,
-) -> Observation {
-    let VolumeAndMarker {
-        mut volume,
-        damage,
-        marker,
-        peer_on_old_claim,
-    } = stored;
     let pod_name = &context.config.pod_name;
     let mut discovery = find_servers(context, own, &volume, &marker, begun).await;
     let mut own = own.clone();
@@ -119,7 +84,7 @@ pub(super) async fn observe(
     }
     let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
     volume.node_id = context.config.agent.node_id().or(volume.node_id);
-    Observation {
+    Ok(Observation {
         replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         own,
         marker,
@@ -129,7 +94,7 @@ pub(super) async fn observe(
         peer_on_old_claim,
         lost,
         begun,
-    }
+    })
 }
 
 async fn find_servers(
@@ -236,7 +201,7 @@ async fn find_other_losses(
             continue;
         }
         if has_pod || count_as_empty(context, server, discovery).await {
-            lost.extend(deleted.map(|claim| (server.clone(), claim.uid)));
+            lost.extend(deleted.map(|uid| (server.clone(), uid)));
         }
     }
     lost

@@ -41,14 +41,12 @@ impl<'a> Progress<'a> {
 
     /// Reports an obstacle, and waits until it is time for the next try.
     pub(super) async fn wait(&mut self, obstacle: Failure) {
-        self.report(obstacle, "").await;
-        sleep(INTERVAL).await;
+        self.wait_with(obstacle, "").await;
     }
 
     /// Works like [`Self::wait`], and also offers [`START_NOW`].
     pub(super) async fn wait_or_start_now(&mut self, obstacle: Failure) {
-        self.report(obstacle, &self.way_out()).await;
-        sleep(INTERVAL).await;
+        self.wait_with(obstacle, &self.way_out()).await;
     }
 
     /// Says how a person can end the wait.
@@ -89,7 +87,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    async fn report(&mut self, failure: Failure, way_out: &str) {
+    async fn wait_with(&mut self, failure: Failure, way_out: &str) {
         self.context.obstacle.set(Some(failure.clone()));
         let Failure { reason, message } = failure;
         let message = message + self.hint(reason) + way_out;
@@ -110,6 +108,7 @@ impl<'a> Progress<'a> {
                 .publish(EventType::Warning, reason, &message)
                 .await;
         }
+        sleep(INTERVAL).await;
     }
 }
 
