@@ -18,9 +18,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The file in which Consul keeps the gossip keys.
 pub const KEYRING: &str = "serf/local.keyring";
 
-/// Returns the members that the agent at this gossip port lists. `None` if it does not tell.
-pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<Member>> {
-    exchange(agent, &encryption(context)?, &[]).await.ok()
+/// Returns the members that the agent at this gossip port lists, as its API would with a token.
+/// `None` if it does not tell.
+pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<convene_consul::Member>> {
+    let members = exchange(agent, &encryption(context)?, &[]).await.ok()?;
+    Some(members.iter().filter_map(Member::listed).collect())
 }
 
 /// Does what [`gossip::exchange`] does, with deadlines.

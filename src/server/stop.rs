@@ -31,7 +31,7 @@ use crate::server::view::Servers;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
-use cause::{Cause, Plan, find_cause, how_to_leave, plan, why_stay};
+use cause::{Cause, Plan, find_cause, how_to_leave, leave_override, plan, why_stay};
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
@@ -138,43 +138,53 @@ pub async fn shut_down(
             ..Outcome::default()
         };
     }
-    let mut stop = match trigger {
-        Trigger::AddressChanged => Cause::AddressChanged.into(),
+    let (mut cause, pod) = match trigger {
+        Trigger::AddressChanged => (Cause::AddressChanged, None),
         Trigger::Signal(_) | Trigger::PreStop => {
             let found = find_cause(context, begun + KUBERNETES_TIMEOUT);
             let found = timeout(rules::deadline(args.grace_period), found).await;
-            found.unwrap_or(Cause::Unknown.into())
+            found.unwrap_or((Cause::Unknown, None))
         }
     };
     let state = context.state();
     let mut local = Local::new(&context.config, state.advertise);
     local.agent = context.agent_client().await;
-    let external_voters = healthy_external_voters(context, &local, stop.cause, &state).await;
+    let external_voters = healthy_external_voters(context, &local, cause, &state).await;
     if !external_voters.is_empty() {
-        stop.cause = Cause::Replaced;
+        cause = Cause::Replaced;
     }
-    let leave = stop.leave_override.unwrap_or(args.leave);
-    let plan = plan(stop.cause, leave, state.outlives_pod);
-    info!(cause = ?stop.cause, ?plan, "shutting down: {}", stop.cause);
-    if trigger == Trigger::PreStop && stop.cause == Cause::NoAccess && leave == Leave::Auto {
+    let grace_period = pod
+        .as_ref()
+        .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
+        .map_or(args.grace_period, Duration::from_secs);
+    // Only the Event about an invalid annotation can take time.
+    let annotated = timeout_at(
+        begun + rules::deadline(grace_period),
+        leave_override(context, pod.as_ref()),
+    )
+    .await
+    .unwrap_or(None);
+    let leave = annotated.unwrap_or(args.leave);
+    let plan = plan(cause, leave, state.outlives_pod);
+    info!(?cause, ?plan, "shutting down: {cause}");
+    if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
         info!(
             reason = %Reason::KubernetesForbidden,
             "convene may not read this Pod, so it cannot tell a command by hand from the preStop \
              hook. It acts as if the Pod were being deleted"
         );
     }
-    let grace_period = stop.grace_period.unwrap_or(args.grace_period);
     let request = Request {
         plan,
         grace_period,
         is_in_pod: context.config.namespace.is_some(),
-        is_expected_back: !stop.cause.is_final() && leave == Leave::Auto,
-        has_moved: stop.cause == Cause::AddressChanged,
+        is_expected_back: !cause.is_final() && leave == Leave::Auto,
+        has_moved: cause == Cause::AddressChanged,
         external_voters,
     };
     let mut shutdown = Shutdown {
         context,
-        cause: stop.cause,
+        cause,
         local,
         state,
         begun,
@@ -192,11 +202,11 @@ pub async fn shut_down(
     let reason = shutdown.report(trigger, &result).await;
     // A person who types `convene leave` expects a leave.
     if trigger == Trigger::PreStop && (plan != Plan::Leave || reason == Reason::Restarting) {
-        let fix = how_to_leave(stop.leave_override);
+        let fix = how_to_leave(annotated);
         info!(
             fix,
             "this server stays in the cluster, since {}",
-            why_stay(stop.cause, leave, plan)
+            why_stay(cause, leave, plan)
         );
     }
     let is_broken_off = shutdown.left == HasLeft::BrokenOff;

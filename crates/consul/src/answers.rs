@@ -11,6 +11,8 @@ use std::net::{IpAddr, SocketAddr};
 pub struct Member {
     pub name: String,
     pub addr: String,
+    #[serde(default)]
+    pub port: u16,
     /// Serf's status: 1 alive, 2 leaving, 3 left, 4 failed.
     pub status: u8,
     /// The node's tags. For a server, `role` is `consul`.
@@ -92,6 +94,10 @@ pub struct CaRoots {
 }
 
 impl Member {
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.addr.parse().ok()
+    }
+
     pub fn is_alive(&self) -> bool {
         self.status == 1
     }

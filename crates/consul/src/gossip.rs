@@ -246,6 +246,21 @@ impl Member {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
+    /// Returns the member as Consul's API lists it, without its tags.
+    pub fn listed(&self) -> Option<crate::Member> {
+        Some(crate::Member {
+            name: self.name.clone(),
+            addr: self.address()?.ip().to_string(),
+            port: self.port,
+            status: match self.state {
+                State::Alive | State::Suspect => 1,
+                State::Left => 3,
+                State::Dead => 4,
+            },
+            tags: [].into(),
+        })
+    }
+
     /// Returns the news that turn this entry into that of a member that has left.
     pub fn leave(&self) -> Vec<Self> {
         let news = |state, incarnation| Self {

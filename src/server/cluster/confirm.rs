@@ -11,6 +11,7 @@ use super::remove::{can_remove_peers, remove_scaled_away};
 use super::{pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
+use crate::server::observe::Local;
 use crate::settings::Role;
 use convene_consul::{self as consul, AgentClient, AgentSelf};
 use convene_report::Reason;
@@ -57,7 +58,10 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
         is_committed: described.as_ref().is_some_and(has_committed_peers),
         raft_peers: described.map(|described| described.raft_peers()),
         leads: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && leads(context, agent_client).await,
+            && Local::new(&context.config, state.advertise)
+                .own_view()
+                .await
+                .leads(),
         cluster_id: new_id(),
     };
     record(context, |ledger| ledger.ready(&ready)).await?;
@@ -91,12 +95,6 @@ async fn keep_votes_once_token_exists(agent_client: AgentClient) {
 pub fn has_committed_peers(agent: &AgentSelf) -> bool {
     let latest = agent.raft("latest_configuration_index");
     latest.is_some() && latest <= agent.raft("commit_index")
-}
-
-/// Whether this server is the leader, as far as its agent knows. Needs no token.
-async fn leads(context: &Context, agent_client: &AgentClient) -> bool {
-    let leader = agent_client.leader().await.ok().flatten();
-    leader.is_some_and(|leader| context.own_addresses().contains(&leader.ip()))
 }
 
 /// Warns once if somebody has deleted this server's PersistentVolumeClaim. Kubernetes deletes the

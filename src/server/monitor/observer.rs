@@ -205,11 +205,11 @@ impl Observer {
     /// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new
     /// agent would miss the leader too, and would not even answer stale reads.
     async fn is_leader_alive(&self) -> bool {
-        let leader = self.with(|history| history.answer.leader().map(|it| it.ip().to_string()));
+        let leader = self.with(|history| history.answer.leader().map(|it| it.ip()));
         let servers = self.config.agent_client.servers().await;
         servers
             .into_iter()
             .flatten()
-            .any(|it| it.is_alive() && Some(it.addr) == leader)
+            .any(|it| it.is_alive() && it.ip() == leader)
     }
 }

@@ -119,7 +119,7 @@ async fn membership(
     described: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
 ) -> Result<String, NotProved> {
-    let own = described.and_then(|described| described.member.as_ref()?.addr.parse().ok());
+    let own = described.and_then(|described| described.member.as_ref()?.ip());
     let own: Option<IpAddr> = own.or(state.advertise);
     let error = match configuration {
         Ok(servers) => {

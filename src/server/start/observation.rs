@@ -148,8 +148,9 @@ async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
     let address = peer.gossip_address(context.config.serf_port)?;
     let mut members = gossip::members(context, address).await?;
     members.retain(|member| {
-        let at = member.address().filter(|at| at.port() == address.port());
-        member.is_present() && at.is_some_and(|at| peer.is_at(at.ip()))
+        member.is_alive()
+            && member.port == address.port()
+            && member.ip().is_some_and(|ip| peer.is_at(ip))
     });
     let [member] = <[_; 1]>::try_from(members).ok()?;
     Some(member.name)

@@ -74,25 +74,6 @@ pub enum Plan {
     Leave,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub struct StopRequest {
-    pub cause: Cause,
-    /// What the Pod's annotation `convene.dev/leave` says.
-    pub leave_override: Option<Leave>,
-    /// The grace period with which the Pod is deleted.
-    pub grace_period: Option<Duration>,
-}
-
-impl From<Cause> for StopRequest {
-    fn from(cause: Cause) -> Self {
-        Self {
-            cause,
-            leave_override: None,
-            grace_period: None,
-        }
-    }
-}
-
 /// `leave` is the user's setting. `outlives_pod` means that the server keeps its address when its
 /// Pod is replaced.
 pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
@@ -133,45 +114,30 @@ pub fn how_to_leave(leave_override: Option<Leave>) -> &'static str {
     }
 }
 
-/// Asks Kubernetes why this server stops. Asks again until `limit` if Kubernetes does not answer.
-pub async fn find_cause(context: &Context, limit: Instant) -> StopRequest {
+/// Asks Kubernetes why this server stops, and for its Pod. Asks again until `limit` if Kubernetes
+/// does not answer.
+pub async fn find_cause(context: &Context, limit: Instant) -> (Cause, Option<Pod>) {
     loop {
-        let stop = ask_for_cause(context).await;
-        if stop.cause != Cause::Unknown || Instant::now() >= limit {
-            return stop;
+        let found = context.kube.get(&context.config.pod_name).await;
+        let cause = match &found {
+            Ok(Some(pod)) if pod::is_terminating(pod) => cause_of_deletion(context).await,
+            Ok(Some(_)) => Cause::ContainerRestarted,
+            // The Pod does not exist any more if it was deleted by force.
+            Ok(None) => Cause::PodDeleted,
+            Err(error) if error.is_forbidden() => Cause::NoAccess,
+            Err(error) if error.is_unauthorized() => Cause::TornDown,
+            Err(_) => Cause::Unknown,
+        };
+        if cause != Cause::Unknown || Instant::now() >= limit {
+            return (cause, found.ok().flatten());
         }
         sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn ask_for_cause(context: &Context) -> StopRequest {
-    let stop = StopRequest::from;
-    let pod: Pod = match context.kube.get(&context.config.pod_name).await {
-        Ok(Some(pod)) => pod,
-        // The Pod does not exist any more if it was deleted by force.
-        Ok(None) => return stop(Cause::PodDeleted),
-        Err(error) if error.is_forbidden() => return stop(Cause::NoAccess),
-        Err(error) if error.is_unauthorized() => return stop(Cause::TornDown),
-        Err(_) => return stop(Cause::Unknown),
-    };
-    let leave_override = leave_override(context, &pod).await;
-    let seconds = |seconds: i64| seconds.try_into().ok().map(Duration::from_secs);
-    let grace_period = pod.metadata.deletion_grace_period_seconds.and_then(seconds);
-    let cause = if pod::is_terminating(&pod) {
-        cause_of_deletion(context).await
-    } else {
-        Cause::ContainerRestarted
-    };
-    StopRequest {
-        cause,
-        leave_override,
-        grace_period,
-    }
-}
-
 /// Reads the Pod's annotation, in any letter case. `auto` leaves the decision to the flag.
-async fn leave_override(context: &Context, pod: &Pod) -> Option<Leave> {
-    let value = pod::annotation(pod, pod::LEAVE)?;
+pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leave> {
+    let value = pod::annotation(pod?, pod::LEAVE)?;
     let Ok(leave) = Leave::from_str(value.trim(), true) else {
         let message = format!(
             "the annotation {} is ignored: it is {value:?}, but must be always, never or auto",

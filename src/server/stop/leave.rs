@@ -211,7 +211,7 @@ impl Shutdown<'_> {
             let other = SocketAddr::new(other.ip(), config.serf_port);
             let members = gossip::members(self.context, other).await?;
             let mut own = members.iter().filter(|it| it.name == config.node_name);
-            Some(!own.any(|member| member.is_present()))
+            Some(!own.any(|member| member.is_alive()))
         });
         join_all(asked).await.into_iter().flatten().max()
     }

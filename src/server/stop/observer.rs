@@ -10,7 +10,6 @@ use crate::server::observe::{port, replicas};
 use crate::server::peers::discover;
 use crate::server::view::{ClusterView, Replicas, Servers};
 use convene_consul::Member;
-use convene_consul::gossip::{Member as GossipMember, State};
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::Ordinal;
 use futures_util::future::join_all;
@@ -153,23 +152,17 @@ async fn find_first_ordinal(stop: &Shutdown<'_>, peers: &Servers) -> Option<Sock
 /// servers at one address, the one that is alive counts.
 async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
     let mut servers = stop.local.agent.servers().await.unwrap_or_default();
-    if !servers.is_empty() {
-        servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
-        return servers
-            .into_iter()
-            .filter_map(|server| Some((server.addr.parse().ok()?, server.name)))
-            .collect();
-    }
     // Without a token, the API lists nobody.
-    let Some(ip) = stop.state.advertise else {
-        return BTreeMap::new();
-    };
-    let own = SocketAddr::new(ip, stop.context.config.serf_port);
-    let mut members = gossip::members(stop.context, own).await.unwrap_or_default();
-    members.sort_by_key(|member| member.is_present());
-    members
+    if servers.is_empty()
+        && let Some(ip) = stop.state.advertise
+    {
+        let own = SocketAddr::new(ip, stop.context.config.serf_port);
+        servers = gossip::members(stop.context, own).await.unwrap_or_default();
+    }
+    servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
+    servers
         .into_iter()
-        .filter_map(|member| Some((member.address()?.ip(), member.name)))
+        .filter_map(|server| Some((server.ip()?, server.name)))
         .collect()
 }
 
@@ -206,7 +199,7 @@ fn do_others_stop(replicas: &Replicas, own: &str) -> bool {
 fn leaving(servers: &Servers, members: &[Member]) -> Leaving {
     let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
         let mut members = members.iter();
-        members.any(|member| status(member) && member.addr.parse() == Ok(server.ip()))
+        members.any(|member| status(member) && member.ip() == Some(server.ip()))
     };
     let mut not_alive = servers
         .iter()
@@ -223,7 +216,7 @@ fn leaving(servers: &Servers, members: &[Member]) -> Leaving {
 
 /// Asks each of these servers for its own entry in the WAN's gossip. That entry shows a leave half
 /// a second earlier than the other servers' gossip.
-async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<GossipMember> {
+async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
         return Vec::new();
@@ -231,31 +224,24 @@ async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<GossipMember
     let asked = servers.iter().map(async |server| {
         let own = SocketAddr::new(server.ip(), port);
         let mut members = gossip::members(context, own).await.unwrap_or_default();
-        members.retain(|member| member.address() == Some(own));
+        members.retain(|member| member.ip() == Some(own.ip()) && member.port == port);
         members
     });
     join_all(asked).await.concat()
 }
 
 /// Gossip shows a leave up to a second later than the API. So it cannot show that nobody leaves.
-fn leaving_by_gossip(servers: &Servers, members: &[GossipMember]) -> Leaving {
-    let has_left = |server: &SocketAddr| {
-        let here = members
-            .iter()
-            .filter(|member| member.address().map(|it| it.ip()) == Some(server.ip()));
-        here.clone().any(|member| member.state == State::Left)
-            && !here.clone().any(GossipMember::is_present)
-    };
-    if servers.iter().any(has_left) {
-        Leaving::Somebody
-    } else {
-        Leaving::Unknown
+fn leaving_by_gossip(servers: &Servers, members: &[Member]) -> Leaving {
+    match leaving(servers, members) {
+        Leaving::Nobody => Leaving::Unknown,
+        leaving => leaving,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use convene_consul::gossip::{Member as GossipMember, State};
     use serde_json::json;
 
     fn at(host: u8) -> SocketAddr {
@@ -305,7 +291,10 @@ mod tests {
             (&[(1, State::Left), (1, State::Alive)], Leaving::Unknown),
             (&[(1, State::Dead)], Leaving::Unknown),
         ] {
-            let listed: Vec<_> = members.iter().map(member).collect();
+            let listed: Vec<_> = members
+                .iter()
+                .filter_map(|it| member(it).listed())
+                .collect();
             let found = leaving_by_gossip(&[at(1)].into(), &listed);
             assert_eq!(found, expected, "{members:?}");
         }

@@ -159,6 +159,7 @@ impl World {
 
     fn member(&self, at: usize) -> Member {
         Member {
+            port: 8301,
             name: NAMES[at].to_owned(),
             addr: ip(self.servers[at].address()).to_string(),
             status: 1,
