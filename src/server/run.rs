@@ -3,6 +3,7 @@
 //!
 //! What touches the volume runs on another thread: see [`Thread`].
 
+mod http;
 pub mod probes;
 pub mod process;
 pub mod recovery_agent;

@@ -182,6 +182,11 @@ impl AgentClient {
         peers.iter().map(|peer| self.address(peer)).collect()
     }
 
+    /// Returns the answer of a path as it is.
+    pub async fn json(&self, path: &str) -> Result<serde_json::Value, Error> {
+        self.get(path, TIMEOUT).await
+    }
+
     fn address(&self, text: &str) -> Result<SocketAddr, Error> {
         let reason = |_| "not a server's address".to_owned();
         text.parse()

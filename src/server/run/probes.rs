@@ -5,23 +5,17 @@
 //!
 //! Every answer to a probe comes within a second, from what is known by then.
 
+use super::http::serve;
 use crate::server::context::CurrentObstacle;
 use crate::server::monitor::history::{Condition, ProbeResult};
 use crate::server::monitor::observer::{Observer, Probe};
 use crate::server::monitor::witnesses::testify;
 use crate::server::thread::despite_panics;
-use convene_consul::Error;
 use convene_report::metrics::{METRICS, TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
-use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use serde::Serialize;
+use hyper::header::CONTENT_TYPE;
+use hyper::{Response, StatusCode, http};
 use serde_json::json;
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -79,23 +73,6 @@ pub struct Probes {
     pub observer: watch::Sender<Arc<Observer>>,
 }
 
-async fn serve(port: ProbePort, probes: &Probes) -> Infallible {
-    let listener = listen(port).await;
-    loop {
-        // Try again after a pause, since convene may have too many open files at the moment.
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(PORT_RETRY).await;
-            continue;
-        };
-        let probes = probes.clone();
-        let respond = service_fn(move |request| respond(probes.clone(), request));
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), respond);
-        tokio::spawn(timeout(CONNECTION_TIMEOUT, connection));
-    }
-}
-
 /// Opens the port, and tries again until this succeeds. With `hostNetwork`, another Pod of the node
 /// may still use the port.
 async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
@@ -122,13 +99,9 @@ async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
     }
 }
 
-async fn respond(
-    probes: Probes,
-    request: Request<Incoming>,
-) -> Result<Response<String>, Infallible> {
-    let path = request.uri().path().trim_start_matches('/');
+async fn respond(probes: Probes, path: String) -> http::Result<Response<String>> {
+    let path = path.trim_start_matches('/');
     let observer = probes.observer.borrow().clone();
-    let agent_client = &observer.config.agent_client;
     let (kind, answer) = match path {
         "ready" => (TEXT, probes.answer(Probe::Ready).await),
         "serving" => (TEXT, probes.answer(Probe::Serving).await),
@@ -149,40 +122,32 @@ async fn respond(
                 .await
                 .map(|witness| json!(witness).to_string()),
         ),
-        LEADER => {
-            // Without a leader, Consul answers with an empty text.
-            let text = |leader: Option<SocketAddr>| leader.map(|leader| leader.to_string());
-            let leader = agent_client.leader().await.map(text);
-            (JSON, as_json(leader.map(Option::unwrap_or_default)))
-        }
-        RAFT_PEERS => (JSON, as_json(agent_client.raft_peers().await)),
+        LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
+            Ok(answer) => (JSON, Ok(answer.to_string())),
+            Err(error) => (
+                JSON,
+                Err(Failure::from_error(Reason::AgentUnavailable, &error)),
+            ),
+        },
         _ => {
             let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();
-            return Ok(response(StatusCode::NOT_FOUND, TEXT, text));
+            return response(StatusCode::NOT_FOUND, TEXT, text);
         }
     };
-    Ok(match answer {
+    match answer {
         Ok(text) => response(StatusCode::OK, kind, text),
         Err(failure) => {
             let text = format!("{}: {failure}\n", failure.reason);
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
         }
-    })
+    }
 }
 
-fn response(status: StatusCode, kind: &'static str, text: String) -> Response<String> {
-    let mut response = Response::new(text);
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
-}
-
-fn as_json<T: Serialize>(answer: Result<T, Error>) -> ProbeResult {
-    answer
-        .map(|answer| json!(answer).to_string())
-        .map_err(|error| Failure::from_error(Reason::AgentUnavailable, &error))
+fn response(status: StatusCode, kind: &str, text: String) -> http::Result<Response<String>> {
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, kind)
+        .body(text)
 }
 
 impl Probes {
@@ -198,9 +163,16 @@ impl Probes {
         };
         if let Some(port) = port {
             let probes = this.clone();
-            tokio::spawn(async move { despite_panics("probes", || serve(port, &probes)).await });
+            tokio::spawn(despite_panics("probes", move || probes.clone().serve(port)));
         }
         this
+    }
+
+    async fn serve(self, port: ProbePort) {
+        serve(listen(port).await, CONNECTION_TIMEOUT, move |path| {
+            respond(self.clone(), path)
+        })
+        .await;
     }
 
     async fn answer(&self, probe: Probe) -> ProbeResult {

@@ -6,29 +6,21 @@
 //! the leader's log arrives a moment before the API opens. This server's data then differs from the
 //! others' for good.
 
+use super::http::serve;
 use super::process::Launch;
 use crate::settings::{Config, Role};
 use convene_consul::agent_command::AgentCommand;
 use convene_report::{Failure, Reason};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Response, StatusCode, http};
 use serde_json::json;
 use std::convert::Infallible;
-use std::future::ready;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Once;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 use tracing::info;
-
-/// The pause after a connection could not be accepted, for example for a lack of file descriptors.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers at a port of the loopback address, until it is dropped.
 #[derive(Debug)]
@@ -45,7 +37,9 @@ impl StandIn {
         let bound = if config.binds_ipv6() { "::" } else { "0.0.0.0" };
         Ok(Self {
             address: listener.local_addr().map_err(no_port)?,
-            task: tokio::spawn(serve(listener, bound)),
+            task: tokio::spawn(serve(listener, Duration::MAX, move |path| {
+                answer(path, bound)
+            })),
         })
     }
 
@@ -87,30 +81,15 @@ pub fn report_absence(config: &Config) {
     });
 }
 
-async fn serve(listener: TcpListener, bound: &'static str) -> Infallible {
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(RETRY_INTERVAL).await;
-            continue;
-        };
-        let respond =
-            service_fn(move |request| ready(Ok::<_, Infallible>(answer(&request, bound))));
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), respond);
-        tokio::spawn(connection);
-    }
-}
-
 /// Consul reads only the family of the `bound` address, and gives proxies their virtual IPs in that
 /// family.
-fn answer(request: &Request<Incoming>, bound: &str) -> Response<String> {
-    if request.uri().path() == "/v1/agent/self" {
-        return Response::new(json!({"Config": {"BindAddr": bound}}).to_string());
+async fn answer(path: String, bound: &str) -> http::Result<Response<String>> {
+    if path == "/v1/agent/self" {
+        return Response::builder().body(json!({"Config": {"BindAddr": bound}}).to_string());
     }
     let advice = "this is convene, and not Consul's API. If you have added a watch or a script \
                   check since the agent's start, restart the server\n";
-    let mut refusal = Response::new(advice.to_owned());
-    *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
-    refusal
+    Response::builder()
+        .status(StatusCode::MISDIRECTED_REQUEST)
+        .body(advice.to_owned())
 }
