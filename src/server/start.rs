@@ -36,8 +36,10 @@ use crate::volume::START_NOW;
 use advertise::Advertised;
 use commit::{record_start, settings};
 use convene_report::{Failure, Reason};
-use decide::{Decision, Rule, Start, decide, helps_to_start_now, servers_with_data, start_now};
-use observation::{Observation, observe};
+use decide::{
+    Decision, Rule, Start, StartFacts, decide, helps_to_start_now, servers_with_data, start_now,
+};
+use observation::observe;
 use progress::Progress;
 use render::write_config;
 use std::collections::BTreeSet;
@@ -101,29 +103,29 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     let address = wait_for_address(context).await?;
     let mut own = context.config.own_addresses();
     own.extend(address.ip.iter().chain(&address.service));
-    let (start, observed) = wait_for_start(context, &address, &own).await?;
-    identity::warn_of_new_id(&observed);
+    let (start, facts) = wait_for_start(context, &address, &own).await?;
+    identity::warn_of_new_id(&facts);
     if start.rule == Rule::Vote {
-        report_loss(context, &observed).await;
+        report_loss(context, &facts).await;
     }
     if let Some(advertise) = address.ip
         && start.rule != Rule::Bootstrap
     {
-        let keeps_data = observed.volume.has_data && !start.archive;
-        let node_id = observed.volume.node_id.as_deref().filter(|_| keeps_data);
-        old_address::announce(context, &observed, node_id, advertise, &own).await;
+        let keeps_data = facts.volume.has_data && !start.archive;
+        let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
+        old_address::announce(context, &facts, node_id, advertise, &own).await;
     }
     delete_spent_files(context)?;
-    write_config(context, start, &address, &observed.discovery)
+    write_config(context, start, &address, &facts.discovery)
 }
 
 /// Observes and decides, until the rules allow a start and that start is recorded. `own` has this
 /// server's addresses.
-async fn wait_for_start(
-    context: &Context,
+async fn wait_for_start<'a>(
+    context: &'a Context,
     address: &Advertised,
     own: &BTreeSet<IpAddr>,
-) -> Result<(Start, Observation), Failure> {
+) -> Result<(Start, StartFacts<'a>), Failure> {
     let (mut progress, begun) = (Progress::new(context), Instant::now());
     let fatal_recovery = pending_recovery::why_fatal(context);
     loop {
@@ -131,24 +133,22 @@ async fn wait_for_start(
         if !context.data.has_raft_data()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut observed = observe(context, marker, own, begun).await?;
-        state_file::replace_if_safe(context, &mut observed).await?;
-        cancel_void_recovery(context, &mut observed)?;
+        let mut facts = observe(context, marker, own, begun).await?;
+        state_file::replace_if_safe(context, &mut facts).await?;
+        cancel_void_recovery(context, &mut facts)?;
         if let Some(obstacle) = &fatal_recovery
-            && observed.volume.has_peers_json
+            && facts.volume.has_peers_json
         {
             progress.wait(obstacle.clone()).await;
             continue;
         }
-        let mut decision = decide_start(context, &observed).await?;
+        let mut decision = decide_start(context, &facts).await?;
         if let Decision::Start(start) = decision {
-            decision = record_start(context, start, &observed, address).await?;
+            decision = record_start(context, start, &facts, address).await?;
         }
         match decision {
-            Decision::Start(start) => return Ok((start, observed)),
-            Decision::Wait(obstacle)
-                if helps_to_start_now(&observed.facts(context, &observed.marker), &obstacle) =>
-            {
+            Decision::Start(start) => return Ok((start, facts)),
+            Decision::Wait(obstacle) if helps_to_start_now(&facts, &obstacle) => {
                 progress.wait_or_start_now(obstacle.into()).await
             }
             Decision::Wait(obstacle) => progress.wait(obstacle.into()).await,
@@ -185,7 +185,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
         let state = data.state()?;
         let pending = match advertise::find(config, &context.kube, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
-            observed => return observed,
+            found => return found,
         };
         if data.read(START_NOW)?.is_some() {
             override_wait(context, pending.reason, &pending.message).await;
@@ -210,41 +210,35 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
 }
 
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
-fn cancel_void_recovery(context: &Context, observed: &mut Observation) -> Result<(), Failure> {
-    let state = observed.volume.state.as_ref();
-    let node_id = observed.volume.node_id.as_deref();
-    if observed.volume.has_peers_json
-        && let Some(why) = pending_recovery::why_void(
-            state,
-            node_id,
-            observed.marker.content(),
-            &observed.discovery,
-        )
+fn cancel_void_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
+    let state = facts.volume.state.as_ref();
+    let node_id = facts.volume.node_id.as_deref();
+    if facts.volume.has_peers_json
+        && let Some(why) =
+            pending_recovery::why_void(state, node_id, facts.marker.content(), &facts.discovery)
     {
         pending_recovery::cancel(context, &why)?;
-        observed.volume.has_peers_json = false;
+        facts.volume.has_peers_json = false;
     }
     Ok(())
 }
 
 /// Decides how to start. If the server has to wait for its own removal, asks the leader for it.
-async fn decide_start(context: &Context, observed: &Observation) -> Result<Decision, Failure> {
-    let marker = observed.add_losses(&observed.marker);
-    let facts = observed.facts(context, &marker);
-    let obstacle = match decide(&facts) {
+async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
+    let obstacle = match decide(facts) {
         Decision::Wait(obstacle) => obstacle,
         decision => return Ok(decision),
     };
-    if let Some(start) = start_now(&facts, &obstacle)
+    if let Some(start) = start_now(facts, &obstacle)
         && context.data.read(START_NOW)?.is_some()
     {
         override_wait(context, obstacle.reason, &obstacle.message).await;
         return Ok(Decision::Start(start));
     }
     if let Some(leader) = obstacle.remove_predecessor_at {
-        remove_predecessor(context, &observed.own, leader).await;
+        remove_predecessor(context, &facts.own_addresses, leader).await;
     }
-    let obstacle = identity::explain(obstacle, &context.config, &facts, observed);
+    let obstacle = identity::explain(obstacle, &context.config, facts);
     Ok(Decision::Wait(obstacle))
 }
 
@@ -255,14 +249,14 @@ async fn override_wait(context: &Context, reason: Reason, message: &str) {
 }
 
 /// Says that the cluster continues with the data of a minority.
-async fn report_loss(context: &Context, observed: &Observation) {
-    let (with_data, why) = match observed.marker.content() {
+async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
+    let (with_data, why) = match facts.marker.content() {
         Some(marker) => (
-            servers_with_data(marker, &observed.discovery),
+            servers_with_data(marker, &facts.discovery),
             "its PersistentVolumeClaim was deleted",
         ),
         None => (
-            observed.discovery.in_cluster().collect(),
+            facts.discovery.in_cluster().collect(),
             "its volume is empty, and all other voters have answered",
         ),
     };

@@ -32,8 +32,8 @@ pub fn start_facts<'a>(
     name: &'a str,
     address: usize,
     replicas: usize,
-    volume: &'a Volume,
-    discovery: &'a Discovery,
+    volume: Volume,
+    discovery: Discovery,
 ) -> StartFacts<'a> {
     StartFacts {
         pod_name: name,
@@ -47,7 +47,9 @@ pub fn start_facts<'a>(
         damage: None,
         volume,
         peer_on_old_claim: None,
-        marker: &MarkerStatus::Unused,
+        marker: MarkerStatus::Unused,
+        replaced_id: None,
+        deleted_claims: [].into(),
         discovery,
         waited: Duration::ZERO,
     }

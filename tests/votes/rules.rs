@@ -8,6 +8,7 @@ use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{Decision, Rule, Start, StartFacts, decide};
 use convene_consul::RaftServer;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -109,6 +110,7 @@ impl Rules {
         replicas: usize,
         server: &Server,
         marker: MarkerStatus,
+        deleted_claims: BTreeSet<String>,
         is_lone_copy: bool,
     ) -> Option<Start> {
         let at_once = Some(Start {
@@ -146,10 +148,11 @@ impl Rules {
                     _ => Duration::from_secs(3600),
                 };
                 return match decide(&StartFacts {
-                    peer_on_old_claim: is_lone_copy.then_some("another server"),
-                    marker: &marker,
+                    peer_on_old_claim: is_lone_copy.then(|| "another server".to_owned()),
+                    marker,
+                    deleted_claims,
                     waited,
-                    ..start_facts(&name(number), number, replicas, &volume, &discovery)
+                    ..start_facts(&name(number), number, replicas, volume, discovery.clone())
                 }) {
                     Decision::Start(start) => Some(start),
                     Decision::Wait(_) | Decision::Refuse(_) => None,

@@ -491,10 +491,15 @@ impl World {
         self.cancel_recovery_if_void(number);
         self.record_loss(number);
         let is_lone_copy = self.is_lone_copy(number);
-        let (server, marker) = (&self.servers[number], self.marker_for(number));
-        let start = self
-            .rules
-            .start(number, self.replicas, server, marker, is_lone_copy);
+        let (server, marker) = (&self.servers[number], self.marker_status());
+        let start = self.rules.start(
+            number,
+            self.replicas,
+            server,
+            marker,
+            self.deleted_claims(number),
+            is_lone_copy,
+        );
         // Forget the answers, so that the server asks again before its next decision.
         if is_asked {
             self.servers[number].discovered.clear();

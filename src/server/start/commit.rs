@@ -1,9 +1,10 @@
 //! Records a start before the agent runs: in the cluster marker, and on the volume.
 
 use super::advertise::Advertised;
-use super::decide::{Decision, Rule, Start, decide, inherited_node_id, takes_old_vote, wait};
+use super::decide::{
+    Decision, Rule, Start, StartFacts, decide, inherited_node_id, takes_old_vote, wait,
+};
 use super::not_writable;
-use super::observation::Observation;
 use crate::server::cluster::ledger::{AgentStart, NodeId};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{self, Recorded, archive, record_on, try_record};
@@ -19,29 +20,29 @@ use tracing::warn;
 pub(super) async fn record_start(
     context: &Context,
     start: Start,
-    observed: &Observation,
+    facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
     // An earlier agent may have left snapshots without a log.
-    if !observed.volume.has_data && context.data.path.join("raft").exists() {
+    if !facts.volume.has_data && context.data.path.join("raft").exists() {
         archive(&context.data)?;
     }
     let starting = AgentStart {
         archive: start.archive,
         votes: match start.rule {
             Rule::Vote | Rule::Bootstrap => true,
-            Rule::StartNow => takes_old_vote(&observed.facts(context, &observed.marker)),
+            Rule::StartNow => takes_old_vote(facts),
             _ => false,
         },
-        node_id: node_id(context, start, &observed.discovery),
+        node_id: node_id(context, start, &facts.discovery),
         cluster_id: new_id(),
         settings: settings(context, address, start.bootstrap_expect),
     };
-    let was_read = !matches!(observed.marker, MarkerStatus::Unreadable(_));
-    match try_record_start(context, start, &starting, observed).await {
+    let was_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
+    match try_record_start(context, start, &starting, facts).await {
         Ok(decision) => return Ok(decision),
         Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
-        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, observed) && was_read) => {
+        Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, facts) && was_read) => {
             warn!(
                 reason = %Reason::ClusterMarkerUnreadable,
                 %failure,
@@ -58,20 +59,21 @@ async fn try_record_start(
     context: &Context,
     start: Start,
     starting: &AgentStart,
-    observed: &Observation,
+    facts: &StartFacts<'_>,
 ) -> Result<Decision, record::Error> {
-    let mut marker = observed.marker.clone();
-    if !needs_marker(start, observed) {
-        record_on(context, marker, |ledger| ledger.start(starting)).await?;
+    let mut facts = facts.clone();
+    if !needs_marker(start, &facts) {
+        record_on(context, facts.marker, |ledger| ledger.start(starting)).await?;
         return Ok(Decision::Start(start));
     }
     loop {
-        marker = match try_record(context, marker, |ledger| ledger.start(starting)).await? {
-            Recorded::Done(_) => return Ok(Decision::Start(start)),
-            Recorded::Refused(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
-            Recorded::Changed(marker) => marker,
-        };
-        let decision = recheck(context, start, observed, &marker);
+        facts.marker =
+            match try_record(context, facts.marker, |ledger| ledger.start(starting)).await? {
+                Recorded::Done(_) => return Ok(Decision::Start(start)),
+                Recorded::Refused(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
+                Recorded::Changed(marker) => marker,
+            };
+        let decision = recheck(start, &facts);
         if decision != Decision::Start(start) {
             return Ok(decision);
         }
@@ -80,29 +82,21 @@ async fn try_record_start(
 
 /// Whether the start must wait until the marker is written. A server with data does not wait, and
 /// neither does a server whose wait a person has ended.
-fn needs_marker(start: Start, observed: &Observation) -> bool {
-    (start.archive || !observed.volume.has_data) && start.rule != Rule::StartNow
+fn needs_marker(start: Start, facts: &StartFacts<'_>) -> bool {
+    (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
 }
 
 /// Checks that a start is still right with a marker that has changed since the decision. Any other
 /// start needs new answers from the other servers, so it counts as an obstacle.
-fn recheck(
-    context: &Context,
-    start: Start,
-    observed: &Observation,
-    marker: &MarkerStatus,
-) -> Decision {
-    match marker {
-        MarkerStatus::Present(_) => {
-            let marker = observed.add_losses(marker);
-            match decide(&observed.facts(context, &marker)) {
-                Decision::Start(other) if other != start => wait(
-                    Reason::ClusterMarkerExists,
-                    "a cluster has formed in the meantime",
-                ),
-                decision => decision,
-            }
-        }
+fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
+    match &facts.marker {
+        MarkerStatus::Present(_) => match decide(facts) {
+            Decision::Start(other) if other != start => wait(
+                Reason::ClusterMarkerExists,
+                "a cluster has formed in the meantime",
+            ),
+            decision => decision,
+        },
         MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
         MarkerStatus::Unused => wait(
             Reason::ClusterMarkerUnreadable,

@@ -72,6 +72,7 @@ pub struct StartFacts<'a> {
     /// Consul lists the server by this name.
     pub node_name: &'a str,
     pub identity: Identity<'a>,
+    /// This server's addresses, also the one at which Consul lists it.
     pub own_addresses: BTreeSet<IpAddr>,
     pub expect: Expect,
     /// The user's own `bootstrap_expect`.
@@ -79,15 +80,19 @@ pub struct StartFacts<'a> {
     pub adopt_volume: Option<AdoptVolume>,
     /// Whether the agent forms a cluster alone if it has no data, whatever convene decides.
     pub forces_bootstrap: bool,
-    pub volume: &'a Volume,
+    pub volume: Volume,
+    /// The node ID of the volume's data, if the user has configured another one.
+    pub replaced_id: Option<String>,
     /// What is wrong with the volume's state file, if it is damaged.
-    pub damage: Option<&'a str>,
+    pub damage: Option<String>,
     /// Another server that still has its old PersistentVolumeClaim, while this volume is on a new
     /// one. This volume may then be an older copy: see
     /// [`crate::server::cluster::claims::peer_on_old_claim`].
-    pub peer_on_old_claim: Option<&'a str>,
-    pub marker: &'a MarkerStatus,
-    pub discovery: &'a Discovery,
+    pub peer_on_old_claim: Option<String>,
+    pub marker: MarkerStatus,
+    /// The UIDs of other servers' claims that were deleted. The marker may not show that yet.
+    pub deleted_claims: BTreeSet<String>,
+    pub discovery: Discovery,
     /// How long this server has already looked for the others.
     pub waited: Duration,
 }
@@ -221,7 +226,7 @@ fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
 }
 
 fn by_rules(facts: &StartFacts<'_>) -> Decision {
-    if let Some(damage) = facts.damage {
+    if let Some(damage) = &facts.damage {
         return unknown_volume(facts, damage);
     }
     // Outside of Kubernetes, a server may get a new name, as a container without a fixed host name
@@ -232,7 +237,7 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
     {
         return other_volume(facts, state);
     }
-    if let MarkerStatus::Unreadable(reason) = facts.marker
+    if let MarkerStatus::Unreadable(reason) = &facts.marker
         && !gives_up_marker(facts)
     {
         return without_marker(facts, reason);
@@ -341,8 +346,8 @@ pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> b
 /// node ID. With a new ID, the next leader removes the old one, and can lose its quorum by that.
 /// But while the earlier data can return, only a new ID makes that data old.
 pub fn takes_old_vote(facts: &StartFacts<'_>) -> bool {
-    let discovery = facts.discovery;
-    let is_possible = match facts.marker {
+    let discovery = &facts.discovery;
+    let is_possible = match &facts.marker {
         MarkerStatus::Present(marker) => marker.has_lost(facts.pod_name),
         MarkerStatus::Unused => discovery.listed_id(facts.node_name).is_some(),
         MarkerStatus::Unreadable(_) => false,
@@ -435,7 +440,7 @@ fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
             facts.pod_name
         ),
     );
-    match facts.marker {
+    match &facts.marker {
         // The marker may still show that the volume is this server's own.
         MarkerStatus::Unreadable(_) => Decision::Wait(obstacle),
         MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(obstacle),
@@ -464,7 +469,7 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
 /// Whether the cluster went on without this volume. Only the cluster marker can show that. Data
 /// that a person chose with `convene recover` is never old.
 fn is_old(facts: &StartFacts<'_>) -> bool {
-    let Volume { state, node_id, .. } = facts.volume;
+    let Volume { state, node_id, .. } = &facts.volume;
     let went_on = facts.marker.content().is_some_and(|marker| {
         marker.went_on_without(facts.pod_name, node_id.as_deref(), state.as_ref())
     });
@@ -474,7 +479,7 @@ fn is_old(facts: &StartFacts<'_>) -> bool {
 /// `OldData`: join the cluster as an empty server. This needs a leader, since this volume's data
 /// could still be the only copy.
 fn with_old_data(facts: &StartFacts<'_>) -> Decision {
-    if let (None, Some(other)) = (facts.discovery.leader(), facts.peer_on_old_claim) {
+    if let (None, Some(other)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
         let this = facts.pod_name;
         return wait(
             Reason::VolumeOutdated,
@@ -533,7 +538,7 @@ fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
 /// started before the others, they could ask it for the vote of the server that had its address.
 /// So this server gives them time to start.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
-    if *facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
+    if facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
         return None;
     }
     let peers = &facts.discovery.peers;
@@ -563,7 +568,7 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
 fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     let Discovery {
         peers, failures, ..
-    } = facts.discovery;
+    } = &facts.discovery;
     let timeout = if facts.identity.namespace.is_some() {
         SILENT_PEER_TIMEOUT
     } else {

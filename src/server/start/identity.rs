@@ -2,7 +2,6 @@
 //! whether a server starts.
 
 use super::decide::{Decision, StartFacts, StartObstacle, decide};
-use super::observation::Observation;
 use crate::settings::Config;
 use convene_report::Reason;
 use tracing::warn;
@@ -12,10 +11,9 @@ pub(super) fn explain(
     mut obstacle: StartObstacle,
     config: &Config,
     facts: &StartFacts<'_>,
-    observed: &Observation,
 ) -> StartObstacle {
     let cause = match obstacle.reason {
-        Reason::VolumeOutdated => changed_id(facts, observed),
+        Reason::VolumeOutdated => changed_id(facts),
         Reason::PredecessorListed => shared_flag(config, facts),
         _ => None,
     };
@@ -26,8 +24,8 @@ pub(super) fn explain(
 }
 
 /// Warns if the agent starts with another node ID than its data had.
-pub(super) fn warn_of_new_id(observed: &Observation) {
-    if let Some(old_id) = &observed.replaced_id {
+pub(super) fn warn_of_new_id(facts: &StartFacts<'_>) {
+    if let Some(old_id) = &facts.replaced_id {
         warn!(
             reason = %Reason::NodeIdChanged, old_id,
             "-node-id or node_id makes this a new server. If all servers change their IDs at \
@@ -37,17 +35,14 @@ pub(super) fn warn_of_new_id(observed: &Observation) {
 }
 
 /// Finds data that would start with the volume's own node ID.
-fn changed_id(facts: &StartFacts<'_>, observed: &Observation) -> Option<(Reason, String)> {
-    let mut volume = facts.volume.clone();
-    volume.node_id = Some(observed.replaced_id.clone()?);
-    let without_flag = decide(&StartFacts {
-        volume: &volume,
-        ..facts.clone()
-    });
+fn changed_id(facts: &StartFacts<'_>) -> Option<(Reason, String)> {
+    let mut without_flag = facts.clone();
+    without_flag.volume.node_id = Some(facts.replaced_id.clone()?);
     let message = "waiting for a leader, since -node-id or node_id is not the ID of the data on \
                    this volume. That data is untouched. Remove the setting, and delete this Pod: \
                    the server then starts with its data";
-    matches!(without_flag, Decision::Start(_)).then(|| (Reason::NodeIdChanged, message.to_owned()))
+    matches!(decide(&without_flag), Decision::Start(_))
+        .then(|| (Reason::NodeIdChanged, message.to_owned()))
 }
 
 /// Finds another server that runs, and has the name or the node ID that the user gave this one.

@@ -3,7 +3,6 @@
 
 use super::decide::{Expect, StartFacts};
 use crate::server::cluster::claims::{self, deleted_claim};
-use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::read_volume;
 use crate::server::context::Context;
@@ -14,7 +13,7 @@ use crate::volume::StateFile;
 use convene_consul::source::Source;
 use convene_report::Failure;
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,32 +29,14 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
-/// All that a starting server knows at one moment.
-pub(super) struct Observation {
-    /// This server's addresses, also the one at which Consul lists it.
-    pub(super) own: BTreeSet<IpAddr>,
-    pub(super) marker: MarkerStatus,
-    pub(super) discovery: Discovery,
-    pub(super) volume: Volume,
-    /// The node ID of the volume's data, if the user has configured another one.
-    pub(super) replaced_id: Option<String>,
-    /// What is wrong with the state file, if it is damaged.
-    pub(super) damage: Option<String>,
-    peer_on_old_claim: Option<String>,
-    /// The UIDs of deleted claims, by the names of the other servers whose latest data they had.
-    lost: BTreeMap<String, String>,
-    /// When this server began to look for the others.
-    begun: Instant,
-}
-
 /// Reads the volume, asks the other servers, and returns all that [`super::decide`] needs. `own` has
 /// this server's addresses, and `begun` is the time at which it began to look for the others.
-pub(super) async fn observe(
-    context: &Context,
+pub(super) async fn observe<'a>(
+    context: &'a Context,
     mut marker: MarkerStatus,
     own: &BTreeSet<IpAddr>,
     begun: Instant,
-) -> Result<Observation, Failure> {
+) -> Result<StartFacts<'a>, Failure> {
     let mut volume = read_volume(&context.data)?;
     let damage = match context.data.state_file()? {
         StateFile::Damaged(error) => Some(error.to_string()),
@@ -69,43 +50,51 @@ pub(super) async fn observe(
             Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
         }
     }
-    let pod_name = &context.config.pod_name;
-    let mut discovery = find_servers(context, own, &volume, &marker, begun).await;
-    let mut own = own.clone();
-    let mut lost = BTreeMap::new();
-    if let Some(marker) = marker.content() {
-        own.extend(discovery.add_listed(&marker.addresses, pod_name));
-        if marker.has_lost(pod_name) {
-            lost = find_other_losses(context, marker, &mut discovery).await;
-        }
-    }
-    if marker == MarkerStatus::Unused && !volume.has_data {
-        add_node_names(context, &mut discovery).await;
-    }
+    let config = &context.config;
     let stored_id = volume.node_id.clone().filter(|_| volume.has_data);
-    volume.node_id = context.config.agent.node_id().or(volume.node_id);
-    Ok(Observation {
+    volume.node_id = config.agent.node_id().or(volume.node_id);
+    let mut facts = StartFacts {
+        pod_name: &config.pod_name,
+        node_name: &config.node_name,
+        identity: config.identity(),
+        own_addresses: own.clone(),
+        expect: Expect::Unknown,
+        user_expect: config.expect,
+        adopt_volume: config.adopt_volume,
+        forces_bootstrap: config.forces_bootstrap(),
         replaced_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
-        own,
-        marker,
-        discovery,
         volume,
         damage,
         peer_on_old_claim,
-        lost,
-        begun,
+        marker,
+        deleted_claims: BTreeSet::new(),
+        discovery: Discovery::default(),
+        waited: Duration::ZERO,
+    };
+    let mut discovery = find_servers(context, &facts, begun).await;
+    if let Some(marker) = facts.marker.content() {
+        facts
+            .own_addresses
+            .extend(discovery.add_listed(&marker.addresses, facts.pod_name));
+        if marker.has_lost(facts.pod_name) {
+            facts.deleted_claims = find_other_losses(context, marker, &mut discovery).await;
+        }
+    }
+    if facts.marker == MarkerStatus::Unused && !facts.volume.has_data {
+        add_node_names(context, &mut discovery).await;
+    }
+    Ok(StartFacts {
+        expect: Expect::new(config, &discovery),
+        discovery,
+        waited: begun.elapsed(),
+        ..facts
     })
 }
 
-async fn find_servers(
-    context: &Context,
-    own: &BTreeSet<IpAddr>,
-    volume: &Volume,
-    marker: &MarkerStatus,
-    begun: Instant,
-) -> Discovery {
+async fn find_servers(context: &Context, facts: &StartFacts<'_>, begun: Instant) -> Discovery {
+    let volume = &facts.volume;
     let config = &context.config;
-    let has_marker = *marker != MarkerStatus::Unused;
+    let has_marker = facts.marker != MarkerStatus::Unused;
     let is_new_pod =
         volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
     if is_new_pod && !has_marker {
@@ -121,7 +110,7 @@ async fn find_servers(
         Duration::MAX
     };
     loop {
-        let discovery = discover_within(config, &context.kube, own, limit).await;
+        let discovery = discover_within(config, &context.kube, &facts.own_addresses, limit).await;
         if !is_early(config, &discovery) || begun.elapsed() >= ADDRESSES_TIMEOUT {
             return discovery;
         }
@@ -177,12 +166,13 @@ fn is_early(config: &Config, discovery: &Discovery) -> bool {
 /// Finds out which other empty servers have lost their data permanently. They record that
 /// themselves, but perhaps later: then this server would miss the election, and join 20 s later.
 /// Voters that were scaled down have no Pod that could record it, so they count as empty servers.
+/// Returns the UIDs of the deleted claims.
 async fn find_other_losses(
     context: &Context,
     marker: &Marker,
     discovery: &mut Discovery,
-) -> BTreeMap<String, String> {
-    let mut lost = BTreeMap::new();
+) -> BTreeSet<String> {
+    let mut lost = BTreeSet::new();
     for server in marker
         .latest_data
         .keys()
@@ -202,7 +192,7 @@ async fn find_other_losses(
             continue;
         }
         if has_pod || count_as_empty(context, server, discovery).await {
-            lost.extend(deleted.map(|uid| (server.clone(), uid)));
+            lost.extend(deleted);
         }
     }
     lost
@@ -224,48 +214,4 @@ async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discove
     server.clone_into(&mut peer.name);
     peer.status = Status::Empty;
     true
-}
-
-impl Observation {
-    /// Returns what `decide` needs. `marker` is the result of [`Self::add_losses`].
-    pub(super) fn facts<'a>(
-        &'a self,
-        context: &'a Context,
-        marker: &'a MarkerStatus,
-    ) -> StartFacts<'a> {
-        let config = &context.config;
-        StartFacts {
-            pod_name: &config.pod_name,
-            node_name: &config.node_name,
-            identity: config.identity(),
-            own_addresses: self.own.clone(),
-            expect: Expect::new(config, &self.discovery),
-            user_expect: config.expect,
-            adopt_volume: config.adopt_volume,
-            forces_bootstrap: config.forces_bootstrap(),
-            volume: &self.volume,
-            damage: self.damage.as_deref(),
-            peer_on_old_claim: self.peer_on_old_claim.as_deref(),
-            marker,
-            discovery: &self.discovery,
-            waited: self.begun.elapsed(),
-        }
-    }
-
-    /// Returns a marker that also says which other servers have lost their data. This is only for
-    /// the decision: if it were written, it could overwrite a server that already votes.
-    pub(super) fn add_losses(&self, marker: &MarkerStatus) -> MarkerStatus {
-        let mut marker = marker.clone();
-        if let MarkerStatus::Present(marker) = &mut marker {
-            for (server, uid) in &self.lost {
-                if marker
-                    .claim_of(server)
-                    .is_some_and(|claim| claim.uid == *uid)
-                {
-                    marker.record_loss(server);
-                }
-            }
-        }
-        marker
-    }
 }

@@ -15,7 +15,7 @@
 //!
 //! Whatever fails here, the agent starts.
 
-use super::observation::Observation;
+use super::decide::StartFacts;
 use crate::server::context::Context;
 use crate::server::gossip::{KEYRING, connect, encryption, exchange};
 use crate::server::peers::{Peer, Status};
@@ -92,14 +92,14 @@ struct Attempt<'a> {
 /// with which the server starts. `own` has the addresses of its Pod and of its own Service.
 pub(super) async fn announce(
     context: &Context,
-    observed: &Observation,
+    facts: &StartFacts<'_>,
     node_id: Option<&str>,
     advertise: IpAddr,
     own: &BTreeSet<IpAddr>,
 ) {
-    let Observation {
+    let StartFacts {
         volume, discovery, ..
-    } = observed;
+    } = facts;
     if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
         return;
     }

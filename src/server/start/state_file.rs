@@ -3,7 +3,7 @@
 //! That file says whose volume this is, and whether its data is old. So a server starts without it
 //! only if something else shows that the volume is its own.
 
-use super::observation::Observation;
+use super::decide::StartFacts;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::context::Context;
 use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG, STATE};
@@ -13,14 +13,14 @@ use serde_json::Value;
 /// Moves a damaged state file aside, if that is safe. The start then writes a new one.
 pub(super) async fn replace_if_safe(
     context: &Context,
-    observed: &mut Observation,
+    facts: &mut StartFacts<'_>,
 ) -> Result<(), Failure> {
-    let Some(damage) = &observed.damage else {
+    let Some(damage) = &facts.damage else {
         return Ok(());
     };
     // Outside of Kubernetes, convene never compares a volume with its server.
-    let needs_proof = observed.volume.has_data && context.config.namespace.is_some();
-    if needs_proof && !is_own_volume(context, observed).await {
+    let needs_proof = facts.volume.has_data && context.config.namespace.is_some();
+    if needs_proof && !is_own_volume(context, facts).await {
         return Ok(());
     }
     let message = format!(
@@ -34,27 +34,26 @@ pub(super) async fn replace_if_safe(
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
         super::not_writable(context, error)?;
     }
-    observed.damage = None;
+    facts.damage = None;
     Ok(())
 }
 
 /// Whether this volume has this server's latest data.
-async fn is_own_volume(context: &Context, observed: &Observation) -> bool {
-    let Context { config, .. } = context;
-    let listed = observed
+async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
+    let listed = facts
         .discovery
-        .listed_id(&config.node_name)
-        .or_else(|| listed_by_marker(context, observed));
-    let is_listed = listed.is_some() && listed == observed.volume.node_id.as_ref();
-    match &observed.marker {
+        .listed_id(facts.node_name)
+        .or_else(|| listed_by_marker(facts));
+    let is_listed = listed.is_some() && listed == facts.volume.node_id.as_ref();
+    match &facts.marker {
         // On another claim, the volume is a copy.
         MarkerStatus::Present(marker) => {
-            let recorded = marker.claim_of(&config.pod_name).map(|claim| &claim.uid);
+            let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
             is_listed && recorded == context.claim().await.map(|claim| &claim.uid)
         }
         // Without a marker, no data counts as old.
         MarkerStatus::Unused => {
-            is_listed || last_node_name(context).as_ref() == Some(&config.node_name)
+            is_listed || last_node_name(context).as_deref() == Some(facts.node_name)
         }
         MarkerStatus::Unreadable(_) => false,
     }
@@ -62,13 +61,9 @@ async fn is_own_volume(context: &Context, observed: &Observation) -> bool {
 
 /// Returns the node ID that the marker has for this server, if the others list it. After a stop of
 /// all servers, they know no name for that ID.
-fn listed_by_marker<'a>(context: &Context, observed: &'a Observation) -> Option<&'a String> {
-    let id = observed
-        .marker
-        .content()?
-        .node_ids
-        .get(&context.config.pod_name)?;
-    observed
+fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
+    let id = facts.marker.content()?.node_ids.get(facts.pod_name)?;
+    facts
         .discovery
         .in_cluster()
         .flat_map(|(_, view)| view.servers())

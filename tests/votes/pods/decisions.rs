@@ -75,8 +75,8 @@ impl World {
                 &name,
                 self.pods[server].address,
                 self.size(),
-                &volume,
-                discovery,
+                volume,
+                discovery.clone(),
             )
         })
     }

@@ -14,6 +14,7 @@ use convene::server::start::decide::Start;
 use convene::server::view::{ClusterView, Report};
 use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use std::collections::BTreeSet;
 
 /// Returns a server's claim in the form in which Kubernetes stores the marker's owners.
 pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
@@ -135,21 +136,21 @@ impl World {
         (*uid != self.servers[server].claim.to_string()).then(|| uid.clone())
     }
 
-    /// Returns the marker as a server sees it when it decides. It also finds out which other empty
-    /// servers have lost their data, if its own is lost.
-    pub(super) fn marker_for(&self, number: usize) -> MarkerStatus {
-        let mut status = self.marker_status();
-        let MarkerStatus::Present(marker) = &mut status else {
-            return status;
+    /// If its own data is lost, a server also finds the deleted claims of other empty servers.
+    pub(super) fn deleted_claims(&self, number: usize) -> BTreeSet<String> {
+        let Some(marker) = self
+            .marker
+            .as_ref()
+            .filter(|marker| marker.has_lost(&name(number)))
+        else {
+            return BTreeSet::new();
         };
-        if marker.has_lost(&name(number)) {
-            for (other, status) in &self.servers[number].discovered {
-                if *status == Status::Empty && self.deleted(marker, *other).is_some() {
-                    marker.record_loss(&name(*other));
-                }
-            }
-        }
-        status
+        self.servers[number]
+            .discovered
+            .iter()
+            .filter(|(_, status)| **status == Status::Empty)
+            .filter_map(|(other, _)| self.deleted(marker, *other))
+            .collect()
     }
 
     /// Does what convene does before an agent starts. Returns false if the server was killed

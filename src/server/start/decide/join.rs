@@ -33,7 +33,7 @@ fn lists_this(facts: &StartFacts<'_>, view: &View) -> bool {
     // The node ID of old data goes into the archive with that data.
     let Volume {
         node_id, has_data, ..
-    } = facts.volume;
+    } = &facts.volume;
     let node_id = node_id.as_ref().filter(|_| !has_data);
     view.raft_peers.iter().any(|peer| facts.is_own(peer))
         || view
@@ -60,7 +60,7 @@ fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
 fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
     // Without the right to read who votes, only the agreement of all Raft peers is certain. But
     // without a marker, no convene may be able to remove a dead one, so that could take for ever.
-    if view.servers.is_none() && *facts.marker != MarkerStatus::Unused {
+    if view.servers.is_none() && facts.marker != MarkerStatus::Unused {
         return false;
     }
     let voters = view.possible_voters();

@@ -86,6 +86,7 @@ struct World {
     recovers: bool,
     adopt_volume: Option<AdoptVolume>,
     forces_bootstrap: bool,
+    deleted_claims: BTreeSet<String>,
     damage: Option<&'static str>,
     marker: MarkerStatus,
     expect: Expect,
@@ -107,6 +108,7 @@ impl Default for World {
             adopt_volume: None,
             forces_bootstrap: false,
             damage: None,
+            deleted_claims: BTreeSet::new(),
             marker: marker(false),
             expect: Expect::Servers(3),
             user_expect: None,
@@ -152,16 +154,18 @@ impl World {
             user_expect: self.user_expect,
             adopt_volume: self.adopt_volume,
             forces_bootstrap: self.forces_bootstrap,
-            damage: self.damage,
-            volume: &Volume {
+            damage: self.damage.map(str::to_owned),
+            replaced_id: None,
+            deleted_claims: self.deleted_claims,
+            volume: Volume {
                 has_data: self.has_data,
                 state: self.state.clone(),
                 node_id: self.node_id.map(str::to_owned),
                 has_peers_json: self.recovers,
             },
-            peer_on_old_claim: self.peer_on_old_claim,
-            marker: &self.marker,
-            discovery: &discovery,
+            peer_on_old_claim: self.peer_on_old_claim.map(str::to_owned),
+            marker: self.marker,
+            discovery,
             waited: Duration::from_secs(self.waited),
         })
     }
@@ -722,6 +726,13 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     .starts(Rule::Vote, None);
     // It is interrupted before its agent runs, and finds out again that its data is lost.
     voted(Status::Empty).waits(Reason::NoLeader);
+    // Only the deletion of the claim with its latest data shows a loss that it has not recorded.
+    let deleted = |uid: &str| World {
+        deleted_claims: [uid.to_owned()].into(),
+        ..voted(Status::Empty)
+    };
+    deleted(&claim.uid).starts(Rule::Vote, None);
+    deleted("an earlier claim").waits(Reason::NoLeader);
 
     with(|_| (), last(view())).waits(Reason::NoLeader);
     with(|_| (), last(Status::NotRunning("is away".to_owned()))).waits(Reason::NoLeader);

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 /// Starts to vote if that is allowed, and else waits for a leader.
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
-    let allowed = match facts.marker {
+    let allowed = match &facts.marker {
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
         MarkerStatus::Unused => check_by_answers(facts),
         MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
@@ -63,7 +63,7 @@ pub fn servers_with_data<'a>(
 ///
 /// A server of another StatefulSet is in another marker, so this one never says that of it.
 fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
-    let found = servers_with_data(marker, facts.discovery);
+    let found = servers_with_data(marker, &facts.discovery);
     let [(with_data, view)] = found[..] else {
         let names: Vec<&str> = found.iter().map(|(peer, _)| peer.name.as_str()).collect();
         return Err(format!("{} have data", names.join(" and ")));
@@ -80,7 +80,7 @@ fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String
     }
     for voter in voters.iter().filter(|voter| !with_data.is_at(voter.ip())) {
         if facts.is_own(voter) {
-            check_loss(marker, facts.pod_name)?;
+            check_loss(facts, marker, facts.pod_name)?;
         } else {
             check_other_voter(facts, marker, voter)?;
         }
@@ -89,7 +89,7 @@ fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String
         let is_known = server == facts.pod_name || *server == with_data.name;
         let has_claim = marker.owners.iter().any(|it| is_claim_of(it, server));
         if !is_known && has_claim && !marker.started_to_vote(server) {
-            check_loss(marker, server)?;
+            check_loss(facts, marker, server)?;
         }
     }
     Ok(())
@@ -115,17 +115,18 @@ fn check_other_voter(
         return Ok(());
     }
     match peer.status {
-        Status::Empty => check_loss(marker, &peer.name),
+        Status::Empty => check_loss(facts, marker, &peer.name),
         _ => Err(format!("{} {}", peer.name, peer.status)),
     }
 }
 
 /// Fails if the data of an empty server can return.
-fn check_loss(marker: &Marker, server: &str) -> Result<(), String> {
+fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(), String> {
     if marker.has_lost(server) {
         return Ok(());
     }
     Err(match marker.claim_of(server) {
+        Some(claim) if facts.deleted_claims.contains(&claim.uid) => return Ok(()),
         Some(claim) => {
             let name = &claim.name;
             format!("the data of {server} can return: PersistentVolumeClaim {name} still exists")
@@ -163,7 +164,7 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(this);
-    let answering = find_each(&voters, facts.discovery)?;
+    let answering = find_each(&voters, &facts.discovery)?;
     let with_data: Vec<&View> = answering.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
