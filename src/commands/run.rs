@@ -3,7 +3,7 @@
 
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
-use crate::server::context::{Context, CurrentObstacle};
+use crate::server::context::Context;
 use crate::server::monitor::observer::Observer;
 use crate::server::observe::disk::Disk;
 use crate::server::run::probes::{ProbePort, Probes};
@@ -22,6 +22,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -103,7 +104,7 @@ async fn run_unchanged(
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
         let observer = Observer::new(&config, Disk::default());
-        Probes::start(probe_port, CurrentObstacle::default(), observer);
+        Probes::start(probe_port, watch::Sender::new(None).subscribe(), observer);
         return run_as_it_is(signals, &command.words).await;
     }
     // Become the command, so that signals for a whole process group reach it as without convene.

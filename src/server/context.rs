@@ -11,7 +11,6 @@ use convene_consul::agent_command::RunningAgent;
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_report::log::Limit;
-use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
@@ -30,7 +29,8 @@ pub struct Context {
     pub data: DataDir,
     pub kube: KubeApi,
     pub events: Events,
-    pub obstacle: CurrentObstacle,
+    /// What the agent's start waits for now. The start sets it, and the probes show it.
+    pub obstacle: watch::Sender<Option<Failure>>,
     /// The PersistentVolumeClaim with the agent's data. `None` for any other volume, such as an
     /// emptyDir: its data is meant to end with the Pod.
     claim: OnceCell<Option<OwnerReference>>,
@@ -38,21 +38,6 @@ pub struct Context {
     in_service: AtomicBool,
     /// For messages about calls that convene repeats.
     log: Mutex<Limit>,
-}
-
-/// What the agent's start waits for now. The start sets it, and the probes show it.
-#[derive(Clone, Default)]
-pub struct CurrentObstacle(watch::Sender<Option<Failure>>);
-
-impl CurrentObstacle {
-    pub fn get(&self) -> Option<Failure> {
-        self.0.borrow().clone()
-    }
-
-    pub fn set(&self, obstacle: Option<Failure>) {
-        METRICS.set_waiting(obstacle.as_ref().map(|obstacle| obstacle.reason));
-        self.0.send_replace(obstacle);
-    }
 }
 
 impl Context {
@@ -94,7 +79,7 @@ impl Context {
             data,
             kube: KubeApi(kube),
             events,
-            obstacle: CurrentObstacle::default(),
+            obstacle: watch::Sender::new(None),
             claim: OnceCell::new(),
             in_service: AtomicBool::new(false),
             log: Mutex::default(),

@@ -152,7 +152,7 @@ pub async fn run(
     };
     let probes = Probes::start(
         probe_port,
-        monitor.context.obstacle.clone(),
+        monitor.context.obstacle.subscribe(),
         monitor.observer.clone(),
     );
     // A server's first restart has no pause: all servers may be waiting for it.
@@ -193,7 +193,7 @@ pub async fn run(
         }
         monitor.observer = Observer::new(&monitor.context.config, disk.clone());
         probes.observer.send_replace(monitor.observer.clone());
-        monitor.context.obstacle.set(None);
+        monitor.context.obstacle.send_replace(None);
     }
 }
 
@@ -356,7 +356,7 @@ impl Supervisor<'_> {
             // This ends the agent's heartbeats. But a thread that waits for the disk remains, and
             // keeps the ports open.
             self.process.kill();
-            obstacle.set(Some(Failure::from_error(Reason::DiskHangs, &restart)));
+            obstacle.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
         }
         events.warn(restart.reason(), &restart.to_string()).await;
         match restart {

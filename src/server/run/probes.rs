@@ -6,7 +6,6 @@
 //! Every answer to a probe comes within a second, from what is known by then.
 
 use super::http::serve;
-use crate::server::context::CurrentObstacle;
 use crate::server::monitor::history::{Condition, ProbeResult};
 use crate::server::monitor::observer::{Observer, Probe};
 use crate::server::monitor::witnesses::testify;
@@ -68,7 +67,7 @@ impl FromStr for ProbePort {
 /// What the probes read.
 #[derive(Clone)]
 pub struct Probes {
-    obstacle: CurrentObstacle,
+    obstacle: watch::Receiver<Option<Failure>>,
     /// Each run of the agent has its own observer, so no answer outlives its agent.
     pub observer: watch::Sender<Arc<Observer>>,
 }
@@ -114,6 +113,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             METRICS
                 .log_stalled
                 .set(history.lasted(Condition::Behind).as_secs().cast_signed());
+            METRICS.set_waiting(probes.obstacle.borrow().as_ref().map(|it| it.reason));
             (METRICS_TYPE, Ok(METRICS.text()))
         }),
         "disk" => (
@@ -154,7 +154,7 @@ impl Probes {
     /// Answers in the background, if there is a port.
     pub fn start(
         port: Option<ProbePort>,
-        obstacle: CurrentObstacle,
+        obstacle: watch::Receiver<Option<Failure>>,
         observer: Arc<Observer>,
     ) -> Self {
         let this = Self {
@@ -176,7 +176,7 @@ impl Probes {
     }
 
     async fn answer(&self, probe: Probe) -> ProbeResult {
-        match self.obstacle.get() {
+        match self.obstacle.borrow().clone() {
             Some(_) if probe == Probe::Live => return Ok("live: the start waits\n".to_owned()),
             Some(obstacle) => return Err(obstacle),
             None => {}

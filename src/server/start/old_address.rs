@@ -22,7 +22,7 @@ use crate::server::peers::{Peer, Status};
 use convene_consul::gossip::{self, Encryption, Member, State};
 use convene_report::Reason;
 use futures_util::future::join_all;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -80,8 +80,8 @@ enum GossipObstacle {
 /// What this start has found out and done so far.
 struct Attempt<'a> {
     this: MovedServer<'a>,
-    /// The gossip ports of the servers that may answer.
-    peers: Vec<SocketAddr>,
+    /// The gossip ports of the servers that may answer, and the members that each has last listed.
+    lists: BTreeMap<SocketAddr, Vec<Member>>,
     /// The addresses that were said to have left.
     told: BTreeSet<SocketAddr>,
     /// What to report if the time ends now.
@@ -113,11 +113,11 @@ pub(super) async fn announce(
             gossip,
         },
         // Gossip needs no certificate, so a server may answer there although its status is unknown.
-        peers: discovery
+        lists: discovery
             .peers
             .iter()
             .filter(|peer| matches!(peer.status, Status::InCluster(_) | Status::Unknown(_)))
-            .filter_map(|peer| peer.gossip_address(serf_port))
+            .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
             .collect(),
         told: BTreeSet::new(),
         pending: GossipObstacle::NotConfirmed,
@@ -213,13 +213,13 @@ impl Attempt<'_> {
     /// change between the question and the news, so only the next question shows whether they
     /// counted.
     async fn run(&mut self, context: &Context) -> Result<(), GossipObstacle> {
-        if self.peers.is_empty() {
+        if self.lists.is_empty() {
             return Ok(());
         }
         let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
         loop {
-            let lists = self.ask(&encryption).await?;
-            let members: Vec<&Member> = lists.iter().flat_map(|(_, members)| members).collect();
+            self.exchange(&encryption, &BTreeSet::new()).await?;
+            let members: Vec<&Member> = self.lists.values().flatten().collect();
             match decide(&self.this, &members) {
                 GossipStep::Done => return Ok(()),
                 GossipStep::GiveUp(obstacle) => return Err(obstacle),
@@ -229,7 +229,7 @@ impl Attempt<'_> {
                 }
                 GossipStep::Tell(addresses) => {
                     self.pending = GossipObstacle::NotConfirmed;
-                    self.tell(&encryption, &lists, &addresses).await;
+                    self.exchange(&encryption, &addresses).await?;
                     self.told.extend(addresses);
                 }
             }
@@ -237,47 +237,30 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns each server that answers, with its members. The others are not asked again.
-    async fn ask(
+    /// Asks each server for its members, and tells it that those at these `addresses` have left. A
+    /// server that does not answer is not asked again.
+    async fn exchange(
         &mut self,
         encryption: &Encryption,
-    ) -> Result<Vec<(SocketAddr, Vec<Member>)>, GossipObstacle> {
-        let asked = std::mem::take(&mut self.peers)
-            .into_iter()
-            .map(async |peer| (peer, exchange(peer, encryption, &[]).await));
-        let (mut lists, mut failure) = (Vec::new(), None);
-        for (peer, answer) in join_all(asked).await {
-            match answer {
-                Ok(members) => {
-                    self.peers.push(peer);
-                    lists.push((peer, members));
-                }
-                Err(error) => failure = failure.or(Some(error)),
-            }
-        }
-        match failure {
-            Some(error) if lists.is_empty() => Err(GossipObstacle::NoAnswer(error)),
-            _ => Ok(lists),
-        }
-    }
-
-    /// Tells each server that the members have left which it lists at these addresses.
-    async fn tell(
-        &self,
-        encryption: &Encryption,
-        lists: &[(SocketAddr, Vec<Member>)],
         addresses: &BTreeSet<SocketAddr>,
-    ) {
-        let told = lists.iter().map(async |(peer, members)| {
+    ) -> Result<(), GossipObstacle> {
+        let asked = self.lists.iter().map(async |(peer, members)| {
             let news: Vec<Member> = members
                 .iter()
                 .filter(|member| self.this.must_leave(member))
                 .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
                 .flat_map(Member::leave)
                 .collect();
-            exchange(*peer, encryption, &news).await
+            (*peer, exchange(*peer, encryption, &news).await)
         });
-        join_all(told).await;
+        for (peer, answer) in join_all(asked).await {
+            match answer {
+                Ok(members) => self.lists.insert(peer, members),
+                Err(error) if self.lists.len() == 1 => return Err(GossipObstacle::NoAnswer(error)),
+                Err(_) => self.lists.remove(&peer),
+            };
+        }
+        Ok(())
     }
 }
 

@@ -88,7 +88,7 @@ impl<'a> Progress<'a> {
     }
 
     async fn wait_with(&mut self, failure: Failure, way_out: &str) {
-        self.context.obstacle.set(Some(failure.clone()));
+        self.context.obstacle.send_replace(Some(failure.clone()));
         let Failure { reason, message } = failure;
         let message = message + self.hint(reason) + way_out;
         let now = Instant::now();
@@ -114,6 +114,6 @@ impl<'a> Progress<'a> {
 
 impl Drop for Progress<'_> {
     fn drop(&mut self) {
-        self.context.obstacle.set(None);
+        self.context.obstacle.send_replace(None);
     }
 }
