@@ -45,12 +45,12 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         config.agent_client = context.config.agent_client;
     }
     let observer = Observer::new(&config, Disk::default());
-    observer.with(|history| history.advertise = state.as_ref().and_then(|state| state.advertise));
+    observer.history().advertise = state.as_ref().and_then(|state| state.advertise);
     observer.refresh(args.what).await;
     match answer(args.what, &observer).await {
         Ok(line) => {
             print_line!("{line}");
-            if observer.with(|history| history.is_proved()) {
+            if observer.history().is_proved() {
                 // If this fails or takes too long, the next probe tries again.
                 let _ =
                     timeout_at(begun + TIMEOUT, confirm(config, state.unwrap_or_default())).await;
@@ -80,14 +80,16 @@ async fn answer(what: Probe, observer: &Observer) -> Result<String, Failure> {
         return observer.answer(what);
     };
     let local = observer.local();
-    if let Some(failure) = observer.with(|history| history.vote_unknown.clone())
+    let vote_unknown = observer.history().vote_unknown.clone();
+    if let Some(failure) = vote_unknown
         && catch_up::was_proved(&local, &data)
     {
         let line = format!("ready: as at an earlier check ({failure})");
-        observer.with(|history| history.vote = Some(Ok(line)));
+        observer.history().vote = Some(Ok(line));
     }
     let line = observer.answer(what)?;
-    if let Some(leader) = observer.with(|history| history.answer.leader())
+    let leader = observer.history().answer.leader();
+    if let Some(leader) = leader
         && is_left_behind(&local, leader, &data).await
     {
         return Err(not_storing(&DiskView::default()));

@@ -17,9 +17,10 @@ use crate::server::thread::Thread;
 use convene_report::{Failure, Reason};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use history::{Condition, History};
 use observer::Observer;
 use restart_cause::RestartCause;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
@@ -42,20 +43,22 @@ impl Monitor {
     /// Runs until the agent must be restarted, and returns why.
     pub async fn run(&self) -> RestartCause {
         // The probes have also asked while no agent ran.
-        self.observer
-            .with(|history| history.note(history::Condition::ApiRefuses, false));
+        self.history().note(Condition::ApiRefuses, false);
         let mut running = FuturesUnordered::new();
         let mut told = Vec::new();
         loop {
-            let verdict = self.observer.with(|history| rules::decide(history));
+            let verdict = rules::decide(&self.history());
             if let Some(restart) = verdict.restart {
                 return restart;
             }
             for task in verdict.tasks {
                 running.push(self.observer.track(task, self.perform(task)));
             }
+            let api_answer = self.history().api_answer;
             for warning in &verdict.warnings {
-                let topic = topic(warning);
+                // An API can fail in several ways, which need different fixes.
+                let way = (warning.reason == Reason::AgentUnavailable).then_some(api_answer);
+                let topic = (warning.reason, way);
                 if !told.contains(&topic) {
                     self.warn(warning.clone());
                     told.push(topic);
@@ -69,6 +72,10 @@ impl Monitor {
         }
     }
 
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.observer.history()
+    }
+
     /// Logs a warning, and writes its Event in the background.
     fn warn(&self, Failure { reason, message }: Failure) {
         // An agent that only starts slowly is no Event.
@@ -78,14 +85,4 @@ impl Monitor {
         let events = self.context.events.clone();
         tokio::spawn(async move { events.warn(reason, &message).await });
     }
-}
-
-/// Each topic is told once while its reason lasts. An API can fail in ways that need different
-/// fixes, which end the message.
-fn topic(warning: &Failure) -> (Reason, Option<String>) {
-    let fix = match (warning.reason, warning.message.rsplit_once("; ")) {
-        (Reason::AgentUnavailable, Some((_, fix))) => Some(fix.to_owned()),
-        _ => None,
-    };
-    (warning.reason, fix)
 }

@@ -162,16 +162,14 @@ pub async fn run(
     };
     let (mut disk_pause, mut sealed_at) = (Duration::ZERO, None);
     loop {
-        monitor.observer.with(|history| {
-            history.earliest_restart = min_run;
-            history.sealed_at = sealed_at;
-        });
+        monitor.history().earliest_restart = min_run;
+        monitor.history().sealed_at = sealed_at;
         let restart = match run_once(&mut signals, &monitor, command, args).await? {
             Next::Exit(code) => return Ok(code),
             Next::Restart(restart) => restart,
         };
         if restart == RestartCause::VolumeHasSpace {
-            sealed_at = monitor.observer.with(|history| history.seal());
+            sealed_at = monitor.history().seal();
         }
         match restart {
             RestartCause::AddressChanged(_) => {}

@@ -46,13 +46,12 @@ struct Silence {
 impl Monitor {
     pub(super) async fn connect_to_pods(&self) {
         let server_port = self.context.config.server_port;
-        let ips = self.observer.with(|history| history.failover.addresses());
+        let ips = self.history().failover.addresses();
         let asked = ips
             .into_iter()
             .map(async |ip| Some((ip, port::node_lives((ip, server_port).into(), ROUND).await?)));
         let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        self.observer
-            .with(|history| history.failover.count(&answers));
+        self.history().failover.count(&answers);
     }
 
     /// Turns the failover off if a call was forbidden.
@@ -60,22 +59,20 @@ impl Monitor {
         let Err(error) = result else { return };
         debug!(%error, "could not look for silent servers");
         if error.is_forbidden() {
-            self.observer
-                .with(|history| history.failover = Failover::default());
+            self.history().failover = Failover::default();
         }
     }
 
     pub(super) async fn read_pods(&self) -> Result<(), Error> {
         let (kube, _) = self.context.stateful_set_api()?;
-        let has_right = self.observer.with(|history| history.failover.has_right());
+        let has_right = self.history().failover.has_right();
         if has_right
             || kube
                 .may_set_conditions(&self.context.config.pod_name)
                 .await?
         {
             let replicas = replicas(&self.context).await?;
-            self.observer
-                .with(|history| history.failover.replicas = replicas);
+            self.history().failover.replicas = replicas;
         }
         Ok(())
     }
@@ -83,14 +80,13 @@ impl Monitor {
     pub(super) async fn mark_silent_server(&self) -> Result<(), Error> {
         // A rollout may have begun.
         self.read_pods().await?;
-        let Some((pod, address)) = self.observer.with(|history| history.failover.to_mark()) else {
+        let Some((pod, address)) = self.history().failover.to_mark() else {
             return Ok(());
         };
         let kube = self.context.kube.client()?;
         let reason = Reason::ServerSilent;
         kube.set_not_ready(&pod, &reason.to_string()).await?;
-        self.observer
-            .with(|history| history.failover.set_marked(address));
+        self.history().failover.set_marked(address);
         let message = format!(
             "marked {} as not ready, since nothing has answered at {address} for 3 s",
             pod.name_any()

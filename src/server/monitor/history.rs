@@ -74,6 +74,8 @@ pub struct History {
     conditions: BTreeMap<Condition, Range<Duration>>,
 
     pub answer: Answer,
+    /// What the API alone has brought.
+    pub api_answer: Answer,
     /// Why the API has not told the leader. The server port may have.
     pub api_failure: Option<Failure>,
     pub live: Option<ProbeResult>,

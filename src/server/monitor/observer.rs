@@ -15,7 +15,7 @@ use convene_consul::Error;
 use convene_consul::log::Logged;
 use convene_report::{Failure, Reason};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The longest random delay of a client's search for servers, in milliseconds.
@@ -48,7 +48,7 @@ struct Running<'a>(&'a Observer, Task);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.with(|history| history.end(self.1));
+        self.0.history().end(self.1);
     }
 }
 
@@ -68,20 +68,21 @@ impl Observer {
         })
     }
 
-    /// Reads or changes the history, which has the present time and disk.
-    pub fn with<T>(&self, work: impl FnOnce(&mut History) -> T) -> T {
+    /// Locks the history, which has the present time and disk.
+    pub fn history(&self) -> MutexGuard<'_, History> {
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         (history.now, history.disk) = (self.clock.elapsed(), self.disk.view());
-        work(&mut history)
+        history
     }
 
     pub fn local(&self) -> Local {
-        Local::new(&self.config, self.with(|history| history.advertise))
+        let advertise = self.history().advertise;
+        Local::new(&self.config, advertise)
     }
 
     /// Notes that `task` runs, from now until `work` ends.
     pub fn track(&self, task: Task, work: impl Future<Output = ()>) -> impl Future<Output = ()> {
-        self.with(|history| history.begin(task));
+        self.history().begin(task);
         let running = Running(self, task);
         async move {
             work.await;
@@ -91,12 +92,13 @@ impl Observer {
 
     /// Answers a probe from what is known.
     pub fn answer(&self, probe: Probe) -> ProbeResult {
-        self.with(|history| match probe {
-            Probe::Ready => rules::ready(history),
-            Probe::Live => rules::live(history),
-            Probe::Joined => rules::joined(history),
-            Probe::Serving => rules::serving(history),
-        })
+        let history = self.history();
+        match probe {
+            Probe::Ready => rules::ready(&history),
+            Probe::Live => rules::live(&history),
+            Probe::Joined => rules::joined(&history),
+            Probe::Serving => rules::serving(&history),
+        }
     }
 
     /// Asks those questions of a probe whose answers are missing or old. A probe that would fail
@@ -114,12 +116,13 @@ impl Observer {
         for &question in questions {
             let task = Task::Ask(question);
             let is_urgent = matches!(question, Leader | Vote) && self.answer(probe).is_err();
-            let is_due = self.with(|history| {
-                interval(history, question).is_some_and(|interval| {
-                    history.is_due(task, if is_urgent { Duration::ZERO } else { interval })
-                })
-            });
-            if is_due {
+            let Some(interval) = interval(&self.history(), question) else {
+                continue;
+            };
+            if self
+                .history()
+                .is_due(task, if is_urgent { Duration::ZERO } else { interval })
+            {
                 self.track(task, self.ask(question)).await;
             }
         }
@@ -141,7 +144,7 @@ impl Observer {
                         "live: a restart would not solve this error: {error}"
                     )),
                 };
-                self.with(|history| history.live = Some(live));
+                self.history().live = Some(live);
             }
             Question::Leader => {
                 let result = agent.leader().await;
@@ -153,23 +156,23 @@ impl Observer {
                 {
                     answer = report.leader.into();
                 }
-                self.with(|history| {
-                    history.note_answer(answer, result.as_ref().err().map(unavailable))
-                });
+                let mut history = self.history();
+                history.api_answer = answer_of(&result);
+                history.note_answer(answer, result.as_ref().err().map(unavailable));
             }
             Question::Members => {
                 let failure = check_members(agent).await.err();
-                self.with(|history| history.no_server_alive = failure);
+                self.history().no_server_alive = failure;
             }
             Question::Vote => {
-                let Some(leader) = self.with(|history| history.answer.leader()) else {
+                let Some(leader) = self.history().answer.leader() else {
                     return;
                 };
                 let this = Arc::clone(self);
                 let vote = Thread::default()
                     .run(async move || vote::check(&this.config, leader).await)
                     .await;
-                self.with(|history| history.note_vote(vote));
+                self.history().note_vote(vote);
             }
             Question::Forwarding => {
                 let error = match agent.reach_leader().await {
@@ -192,12 +195,12 @@ impl Observer {
                         format!("requests do not reach the leader: {error}"),
                     )
                 });
-                self.with(|history| history.note_forwarding(failure, misses_leader));
+                self.history().note_forwarding(failure, misses_leader);
             }
             Question::Cluster => {
-                let peers = self.with(|history| history.peers.clone());
+                let peers = self.history().peers.clone();
                 let view = self.local().cluster(&peers, REPLICATION_TIME).await;
-                self.with(|history| history.note_cluster(view));
+                self.history().note_cluster(view);
             }
         }
     }
@@ -205,7 +208,7 @@ impl Observer {
     /// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new
     /// agent would miss the leader too, and would not even answer stale reads.
     async fn is_leader_alive(&self) -> bool {
-        let leader = self.with(|history| history.answer.leader().map(|it| it.ip()));
+        let leader = self.history().answer.leader().map(|it| it.ip());
         let servers = self.config.agent_client.servers().await;
         servers
             .into_iter()

@@ -27,13 +27,11 @@ impl Monitor {
         if let Some(restart) = bootstrap_expect_changed(&self.context).await {
             return self.want_restart(restart);
         }
-        let (obstacle, waited_s) = self.observer.with(|history| {
-            let obstacle = rules::joined(history)
-                .err()
-                .or(history.not_a_member.clone());
-            (obstacle, history.lasted(Condition::Lost).as_secs())
-        });
-        let Some(obstacle) = obstacle else { return };
+        let not_joined = rules::joined(&self.history()).err();
+        let Some(obstacle) = not_joined.or(self.history().not_a_member.clone()) else {
+            return;
+        };
+        let waited_s = self.history().lasted(Condition::Lost).as_secs();
         warn!(reason = %obstacle.reason, waited_s, "{obstacle}; searching for servers");
         let discovery = discover(config, kube, &self.context.own_addresses()).await;
         // The servers may have elected by now. And a client with slow servers has not lost them.
@@ -46,10 +44,8 @@ impl Monitor {
                 .map(|(_, view)| view.leader.is_some())
                 .max(),
         };
-        match self
-            .observer
-            .with(|history| rules::after_search(history, answer_of(&leader), are_led))
-        {
+        let next = rules::after_search(&self.history(), answer_of(&leader), are_led);
+        match next {
             AfterSearch::Restart => return self.want_restart(RestartCause::ClientSeesNoLeader),
             AfterSearch::Join if !is_leaving(&config.agent_client).await => {}
             AfterSearch::Join | AfterSearch::Wait => return,
@@ -67,8 +63,8 @@ impl Monitor {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
-                    self.observer
-                        .with(|history| *history.joined_at.get_or_insert(history.now));
+                    let history = &mut *self.history();
+                    history.joined_at.get_or_insert(history.now);
                 }
                 Some(Err(error))
                     if config.role == Role::Client && error.is_about_ended_gossip() =>

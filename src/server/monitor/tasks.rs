@@ -44,13 +44,13 @@ impl Monitor {
             Task::ReadVolume => self.read_volume(),
             Task::ReadService => {
                 let new = new_address(&self.context).await;
-                self.observer.with(|history| history.note_address(new));
+                self.history().note_address(new);
             }
             Task::ReadPods => self.note_right(self.read_pods().await),
             Task::MarkSilentServer => self.note_right(self.mark_silent_server().await),
             Task::ConnectToPods => self.connect_to_pods().await,
             Task::AddToService => self.context.add_to_service().await,
-            Task::Record if self.observer.with(|history| history.is_confirmed) => self.save().await,
+            Task::Record if self.history().is_confirmed => self.save().await,
             Task::Record => self.confirm().await,
             Task::Reintroduce => drop(join_running_servers(&self.context).await),
             Task::Search => self.search().await,
@@ -58,9 +58,8 @@ impl Monitor {
                 let message = "transferring leadership: writes to this server's volume have waited \
                                for most of the last 10 s, and the disks of a majority are fast";
                 self.warn(Failure::new(Reason::DiskSlow, message));
-                let slow = self
-                    .observer
-                    .with(|history| &history.peers - &rules::fast_voters(history));
+                let fast = rules::fast_voters(&self.history());
+                let slow = &self.history().peers - &fast;
                 self.transfer(&slow).await;
             }
             Task::GiveUpLeadership => self.give_up_leadership().await,
@@ -75,7 +74,7 @@ impl Monitor {
         let message = "the servers do not list this client as alive, although its agent runs";
         let failure =
             matches!(is_listed, Ok(Some(false))).then(|| Failure::new(Reason::NotAMember, message));
-        self.observer.with(|history| history.not_a_member = failure);
+        self.history().not_a_member = failure;
     }
 
     fn read_volume(&self) {
@@ -84,21 +83,20 @@ impl Monitor {
         for (step, seconds) in &state.last_restart {
             METRICS.set_restart_step(step, *seconds);
         }
-        self.observer.with(|history| {
-            history.advertise = state.advertise.or(history.advertise);
-            if let Some(space) = space {
-                METRICS.set_volume(space.free, space.size);
-                history.note_space(space.free < SEGMENT);
-            }
-            if let Some(snapshots) = snapshots {
-                history.note_snapshots(snapshots);
-            }
-        });
+        let mut history = self.history();
+        history.advertise = state.advertise.or(history.advertise);
+        if let Some(space) = space {
+            METRICS.set_volume(space.free, space.size);
+            history.note_space(space.free < SEGMENT);
+        }
+        if let Some(snapshots) = snapshots {
+            history.note_snapshots(snapshots);
+        }
     }
 
     /// Records that the server is ready.
     async fn confirm(&self) {
-        let Ok(line) = self.observer.with(|history| rules::ready(history)) else {
+        let Ok(line) = rules::ready(&self.history()) else {
             return;
         };
         match confirm_ready(&self.context).await {
@@ -116,10 +114,9 @@ impl Monitor {
                 return;
             }
         }
-        self.observer.with(|history| {
-            METRICS.set_restart_step("start", history.now.as_secs_f64());
-            history.is_confirmed = true;
-        });
+        let mut history = self.history();
+        METRICS.set_restart_step("start", history.now.as_secs_f64());
+        history.is_confirmed = true;
     }
 
     async fn save(&self) {
@@ -133,10 +130,7 @@ impl Monitor {
     /// Transfers leadership, or else asks for a restart. A transfer pauses no writes, but needs
     /// `operator:write`, and a follower that keeps up.
     async fn give_up_leadership(&self) {
-        let Some(follower) = self
-            .observer
-            .with(|history| rules::starved_follower(history))
-        else {
+        let Some(follower) = rules::starved_follower(&self.history()) else {
             return;
         };
         let message = format!(
@@ -144,7 +138,7 @@ impl Monitor {
              server's volume was full"
         );
         self.warn(Failure::new(Reason::ReplicationStuck, message));
-        let before = self.observer.with(|history| history.cluster.clone());
+        let before = self.history().cluster.clone();
         self.transfer(&before.behind()).await;
         // Any election helps, even one that this server has won.
         let after = self.observer.local().own_view().await;
@@ -162,8 +156,8 @@ impl Monitor {
 
     /// A wish that comes too early is dropped: its cause may be gone when its time has come.
     pub(super) fn want_restart(&self, cause: RestartCause) {
-        self.observer
-            .with(|history| history.wanted_restart = rules::may_restart(history).then_some(cause));
+        let mut history = self.history();
+        history.wanted_restart = rules::may_restart(&history).then_some(cause);
     }
 }
 

@@ -39,23 +39,22 @@ pub async fn testify(observer: &Observer) -> Result<Witness, Failure> {
     let local = observer.local();
     let written = timeout(WRITE_TIMEOUT, observer.disk.next_write());
     let (written, report) = tokio::join!(written, local.report());
-    observer.with(|history| {
-        let starved_at = rules::starved_at(history);
-        if written.is_err()
-            || history.disk.error.is_some()
-            || history.is_withdrawn && starved_at.is_none()
-        {
-            return Err(Failure::new(
-                Reason::NotStoring,
-                "writes fail, or do not return in time",
-            ));
-        }
-        Ok(Witness {
-            addresses: local.own,
-            leader: report.and_then(|report| report.leader),
-            starved_at,
-            busy: Some(history.disk.busy),
-        })
+    let history = observer.history();
+    let starved_at = rules::starved_at(&history);
+    if written.is_err()
+        || history.disk.error.is_some()
+        || history.is_withdrawn && starved_at.is_none()
+    {
+        return Err(Failure::new(
+            Reason::NotStoring,
+            "writes fail, or do not return in time",
+        ));
+    }
+    Ok(Witness {
+        addresses: local.own,
+        leader: report.and_then(|report| report.leader),
+        starved_at,
+        busy: Some(history.disk.busy),
     })
 }
 
@@ -72,9 +71,7 @@ impl Monitor {
             .iter()
             .map(SocketAddr::ip)
             .collect();
-        let mut ips: BTreeSet<_> = self
-            .observer
-            .with(|history| history.peers.iter().map(SocketAddr::ip).collect());
+        let mut ips: BTreeSet<_> = self.history().peers.iter().map(SocketAddr::ip).collect();
         // A server's own Service does not have the probe port, so its Pod's address is needed.
         for peer in discover_within(config, kube, &own, Duration::ZERO)
             .await
@@ -88,8 +85,7 @@ impl Monitor {
                 .map(|ip| ask(SocketAddr::new(*ip, port))),
         )
         .await;
-        self.observer
-            .with(|history| history.witnesses = answers.into_iter().flatten().collect());
+        self.history().witnesses = answers.into_iter().flatten().collect();
     }
 }
 

@@ -106,7 +106,8 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
         "serving" => (TEXT, probes.answer(Probe::Serving).await),
         "live" => (TEXT, probes.answer(Probe::Live).await),
         "joined" => (TEXT, probes.answer(Probe::Joined).await),
-        "metrics" => observer.with(|history| {
+        "metrics" => {
+            let history = observer.history();
             METRICS
                 .disk_wait
                 .set(history.disk.waited.as_secs().cast_signed());
@@ -115,7 +116,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
                 .set(history.lasted(Condition::Behind).as_secs().cast_signed());
             METRICS.set_waiting(probes.obstacle.borrow().as_ref().map(|it| it.reason));
             (METRICS_TYPE, Ok(METRICS.text()))
-        }),
+        }
         "disk" => (
             JSON,
             testify(&observer)
