@@ -264,10 +264,9 @@ impl Shutdown<'_> {
             }
             // Autopilot must not remove this server while it is away. In a new cluster, convene may
             // have lacked the token to turn that cleanup off so far.
-            Plan::Restart if self.state.keeps_dead_servers => {
-                let _ = timeout(POLL_INTERVAL * 2, keep_votes(&self.local.agent)).await;
+            Plan::Restart => {
+                let _ = timeout(POLL_INTERVAL * 2, keep_votes(self.context)).await;
             }
-            Plan::Restart => {}
             Plan::Leave => self.check_agent().await?,
         }
         let end = timeout_at(self.deadline(), self.follow_rules()).await;

@@ -12,18 +12,11 @@ use super::{pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
 use crate::server::observe::Local;
-use crate::settings::Role;
-use convene_consul::{self as consul, AgentClient, AgentSelf};
+use convene_consul::{self as consul, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
-use tokio::time::sleep;
 use tracing::info;
-
-/// How often to try a token that Consul does not know yet. After that, [`save_cluster`] runs again.
-const TOKEN_ATTEMPTS: u32 = 30;
-const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Releases the restart lock, and records that this server is part of a cluster.
 pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
@@ -41,18 +34,9 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     let agent_client = &context.agent_client().await;
-    if state.keeps_dead_servers
-        && keep_votes(agent_client)
-            .await
-            .is_err_and(|error| error.is_unknown_token())
-        && !state.in_cluster
-    {
-        tokio::spawn(keep_votes_once_token_exists(agent_client.clone()));
-    }
-    if context.config.role == Role::Server {
-        remove_scaled_away(context, agent_client).await;
-        warn_of_deletion(context).await;
-    }
+    let _ = keep_votes(context).await;
+    remove_scaled_away(context, agent_client).await;
+    warn_of_deletion(context).await;
     let described = agent_client.describe().await.ok();
     let ready = ReadyView {
         is_committed: described.as_ref().is_some_and(has_committed_peers),
@@ -71,7 +55,11 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
 /// Makes autopilot keep the votes of servers that do not run. But if convene cannot remove the old
 /// Raft peer of a server that lost its volume, autopilot must do that. So callers may ignore a
 /// failure, for example because the token lacks the right.
-pub async fn keep_votes(agent_client: &AgentClient) -> Result<(), consul::Error> {
+pub async fn keep_votes(context: &Context) -> Result<(), consul::Error> {
+    if !context.state().keeps_dead_servers {
+        return Ok(());
+    }
+    let agent_client = &context.agent_client().await;
     let described = agent_client.describe().await;
     if can_remove_peers(agent_client, described.as_ref().ok())
         && agent_client.keep_dead_servers().await?
@@ -79,16 +67,6 @@ pub async fn keep_votes(agent_client: &AgentClient) -> Result<(), consul::Error>
         info!("disabled autopilot's cleanup_dead_servers");
     }
     Ok(())
-}
-
-/// In a new cluster, the servers' token is created only when there is a leader.
-async fn keep_votes_once_token_exists(agent_client: AgentClient) {
-    for _ in 0..TOKEN_ATTEMPTS {
-        sleep(TOKEN_INTERVAL).await;
-        if keep_votes(&agent_client).await.is_ok() {
-            return;
-        }
-    }
 }
 
 /// Whether a majority of the voters has the Raft peers that this server knows.

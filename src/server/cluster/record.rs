@@ -5,7 +5,6 @@ use super::ledger::{Ledger, Volume, WriteFirst};
 use super::marker::{Marker, MarkerStatus};
 use super::peers_json;
 use crate::server::context::Context;
-use crate::settings::Role;
 use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
 use convene_report::{Failure, Reason};
 use std::sync::Once;
@@ -41,11 +40,7 @@ pub async fn record(
     context: &Context,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<MarkerStatus, Error> {
-    let marker = match context.config.role {
-        Role::Server => read_marker(context).await,
-        Role::Client => MarkerStatus::Unused,
-    };
-    record_on(context, marker, change).await
+    record_on(context, read_marker(context).await, change).await
 }
 
 /// Records a change like [`record`], but begins with a marker that was read before. If another

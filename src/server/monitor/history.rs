@@ -107,6 +107,8 @@ pub struct History {
     pub is_withdrawn: bool,
     /// Whether it is recorded that the server is ready.
     pub is_confirmed: bool,
+    /// Whether `KeepVotes` has ended in another way than with an unknown token.
+    pub has_tried_token: bool,
     /// When a search first made the agent join, since it is `Lost`.
     pub joined_at: Option<Duration>,
     /// Set by a task that has found that only a restart helps.

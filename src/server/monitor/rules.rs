@@ -10,6 +10,8 @@
 //! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader | |
 //! | makes a server unready (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
 //! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
+//! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that setting, or convene could not remove a Raft peer itself |
+//! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer names a leader, or Kubernetes does not tell the replicas |
 //! | makes a server join others | it knows no leader for 5 s, or does not vote after its start | while the agent leaves |
 //! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
 //! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
@@ -101,6 +103,8 @@ fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
     }
     let is_ready = history.is_proved() && ready(history).is_ok();
     let record = if history.is_confirmed { SELDOM } else { OFTEN };
+    // In a new cluster, the token is created only when there is a leader.
+    let awaits_token = history.is_confirmed && !history.has_tried_token;
     let leads = history
         .answer
         .leader()
@@ -110,6 +114,10 @@ fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
         search,
         (Task::AddToService, Some(OFTEN)),
         (Task::Record, is_ready.then_some(record)),
+        (
+            Task::KeepVotes,
+            awaits_token.then_some(OFTEN.max(history.now / 20)),
+        ),
         (Task::Reintroduce, must_reintroduce(history).then_some(SOON)),
         (Task::MarkSilentServer, must_mark.then_some(OFTEN)),
         (

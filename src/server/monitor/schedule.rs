@@ -49,6 +49,8 @@ pub enum Task {
     AddToService,
     /// Release the restart lock, and save the state of the cluster.
     Record,
+    /// Turn autopilot's cleanup off as soon as Consul knows convene's token.
+    KeepVotes,
     /// Tell the other servers this server's address, which is faster than gossip.
     Reintroduce,
     /// Search for servers, and join them.
@@ -148,7 +150,6 @@ pub fn interval(history: &History, question: Question) -> Option<Duration> {
         Members if !has_leader && history.answer != Answer::Limited => None,
         Members if history.no_server_alive.is_some() => Some(SOON),
         Members => Some(RARE),
-        Vote | Forwarding | Cluster if history.is_client => None,
         Vote if !votes || !history.is_confirmed && !history.is_proved() => {
             has_leader.then_some(URGENT)
         }

@@ -3,7 +3,7 @@
 use super::restart_cause::RestartCause;
 use super::schedule::Task;
 use super::{Monitor, rules};
-use crate::server::cluster::confirm::{confirm_ready, save_cluster};
+use crate::server::cluster::confirm::{confirm_ready, keep_votes, save_cluster};
 use crate::server::cluster::record;
 use crate::server::context::Context;
 use crate::server::peers::service_by_api;
@@ -24,7 +24,7 @@ impl Monitor {
     pub(super) async fn perform(&self, task: Task) {
         let thread = match task {
             // The stop waits for this thread. So a late task cannot release the stop's lock.
-            Task::Record => self.thread.clone(),
+            Task::Record | Task::KeepVotes => self.thread.clone(),
             Task::ReadVolume | Task::ReadService | Task::Reintroduce | Task::Search => {
                 Thread::default()
             }
@@ -52,6 +52,11 @@ impl Monitor {
             Task::AddToService => self.context.add_to_service().await,
             Task::Record if self.history().is_confirmed => self.save().await,
             Task::Record => self.confirm().await,
+            Task::KeepVotes => {
+                let result = keep_votes(&self.context).await;
+                self.history().has_tried_token =
+                    !result.is_err_and(|error| error.is_unknown_token());
+            }
             Task::Reintroduce => drop(join_running_servers(&self.context).await),
             Task::Search => self.search().await,
             Task::TransferFromSlowDisk => {

@@ -204,3 +204,26 @@ fn only_a_success_makes_a_server_ready_whose_requests_did_not_reach_the_leader()
     history.note_forwarding(None, false);
     assert!(ready(&history).is_ok());
 }
+
+#[test]
+fn a_token_that_consul_does_not_know_is_tried_ever_more_rarely() {
+    let tries = |known_from| {
+        let mut history = History::default();
+        history.is_confirmed = true;
+        let tried = (0..600).filter(|second| {
+            history.now = seconds(*second);
+            let is_due = decide(&history).tasks.contains(&Task::KeepVotes);
+            if is_due {
+                history.begin(Task::KeepVotes);
+                history.has_tried_token = *second >= known_from;
+                history.end(Task::KeepVotes);
+            }
+            is_due
+        });
+        Vec::from_iter(tried)
+    };
+    assert_eq!(tries(0), [0]);
+    assert_eq!(tries(3), [0, 1, 2, 3]);
+    let in_last_minute = tries(u64::MAX).into_iter().filter(|second| *second >= 540);
+    assert_eq!(in_last_minute.count(), 2);
+}
