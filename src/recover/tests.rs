@@ -2,6 +2,7 @@ use super::others::{DataStatus, Other};
 use super::preconditions::Answer;
 use super::this_server::ThisServer;
 use super::*;
+use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::pending_recovery::why_void;
 use crate::server::peers::{Discovery, Peer, Status, View};
 use crate::volume::{PendingRecovery, State};
@@ -149,7 +150,12 @@ fn a_server_that_has_left_is_no_majority_against_its_own_recovery() {
         ..State::default()
     };
     for (node_id, is_void) in [("0", true), ("1", false)] {
-        let why = why_void(Some(&state), Some(node_id), None, &Discovery::default());
+        let volume = Volume {
+            state: Some(state.clone()),
+            node_id: Some(node_id.to_owned()),
+            ..Volume::default()
+        };
+        let why = why_void(&volume, None, &Discovery::default());
         assert_eq!(why.is_some(), is_void, "{node_id}");
     }
 }

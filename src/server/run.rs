@@ -313,7 +313,7 @@ impl Supervisor<'_> {
                 until,
                 until_answering(&self.monitor.context.config.agent_client),
             );
-            if self.finish(pin!(answers)).await.is_err() {
+            if self.finish(pin!(answers)).await.is_none() {
                 break;
             }
         }
@@ -334,11 +334,11 @@ impl Supervisor<'_> {
             }
         });
         match self.finish(steps.as_mut()).await {
-            Ok(outcome) => {
+            Some(outcome) => {
                 self.stop(outcome.signal, outcome.kill_after).await;
                 Some(outcome)
             }
-            Err(_exited) => timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await.ok(),
+            None => timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await.ok(),
         }
     }
 
@@ -371,14 +371,11 @@ impl Supervisor<'_> {
     }
 
     /// Runs `work` while the agent is being stopped. Another request to stop then only means that
-    /// convene must not start the agent again. The error is the code of an agent that exits first.
-    async fn finish<T>(
-        &mut self,
-        mut work: Pin<&mut impl Future<Output = T>>,
-    ) -> Result<T, ExitCode> {
+    /// convene must not start the agent again. Returns `None` if the agent exits first.
+    async fn finish<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
         loop {
             match self.supervise(work.as_mut()).await {
-                End::Done(done) => return Ok(done),
+                End::Done(done) => return Some(done),
                 // Only people send SIGINT. The second one means that the agent must stop at once.
                 // Consul does that when it gets two signals, and it may have got none so far.
                 End::Stopped(signal) => {
@@ -388,7 +385,7 @@ impl Supervisor<'_> {
                         self.process.signal(Signal::SIGINT);
                     }
                 }
-                End::Exited(code) => return Err(code),
+                End::Exited(_) => return None,
             }
         }
     }
@@ -397,7 +394,7 @@ impl Supervisor<'_> {
     /// long.
     async fn stop(&mut self, signal: Signal, kill_after: Duration) {
         self.process.signal(signal);
-        let takes_too_long = self.finish(pin!(sleep(kill_after))).await.is_ok();
+        let takes_too_long = self.finish(pin!(sleep(kill_after))).await.is_some();
         if takes_too_long {
             warn!(reason = %Reason::AgentKilled, "the agent did not stop in time: killing it");
             self.process.kill();
@@ -406,6 +403,6 @@ impl Supervisor<'_> {
     }
 
     async fn until_exited(&mut self) {
-        let _: Result<(), ExitCode> = self.finish(pin!(pending())).await;
+        self.finish(pin!(pending::<()>())).await;
     }
 }

@@ -187,8 +187,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             found => return found,
         };
-        if data.read(START_NOW)?.is_some() {
-            override_wait(context, pending.reason, &pending.message).await;
+        if take_override(context, pending.reason, &pending.message).await? {
             return Ok(advertise::of_pod(config, Vec::new()));
         }
         progress.wait_or_start_now(pending).await;
@@ -211,11 +210,9 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
 
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
 fn cancel_void_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
-    let state = facts.volume.state.as_ref();
-    let node_id = facts.volume.node_id.as_deref();
     if facts.volume.has_peers_json
         && let Some(why) =
-            pending_recovery::why_void(state, node_id, facts.marker.content(), &facts.discovery)
+            pending_recovery::why_void(&facts.volume, facts.marker.content(), &facts.discovery)
     {
         pending_recovery::cancel(context, &why)?;
         facts.volume.has_peers_json = false;
@@ -230,9 +227,8 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
         decision => return Ok(decision),
     };
     if let Some(start) = start_now(facts, &obstacle)
-        && context.data.read(START_NOW)?.is_some()
+        && take_override(context, obstacle.reason, &obstacle.message).await?
     {
-        override_wait(context, obstacle.reason, &obstacle.message).await;
         return Ok(Decision::Start(start));
     }
     if let Some(leader) = obstacle.remove_predecessor_at {
@@ -242,10 +238,14 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
     Ok(Decision::Wait(obstacle))
 }
 
-/// Reports that a person ended a wait.
-async fn override_wait(context: &Context, reason: Reason, message: &str) {
+/// Returns whether a person has ended this wait, and reports that.
+async fn take_override(context: &Context, reason: Reason, message: &str) -> Result<bool, Failure> {
+    if context.data.read(START_NOW)?.is_none() {
+        return Ok(false);
+    }
     let message = format!("starting although a start would wait ({reason}: {message})");
     context.events.warn(Reason::WaitOverridden, &message).await;
+    Ok(true)
 }
 
 /// Says that the cluster continues with the data of a minority.

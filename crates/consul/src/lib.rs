@@ -31,6 +31,7 @@ pub use answers::{AgentSelf, Member, RaftPeer, RaftServer};
 pub use answers::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
 
+use convene_report::{Failure, Reason};
 use log::Logged;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use reqwest::Method;
@@ -78,6 +79,12 @@ pub enum Error {
     File { path: PathBuf, reason: String },
     #[error("could not prepare TLS: {reason}")]
     Tls { reason: String },
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::from_error(Reason::AgentUnavailable, &error)
+    }
 }
 
 impl Error {

@@ -99,14 +99,19 @@ pub struct ReadyView {
 
 impl Ledger<'_> {
     /// This server has found its volume empty. `deleted` is the UID of the claim that had its data,
-    /// if that claim was deleted. Then the data is lost permanently.
+    /// if that claim was deleted. Then the data is lost permanently. It is lost too if the volume
+    /// has the node ID that the marker names: the server was interrupted before its agent wrote data.
     pub fn find_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
             && !self.volume.has_data
-            && marker.shows_loss(self.server, self.volume.node_id.as_deref(), deleted)
+            && let Some(claim) = marker.claim_of(self.server)
         {
-            marker.record_loss(self.server);
+            let latest = marker.node_ids.get(self.server);
+            let was_interrupted = latest.is_some() && latest == self.volume.node_id.as_ref();
+            if was_interrupted || deleted == Some(&claim.uid) {
+                marker.record_loss(self.server);
+            }
         }
         WriteFirst::Marker
     }

@@ -195,21 +195,6 @@ impl Marker {
         }
     }
 
-    /// Whether a server with an empty volume has lost its data permanently. That is certain in two
-    /// cases. Either the claim with the data was `deleted`, or the volume has the node ID that the
-    /// marker names: then the server was interrupted before its agent could write data.
-    pub(super) fn shows_loss(
-        &self,
-        server: &str,
-        node_id: Option<&str>,
-        deleted: Option<&str>,
-    ) -> bool {
-        let latest = self.node_ids.get(server).map(String::as_str);
-        let was_interrupted = latest.is_some() && latest == node_id;
-        self.claim_of(server)
-            .is_some_and(|claim| was_interrupted || deleted == Some(&claim.uid))
-    }
-
     /// Returns the node ID that a server keeps if its data is lost permanently and it starts to
     /// vote: then it votes at once, in the place that it had. `None` if it needs a new node ID.
     pub(super) fn kept_node_id(&self, server: &str) -> Option<&str> {

@@ -8,6 +8,7 @@
 //! A leader cancels a recovery, at the start and while the agent runs. Without a leader, a
 //! `peers.json` that a person wrote counts too.
 
+use super::ledger::Volume;
 use super::marker::Marker;
 use super::peers_json;
 use super::record::{Error, remember};
@@ -20,24 +21,22 @@ use tracing::warn;
 
 /// Returns why the recovery that `peers.json` prepares must not happen: this server would then lead
 /// a second cluster. `None` if it may.
-pub fn why_void(
-    state: Option<&State>,
-    node_id: Option<&str>,
-    marker: Option<&Marker>,
-    discovery: &Discovery,
-) -> Option<String> {
+pub fn why_void(volume: &Volume, marker: Option<&Marker>, discovery: &Discovery) -> Option<String> {
     let mut views = discovery.in_cluster();
     if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
         return Some(format!("{peer} sees leader {leader}"));
     }
     // A `peers.json` that a person wrote counts without a leader.
-    let state = state.filter(|state| state.recovery.is_some())?;
+    let state = volume
+        .state
+        .as_ref()
+        .filter(|state| state.recovery.is_some())?;
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
         return Some("there was a later one on another server".to_owned());
     }
     // If the voters are unknown, so is their majority.
-    let can_elect =
-        !is_recorded(state, marker) && discovery.can_elect(state.raft_peers.as_ref()?, node_id);
+    let can_elect = !is_recorded(state, marker)
+        && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
 

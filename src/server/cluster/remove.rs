@@ -57,17 +57,13 @@ async fn try_remove_predecessor(
     own: &BTreeSet<IpAddr>,
     leader: IpAddr,
 ) -> Result<bool, Failure> {
-    let unavailable = |error| Failure::from_error(Reason::AgentUnavailable, &error);
     let name = &context.config.node_name;
     let agent = &context.config.agent_client;
     let leader = SocketAddr::new(leader, context.config.server_port);
     // First wait until the other servers have noticed, by gossip, that the old server is gone. If
     // this server joined earlier, the leader could take up to 60 s to notice the new server, and
     // Consul's catalog would keep the name for the old node ID (1.22.6).
-    let Some(servers) = port::peers_after_end_of(agent, leader, name)
-        .await
-        .map_err(unavailable)?
-    else {
+    let Some(servers) = port::peers_after_end_of(agent, leader, name).await? else {
         return Ok(false);
     };
     let is_here = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
@@ -88,13 +84,14 @@ async fn try_remove_predecessor(
     }
     let (name, id) = (&context.config.pod_name, &predecessor.id);
     record(context, |ledger| ledger.remove(name, id)).await?;
-    let removed = port::remove_peer(agent, leader, id).await;
-    removed.map(|()| true).map_err(unavailable)
+    port::remove_peer(agent, leader, id).await?;
+    Ok(true)
 }
 
 /// The Raft peers, divided into the servers of this StatefulSet and all others.
 struct DividedPeers {
     siblings: Vec<Sibling>,
+    /// Only those that vote.
     others: Vec<RaftServer>,
 }
 
@@ -121,7 +118,7 @@ impl DividedPeers {
             match pod(&peer) {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
                 // A peer without a name has not run since the others restarted.
-                None if peer.is_nameless() => {}
+                None if peer.is_nameless() || !peer.voter => {}
                 None => others.push(peer),
             }
         }
@@ -133,8 +130,7 @@ impl DividedPeers {
     /// StatefulSet, they do not: then all servers may stop at the same time, and return together.
     fn others_need_fewer_votes(&self) -> bool {
         let own = self.siblings.iter().filter(|server| server.peer.voter);
-        let others = self.others.iter().filter(|peer| peer.voter);
-        leave_lowers_quorum(own.count(), others.count())
+        leave_lowers_quorum(own.count(), self.others.len())
     }
 
     /// Returns the servers that are no longer in the StatefulSet. With 0 replicas, all servers
@@ -171,15 +167,17 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
 /// Returns the voters that are not servers of this StatefulSet, if they need its servers to leave.
 /// Returns an empty list otherwise, and if this is unknown.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
-    let (Ok((_, stateful_set)), Some(ordinal)) =
-        (context.stateful_set_api(), &context.config.ordinal)
-    else {
+    let Some(ordinal) = &context.config.ordinal else {
         return Vec::new();
     };
     let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
     // While the servers are uninstalled, the marker cannot be read any more.
     let marker = marker.ok().flatten();
-    let peers = DividedPeers::new(stateful_set, marker.as_ref(), servers.unwrap_or_default());
+    let peers = DividedPeers::new(
+        &ordinal.stateful_set,
+        marker.as_ref(),
+        servers.unwrap_or_default(),
+    );
     let mut siblings = peers.siblings.iter();
     // If even this server is not found, neither are the others of its StatefulSet.
     if !siblings.any(|server| server.pod.number == ordinal.number)
@@ -187,7 +185,7 @@ pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<Raft
     {
         return Vec::new();
     }
-    peers.others.into_iter().filter(|peer| peer.voter).collect()
+    peers.others
 }
 
 /// Makes the leader remove servers that were scaled down and do not answer. Such servers cannot
@@ -202,12 +200,11 @@ pub async fn remove_scaled_away(context: &Context, agent: &AgentClient) {
         }
         let removed = async {
             record(context, |ledger| ledger.remove(&pod, &peer.id)).await?;
-            let left = if peer.is_nameless() {
-                agent.remove_raft_peer(&peer.id).await
+            if peer.is_nameless() {
+                agent.remove_raft_peer(&peer.id).await?;
             } else {
-                agent.force_leave(&peer.node).await
-            };
-            left.map_err(|error| Failure::from_error(Reason::AgentUnavailable, &error))?;
+                agent.force_leave(&peer.node).await?;
+            }
             // The leader removes the server a moment after it has left the gossip.
             let _ = timeout(REMOVAL_TIMEOUT, until_removed(agent, &peer.id)).await;
             Ok::<(), Failure>(())

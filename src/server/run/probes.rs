@@ -125,10 +125,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
         ),
         LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
             Ok(answer) => (JSON, Ok(answer.to_string())),
-            Err(error) => (
-                JSON,
-                Err(Failure::from_error(Reason::AgentUnavailable, &error)),
-            ),
+            Err(error) => (JSON, Err(error.into())),
         },
         _ => {
             let text = "not found: use /serving, /ready, /live, /joined or /metrics\n".to_owned();

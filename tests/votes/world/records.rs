@@ -314,8 +314,7 @@ impl World {
             ..Discovery::default()
         };
         let volume = &mut server.disk.volume;
-        let (state, node_id) = (volume.state.as_ref(), volume.node_id.as_deref());
-        if why_void(state, node_id, marker.content(), &discovery).is_some() {
+        if why_void(volume, marker.content(), &discovery).is_some() {
             volume.has_peers_json = false;
         }
     }
