@@ -265,7 +265,11 @@ impl Shutdown<'_> {
             // Autopilot must not remove this server while it is away. In a new cluster, convene may
             // have lacked the token to turn that cleanup off so far.
             Plan::Restart => {
-                let _ = timeout(POLL_INTERVAL * 2, keep_votes(self.context)).await;
+                let _ = timeout(
+                    POLL_INTERVAL * 2,
+                    keep_votes(self.context, &self.local.agent),
+                )
+                .await;
             }
             Plan::Leave => self.check_agent().await?,
         }

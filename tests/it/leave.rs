@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use support::http::serve;
-use support::rpc::{serve_peer, serve_peer_while};
+use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
 use support::server::{Server, new_ip};
 
 /// Simulates an agent, and returns the paths of all requests to it that are not GET.
@@ -281,5 +281,54 @@ fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
         kubernetes.fail("GET", "", 403);
         server.spawn(server.convene(["leave", "--grace-period=12s"]));
         assert_eq!((server.end(), server.count(reason)), (0, 1));
+    }
+}
+
+/// In an uninstall, the successor stops at the same moment.
+#[test]
+fn a_leader_waits_for_the_election_only_while_its_successor_runs() {
+    /// How often the agent answers that it knows no leader, before it names the successor.
+    const ELECTION: usize = 10;
+    for stops in [false, true] {
+        let (mut server, successor) = (Server::new("consul-server-0"), new_ip());
+        write_file(
+            &server,
+            "convene/state.json",
+            json!({"server": true, "advertise": server.ip}).to_string(),
+        );
+        let (mut answers, other) = (healthy(&server), format!("{successor}:8300"));
+        answers["/v1/status/peers"] = json!([format!("{}:8300", server.ip), other]);
+        let servers = answers["/v1/operator/raft/configuration"]["Servers"]
+            .as_array_mut()
+            .unwrap();
+        servers.push(
+            json!({"ID": "b", "Node": "b", "Address": other, "Leader": false, "Voter": true}),
+        );
+        // The questions for the leader since the transfer.
+        let questions = Arc::new(Mutex::new(None));
+        let seen = Arc::clone(&questions);
+        serve_peer_until(successor, answers.clone(), move || {
+            stops && seen.lock().unwrap().is_some()
+        });
+        let (address, seen) = (SocketAddr::new(server.ip, 8500), Arc::clone(&questions));
+        serve(address, move |request| {
+            let answer = match (request.path.as_str(), &mut *seen.lock().unwrap()) {
+                ("/v1/operator/raft/transfer-leader", count) => {
+                    *count = Some(0);
+                    json!({"Success": true})
+                }
+                ("/v1/status/leader", Some(count)) => {
+                    *count += 1;
+                    json!(if *count > ELECTION { &other } else { "" })
+                }
+                (path, _) => answers[path].clone(),
+            };
+            Some((200, answer))
+        });
+        server.set("CONSUL_HTTP_ADDR", &address.to_string());
+        server.spawn(server.convene(["leave", "--leave=never"]));
+        assert_eq!(server.end(), 0);
+        let has_waited = questions.lock().unwrap().unwrap() > ELECTION;
+        assert_eq!(has_waited, !stops);
     }
 }

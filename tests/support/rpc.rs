@@ -4,7 +4,7 @@
 use super::http::accept;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
 /// RPC calls, and the path of the HTTP API that has the same answer. Other answers have the call's name.
 const CALLS: [(&str, &str); 4] = [
@@ -28,6 +28,16 @@ pub fn serve_peer_while(
     accept(SocketAddr::new(ip, 8300), move |stream| {
         if runs() {
             // Ignore errors, since the client can close the connection early.
+            let _ = answer(stream, &answers);
+        }
+    });
+}
+
+/// Does the same as [`serve_peer`], but closes the port at the first connection after it `has_ended`.
+pub fn serve_peer_until(ip: IpAddr, answers: Value, has_ended: impl Fn() -> bool + Send + 'static) {
+    let listener = TcpListener::bind((ip, 8300)).unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten().take_while(|_| !has_ended()) {
             let _ = answer(stream, &answers);
         }
     });

@@ -108,6 +108,12 @@ impl RaftStats {
         known_end((self.last_term, self.last_index))
     }
 
+    /// Whether the server has heard no other one since its start. Until then, even a stale read
+    /// waits for a leader (`canServeReadRequest` in 1.22.6).
+    pub fn has_had_no_contact(&self) -> bool {
+        self.last_contact == "never"
+    }
+
     /// Whether the server is a follower that has heard a leader, or has voted, within a second.
     pub fn has_fresh_contact(&self) -> bool {
         // Go uses these units only below a second.

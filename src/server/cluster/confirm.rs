@@ -12,7 +12,7 @@ use super::{pending_recovery, restart_lock};
 use crate::server::context::Context;
 use crate::server::kubernetes::if_allowed;
 use crate::server::observe::Local;
-use convene_consul::{self as consul, AgentSelf};
+use convene_consul::{self as consul, AgentClient, AgentSelf};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -34,7 +34,7 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     let agent_client = &context.agent_client().await;
-    let _ = keep_votes(context).await;
+    let _ = keep_votes(context, agent_client).await;
     remove_scaled_away(context, agent_client).await;
     warn_of_deletion(context).await;
     let described = agent_client.describe().await.ok();
@@ -55,11 +55,13 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
 /// Makes autopilot keep the votes of servers that do not run. But if convene cannot remove the old
 /// Raft peer of a server that lost its volume, autopilot must do that. So callers may ignore a
 /// failure, for example because the token lacks the right.
-pub async fn keep_votes(context: &Context) -> Result<(), consul::Error> {
+pub async fn keep_votes(
+    context: &Context,
+    agent_client: &AgentClient,
+) -> Result<(), consul::Error> {
     if !context.state().keeps_dead_servers {
         return Ok(());
     }
-    let agent_client = &context.agent_client().await;
     let described = agent_client.describe().await;
     if can_remove_peers(agent_client, described.as_ref().ok())
         && agent_client.keep_dead_servers().await?

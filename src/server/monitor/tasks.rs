@@ -53,7 +53,7 @@ impl Monitor {
             Task::Record if self.history().is_confirmed => self.save().await,
             Task::Record => self.confirm().await,
             Task::KeepVotes => {
-                let result = keep_votes(&self.context).await;
+                let result = keep_votes(&self.context, &self.context.agent_client().await).await;
                 self.history().has_tried_token =
                     !result.is_err_and(|error| error.is_unknown_token());
             }

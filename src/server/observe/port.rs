@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 /// How long a server usually has for its first answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection to this server's own Service may take.
-const OWN_SERVICE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a connection may take if a stop waits for it.
+const QUICK_CONNECT: Duration = Duration::from_millis(250);
 
 /// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
 /// too. `None` if convene could not try, for example without a free descriptor.
@@ -29,9 +29,9 @@ pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
     }
 }
 
-/// Whether this server's own Service leads anywhere.
-pub async fn accepts(service: SocketAddr) -> bool {
-    connect_within(service, OWN_SERVICE_TIMEOUT).await.is_ok()
+/// Whether anything listens at this address, or behind this Service.
+pub async fn accepts(server: SocketAddr) -> bool {
+    connect_within(server, QUICK_CONNECT).await.is_ok()
 }
 
 /// Returns `None` if the server cannot be asked, or does not begin to answer within `limit`.

@@ -1,7 +1,7 @@
 //! Asks a server that discovery has found what it knows about a cluster. It may have no agent yet.
 
 use crate::settings::Config;
-use convene_consul::rpc::{Connection, LogEnd, connect, known_end};
+use convene_consul::rpc::{Connection, LogEnd, connect};
 use convene_consul::survivors::Membership;
 use convene_consul::{Error, RaftServer};
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ pub struct View {
     /// The same with their votes, node IDs and names. `None` if convene has no right to read them,
     /// or if the server has not heard another one since its start.
     pub servers: Option<Vec<RaftServer>>,
-    /// Where the server's log ends. Asked only of a server that sees no leader.
+    /// Where the server's log ends.
     pub log_end: Option<LogEnd>,
 }
 
@@ -111,12 +111,12 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
             config.agent_client.datacenter()
         )));
     }
-    // Only an empty server without a leader needs the log's end, and names that are certain.
-    let log_end = match leader {
-        Some(_) => None,
-        None => server.log_end().await.ok().and_then(known_end),
+    let stats = server.stats().await.unwrap_or_default();
+    let mut servers = match leader {
+        None if stats.has_had_no_contact() => None,
+        _ => server.raft_configuration().await.ok(),
     };
-    let mut servers = server.raft_configuration().await.ok();
+    // Only an empty server without a leader needs names that are certain.
     if let (None, Some(servers)) = (leader, &mut servers) {
         name_by_catalog(&mut server, servers).await;
     }
@@ -124,7 +124,7 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
         leader,
         raft_peers,
         servers,
-        log_end,
+        log_end: stats.log_end(),
     }))
 }
 

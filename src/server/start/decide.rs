@@ -219,6 +219,18 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
     decision
 }
 
+/// Whether this server starts with its data whatever the others answer, so that it need not wait
+/// for silent ones. `facts` are from before any wait. An answer can cancel a recovery.
+pub fn needs_no_answer(facts: &StartFacts<'_>) -> bool {
+    facts
+        .volume
+        .state
+        .as_ref()
+        .is_some_and(|state| state.in_cluster)
+        && !facts.volume.has_peers_json
+        && decide(facts) == Decision::Start(Rule::Data.start())
+}
+
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
 fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
     let is_empty = !facts.volume.has_data || start.archive;

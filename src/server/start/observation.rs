@@ -1,7 +1,7 @@
 //! What a starting server finds out before it decides: from its volume, from the cluster marker,
 //! and from the other servers. Nothing here writes.
 
-use super::decide::{Expect, StartFacts};
+use super::decide::{Expect, StartFacts, needs_no_answer};
 use crate::server::cluster::claims::{self, deleted_claim};
 use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::read_volume;
@@ -92,19 +92,13 @@ pub(super) async fn observe<'a>(
 }
 
 async fn find_servers(context: &Context, facts: &StartFacts<'_>, begun: Instant) -> Discovery {
-    let volume = &facts.volume;
     let config = &context.config;
-    let has_marker = facts.marker != MarkerStatus::Unused;
     let is_new_pod =
-        volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
-    if is_new_pod && !has_marker {
+        facts.volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
+    if is_new_pod && facts.marker == MarkerStatus::Unused {
         sleep_until(begun + DNS_DELAY).await;
     }
-    // Without a marker, a member of a cluster starts whatever the others answer. So do not wait for
-    // servers that are off.
-    let was_in_cluster = volume.state.as_ref().is_some_and(|state| state.in_cluster);
-    let needs_no_answer = volume.has_data && was_in_cluster && !has_marker;
-    let limit = if needs_no_answer && !volume.has_peers_json {
+    let limit = if needs_no_answer(facts) {
         MEMBER_TIMEOUT
     } else {
         Duration::MAX

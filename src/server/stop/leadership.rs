@@ -181,6 +181,13 @@ pub async fn transfer(
                 Ok(Some(_)) if last_error.is_some() || asked.elapsed() >= STEP_DOWN_TIMEOUT => {
                     break;
                 }
+                // The successor has stopped too.
+                Ok(None)
+                    if let Some(successor) = next_leader.socket()
+                        && !port::accepts(successor).await =>
+                {
+                    return Ok(None);
+                }
                 _ => sleep(POLL_INTERVAL).await,
             }
         }

@@ -931,3 +931,58 @@ fn start_now_is_offered_only_where_it_brings_a_leader_that_stays() {
         assert_eq!(helps, expected);
     }
 }
+
+#[test]
+fn only_a_member_with_current_data_starts_without_the_answers_of_silent_servers() {
+    type Change = fn(&mut World);
+    let cases: [(&str, Change, bool); 10] = [
+        ("with a marker", |_| (), true),
+        (
+            "without a marker",
+            |it| it.marker = MarkerStatus::Unused,
+            true,
+        ),
+        (
+            "the marker cannot be read",
+            |it| it.marker = MarkerStatus::Unreadable(String::new()),
+            false,
+        ),
+        ("an empty volume", |it| it.has_data = false, false),
+        (
+            "it may still bootstrap",
+            |it| it.state = Some(State::default()),
+            false,
+        ),
+        (
+            "old data",
+            |it| it.state.as_mut().unwrap().is_outdated = true,
+            false,
+        ),
+        (
+            "another server's data",
+            |it| it.state.as_mut().unwrap().adopted = true,
+            false,
+        ),
+        (
+            "perhaps a copy",
+            |it| it.peer_on_old_claim = Some("another server"),
+            false,
+        ),
+        ("a damaged state file", |it| it.damage = Some("junk"), false),
+        ("a recovery", |it| it.recovers = true, false),
+    ];
+    for (case, change, expected) in cases {
+        let mut world = World {
+            has_data: true,
+            state: Some(State {
+                in_cluster: true,
+                ..State::default()
+            }),
+            marker: marker(true),
+            peers: Vec::new(),
+            ..World::default()
+        };
+        change(&mut world);
+        assert_eq!(world.with_facts(needs_no_answer), expected, "{case}");
+    }
+}
