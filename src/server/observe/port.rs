@@ -91,8 +91,8 @@ pub async fn is_blocked(agent: &AgentClient, leader: SocketAddr) -> bool {
 
 /// The index of the last entry in a server's log.
 pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> {
-    let (_, index) = report(agent, server, Duration::MAX).await?.log_end?;
-    Some(index)
+    let stats = Connection::connect(agent, server).await.ok()?.stats().await;
+    stats.ok()?.log_end().map(|(_, index)| index)
 }
 
 /// How far a server has applied its log.
