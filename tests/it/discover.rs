@@ -16,7 +16,7 @@ use std::time::Duration;
 use support::dns::serve_names;
 use support::http::accept;
 use support::kubernetes::Kubernetes;
-use support::rpc::serve_peer;
+use support::rpc::{serve_peer, serve_peer_recording};
 use support::server::{Server, new_ip};
 use support::wait::until;
 
@@ -279,5 +279,24 @@ fn an_empty_answer_names_the_source() {
             0
         );
         assert_eq!(server.count_naming("NoServerFound", name), 1);
+    }
+}
+
+/// Consul would hold that read until there is a leader, which may need the server that asks.
+#[test]
+fn a_server_that_has_heard_nobody_is_not_asked_for_its_raft_configuration() {
+    for (contact, is_asked) in [("never", false), ("1m3s", true)] {
+        let other = Server::new("a");
+        let mut answers = healthy(&other);
+        answers["/v1/status/leader"] = json!("");
+        answers["Status.RaftStats"] = json!({"LastContact": contact});
+        let calls = serve_peer_recording(other.ip, answers);
+        let source = format!("--discover=static:{}", other.ip);
+        let (_, found) = discover(&mut Server::new("b"), &[&source]);
+        assert_eq!(found["peers"][0]["status"], "InCluster");
+        let was_asked = calls
+            .try_iter()
+            .any(|call| call == "Operator.RaftGetConfiguration");
+        assert_eq!(was_asked, is_asked, "{contact}");
     }
 }

@@ -5,6 +5,7 @@ use super::http::accept;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
 
 /// RPC calls, and the path of the HTTP API that has the same answer. Other answers have the call's name.
 const CALLS: [(&str, &str); 4] = [
@@ -28,7 +29,7 @@ pub fn serve_peer_while(
     accept(SocketAddr::new(ip, 8300), move |stream| {
         if runs() {
             // Ignore errors, since the client can close the connection early.
-            let _ = answer(stream, &answers);
+            let _ = answer(stream, &answers, |_| ());
         }
     });
 }
@@ -38,19 +39,30 @@ pub fn serve_peer_until(ip: IpAddr, answers: Value, has_ended: impl Fn() -> bool
     let listener = TcpListener::bind((ip, 8300)).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten().take_while(|_| !has_ended()) {
-            let _ = answer(stream, &answers);
+            let _ = answer(stream, &answers, |_| ());
         }
     });
 }
 
-fn answer(mut stream: TcpStream, answers: &Value) -> std::io::Result<()> {
+/// Does the same as [`serve_peer`], and returns the names of the calls.
+pub fn serve_peer_recording(ip: IpAddr, answers: Value) -> Receiver<String> {
+    let (sender, calls) = channel();
+    accept(SocketAddr::new(ip, 8300), move |stream| {
+        let _ = answer(stream, &answers, |call| drop(sender.send(call.to_owned())));
+    });
+    calls
+}
+
+fn answer(mut stream: TcpStream, answers: &Value, called: impl Fn(&str)) -> std::io::Result<()> {
     stream.read_exact(&mut [0])?;
     while let (Ok(call), Ok(_)) = (
         rmp_serde::from_read(&stream),
         rmp_serde::from_read::<_, Value>(&stream),
     ) {
         let call: Value = call;
-        let found = result(call["ServiceMethod"].as_str().unwrap(), answers);
+        let method = call["ServiceMethod"].as_str().unwrap();
+        called(method);
+        let found = result(method, answers);
         let error = if found.is_none() {
             "Permission denied"
         } else {

@@ -103,7 +103,8 @@ fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
     }
     let is_ready = history.is_proved() && ready(history).is_ok();
     let record = if history.is_confirmed { SELDOM } else { OFTEN };
-    // In a new cluster, the token is created only when there is a leader.
+    // In a new cluster, the token is created only when there is a leader. The pauses grow, since
+    // a wrong token stays unknown.
     let awaits_token = history.is_confirmed && !history.has_tried_token;
     let leads = history
         .answer

@@ -170,6 +170,8 @@ impl Monitor {
 /// missing Service or a failed call is no new address.
 async fn new_address(context: &Context) -> Option<IpAddr> {
     let (config, state) = (&context.config, context.state());
+    // Any other Pod than that of a StatefulSet has the name of a Service only by chance.
+    config.ordinal.as_ref()?;
     let old = state
         .advertise
         .filter(|_| state.outlives_pod && config.advertise == Advertise::Auto)?;
