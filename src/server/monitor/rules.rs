@@ -7,20 +7,20 @@
 //! | convene | when | but not |
 //! |---|---|---|
 //! | takes a server out of its Services | `/ready` has failed for 30 s | for a call that is denied, limited or slow, while the API or the server port names a leader |
-//! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader | |
+//! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader; or the next row applies | |
 //! | makes a server unready (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
 //! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
 //! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that setting, or convene could not remove a Raft peer itself |
 //! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer names a leader, or Kubernetes does not tell the replicas |
-//! | makes a server join others | it knows no leader for 5 s, or does not vote after its start | while the agent leaves |
+//! | makes a server join others | it knows no leader for 5 s (15 s if it is the only Raft peer), or does not vote after its start | while the agent leaves |
 //! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
 //! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
-//! | transfers leadership, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
+//! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
 //! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, or a snapshot grows |
 //! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority keeps up without the server |
 //! | restarts a server in its turn (`AddressChanged`) | its own Service has a new address, twice in 10 s | if the Service is missing |
 //! | restarts the container (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
-//! | restarts a client * | its gossip has ended, or it sees no leader 60 s after it has joined servers that have one, or that reject its certificate | while it only limits its requests |
+//! | restarts a client * | its gossip has ended, or it sees no leader or no live server 60 s after it has joined servers that have a leader, or that reject its certificate | while it only limits its requests |
 //! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, or if no majority has just stored a write |
 //!
 //! The pause after a restart, before an action with *, doubles from a minute up to an hour.
@@ -213,7 +213,7 @@ fn must_transfer(history: &History) -> bool {
 }
 
 /// After a follower has failed to store a write, the leader can stop sending it the log until the
-/// next election (hashicorp/raft#612). Returns this follower's seal in that case.
+/// next election (hashicorp/raft#612). Returns the leader's term and this log's end in that case.
 pub fn starved_at(history: &History) -> Option<LogEnd> {
     let is_starved = history.seal() == history.sealed_at
         && history.snapshots.as_ref().is_some_and(Vec::is_empty)

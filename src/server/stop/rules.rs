@@ -9,10 +9,10 @@
 //! | situation | step |
 //! |---|---|
 //! | The servers are being uninstalled. Or the agent does not run, or was never part of a cluster. | Stop. |
-//! | The own Services of this server and of others have new addresses. | Stop: none would be ready before the others have restarted. |
+//! | The own Services of this server and of others have new addresses, so no majority answers. | Stop after 2 s: none would be ready before the others have restarted. |
 //! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
-//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s. |
+//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s, unless a server is joining. |
 //! | That wait took half of the grace period. | Ask for the lock again. |
 //! | None of these applies. | Transfer leadership, leave the own Service, and stop. |
 //!
@@ -22,7 +22,8 @@
 //!
 //! | | situation | step |
 //! |---|---|---|
-//! | | All other servers have left. | Wait until they have stopped, and stay. |
+//! | | The Raft peers are unknown. | Wait while there is time. |
+//! | | All other servers have left. | Wait up to 9 s until they have stopped, and stay. |
 //! | * | convene may not read the StatefulSet. | See "The first ordinal" below. |
 //! | | This server leads. | Offer leadership to a lower ordinal. |
 //! | | Services may still send requests to this Pod. | Wait. |
@@ -118,7 +119,7 @@ pub enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Leave,
-    /// Keep the vote. The others have a quorum without this server, or had none with it.
+    /// Keep the vote. The others have a quorum without this server, or no wait can give them one.
     Restart,
     /// Keep the vote. The wait for the others has run out.
     RestartWithoutQuorum,
@@ -426,7 +427,12 @@ fn by_external_voters(stop: &Progress, begun: Duration) -> Option<Step> {
         return None;
     }
     let have_left = !external_voters.is_subset(&others.voters());
-    if have_left || stop.must_leave_now() || stop.since(begun) >= EXTERNAL_TIMEOUT {
+    let is_late = if go_on {
+        stop.has_at_most(MIN_LEAVE)
+    } else {
+        stop.must_leave_now()
+    };
+    if have_left || is_late || stop.since(begun) >= EXTERNAL_TIMEOUT {
         return Some(Step::End(End::Stay(WhyStay::ExternalVotersStop)));
     }
     Some(Step::Wait)

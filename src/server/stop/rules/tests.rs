@@ -284,6 +284,15 @@ fn a_server_leaves_for_external_voters_only_if_they_go_on() {
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
     assert_ends(&replaced, Lock::Taken, cases);
+    let hurried = Request {
+        grace_period: Duration::from_secs(10),
+        ..replaced
+    };
+    let cases: &[Case] = &[
+        ("they go on", &[], Leave, 2),
+        ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
+    ];
+    assert_ends(&hurried, Lock::Taken, cases);
 }
 
 #[test]
