@@ -31,14 +31,12 @@ pub async fn exchange(
     encryption: &Encryption,
     news: &[Member],
 ) -> Result<Vec<Member>, gossip::Error> {
-    let stream = connect(agent).await?;
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(agent))
+        .await
+        .map_err(io::Error::from)??;
     timeout(ANSWER_TIMEOUT, gossip::exchange(stream, encryption, news))
         .await
         .map_err(io::Error::from)?
-}
-
-pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?
 }
 
 /// Returns how this server's agent encrypts its gossip. `None` if the keys cannot be read.

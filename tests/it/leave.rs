@@ -284,32 +284,37 @@ fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
     }
 }
 
-/// In an uninstall, the successor stops at the same moment.
+/// In an uninstall, the other servers stop at the same moment.
 #[test]
-fn a_leader_waits_for_the_election_only_while_its_successor_runs() {
+fn a_leader_waits_for_the_election_only_while_another_voter_runs() {
     /// How often the agent answers that it knows no leader, before it names the successor.
-    const ELECTION: usize = 10;
-    for stops in [false, true] {
-        let (mut server, successor) = (Server::new("consul-server-0"), new_ip());
+    const ELECTION: usize = 6;
+    for (stop, waits) in [
+        ([false, false], true),
+        ([true, false], true),
+        ([false, true], true),
+        ([true, true], false),
+    ] {
+        let (mut server, others) = (Server::new("consul-server-0"), [new_ip(), new_ip()]);
         write_file(
             &server,
             "convene/state.json",
             json!({"server": true, "advertise": server.ip}).to_string(),
         );
-        let (mut answers, other) = (healthy(&server), format!("{successor}:8300"));
-        answers["/v1/status/peers"] = json!([format!("{}:8300", server.ip), other]);
-        let servers = answers["/v1/operator/raft/configuration"]["Servers"]
-            .as_array_mut()
-            .unwrap();
-        servers.push(
-            json!({"ID": "b", "Node": "b", "Address": other, "Leader": false, "Voter": true}),
-        );
+        let mut answers = healthy(&server);
+        let peers = [server.ip, others[0], others[1]].map(|ip| format!("{ip}:8300"));
+        answers["/v1/status/peers"] = json!(peers);
+        answers["/v1/operator/raft/configuration"]["Servers"] = peers.iter().map(|at| {
+            json!({"ID": at, "Node": at, "Address": at, "Leader": *at == peers[0], "Voter": true})
+        }).collect();
         // The questions for the leader since the transfer.
         let questions = Arc::new(Mutex::new(None));
-        let seen = Arc::clone(&questions);
-        serve_peer_until(successor, answers.clone(), move || {
-            stops && seen.lock().unwrap().is_some()
-        });
+        for (ip, stops) in others.into_iter().zip(stop) {
+            let seen = Arc::clone(&questions);
+            serve_peer_until(ip, answers.clone(), move || {
+                stops && seen.lock().unwrap().is_some()
+            });
+        }
         let (address, seen) = (SocketAddr::new(server.ip, 8500), Arc::clone(&questions));
         serve(address, move |request| {
             let answer = match (request.path.as_str(), &mut *seen.lock().unwrap()) {
@@ -319,7 +324,7 @@ fn a_leader_waits_for_the_election_only_while_its_successor_runs() {
                 }
                 ("/v1/status/leader", Some(count)) => {
                     *count += 1;
-                    json!(if *count > ELECTION { &other } else { "" })
+                    json!(if *count > ELECTION { &peers[1] } else { "" })
                 }
                 (path, _) => answers[path].clone(),
             };
@@ -329,6 +334,6 @@ fn a_leader_waits_for_the_election_only_while_its_successor_runs() {
         server.spawn(server.convene(["leave", "--leave=never"]));
         assert_eq!(server.end(), 0);
         let has_waited = questions.lock().unwrap().unwrap() > ELECTION;
-        assert_eq!(has_waited, !stops);
+        assert_eq!(has_waited, waits, "{stop:?}");
     }
 }

@@ -153,7 +153,9 @@ impl Monitor {
     }
 
     async fn transfer(&self, avoid: &Servers) {
-        let local = self.observer.local();
+        let mut local = self.observer.local();
+        // HashiCorp's chart creates its token after the first start.
+        local.agent = self.context.agent_client().await;
         if let Err(error) = transfer(None, &local, NextLeader::FirstOrdinal, avoid).await {
             warn!(%error, "the transfer of leadership has failed, or is not complete yet");
         }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 /// How long a server usually has for its first answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection may take if a stop waits for it.
+/// How long a connection may take if a start or a stop waits for it.
 const QUICK_CONNECT: Duration = Duration::from_millis(250);
 
 /// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
@@ -32,6 +32,12 @@ pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
 /// Whether anything listens at this address, or behind this Service.
 pub async fn accepts(server: SocketAddr) -> bool {
     connect_within(server, QUICK_CONNECT).await.is_ok()
+}
+
+pub async fn any_accepts(servers: &Servers) -> bool {
+    join_all(servers.iter().copied().map(accepts))
+        .await
+        .contains(&true)
 }
 
 /// Returns `None` if the server cannot be asked, or does not begin to answer within `limit`.

@@ -17,7 +17,8 @@
 
 use super::decide::StartFacts;
 use crate::server::context::Context;
-use crate::server::gossip::{KEYRING, connect, encryption, exchange};
+use crate::server::gossip::{KEYRING, encryption, exchange};
+use crate::server::observe::port::any_accepts;
 use crate::server::peers::{Peer, Status};
 use convene_consul::gossip::{self, Encryption, Member, State};
 use convene_report::Reason;
@@ -238,7 +239,7 @@ impl Attempt<'_> {
     }
 
     /// Asks each server for its members, and tells it that those at these `addresses` have left. A
-    /// server that does not answer is not asked again.
+    /// server that fails a mere question is not asked again.
     async fn exchange(
         &mut self,
         encryption: &Encryption,
@@ -256,17 +257,14 @@ impl Attempt<'_> {
         for (peer, answer) in join_all(asked).await {
             match answer {
                 Ok(members) => self.lists.insert(peer, members),
+                // The next question shows whether the news have arrived.
+                Err(_) if !addresses.is_empty() => continue,
                 Err(error) if self.lists.len() == 1 => return Err(GossipObstacle::NoAnswer(error)),
                 Err(_) => self.lists.remove(&peer),
             };
         }
         Ok(())
     }
-}
-
-async fn any_accepts(addresses: &BTreeSet<SocketAddr>) -> bool {
-    let connections = join_all(addresses.iter().copied().map(connect)).await;
-    connections.iter().any(Result::is_ok)
 }
 
 #[cfg(test)]

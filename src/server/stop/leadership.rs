@@ -181,13 +181,8 @@ pub async fn transfer(
                 Ok(Some(_)) if last_error.is_some() || asked.elapsed() >= STEP_DOWN_TIMEOUT => {
                     break;
                 }
-                // The successor has stopped too.
-                Ok(None)
-                    if let Some(successor) = next_leader.socket()
-                        && !port::accepts(successor).await =>
-                {
-                    return Ok(None);
-                }
+                // Nobody is left who could win the election, as in an uninstall.
+                Ok(None) if !port::any_accepts(&followers.healthy).await => return Ok(None),
                 _ => sleep(POLL_INTERVAL).await,
             }
         }

@@ -1,7 +1,7 @@
 //! Adds to the view of the cluster what only the rules of a stop need. Nothing here writes.
 
 use super::cause::{Cause, Plan};
-use super::progress::{Leaving, Observation, Siblings};
+use super::progress::{Leaving, Lock, Observation, Siblings};
 use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
@@ -10,8 +10,8 @@ use crate::server::observe::{port, replicas};
 use crate::server::peers::discover;
 use crate::server::view::{ClusterView, Replicas, Servers};
 use convene_consul::Member;
-use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::Ordinal;
+use convene_kubernetes::{Error, pod};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -75,7 +75,9 @@ impl Shutdown<'_> {
         };
         let had_both = self.state.marker_id.is_some() && self.state.outlives_pod;
         match self.local.advertised {
-            Some(service) if had_both && error.is_forbidden() => !port::accepts(service).await,
+            Some(service) if had_both && matches!(error, Error::Forbidden(_)) => {
+                !port::accepts(service).await
+            }
             _ => error.is_unauthorized(),
         }
     }
@@ -93,10 +95,15 @@ impl Shutdown<'_> {
             return Siblings::MayRun;
         }
         if !self.first_ordinal.initialized() {
+            // The Pods matter only before the lock, and a slow API must not use up the leave's time.
+            if !matches!(self.progress.lock, None | Some(Lock::Skipped)) {
+                return Siblings::MayRun;
+            }
             match replicas(self.context).await {
                 Ok(replicas) if do_others_stop(&replicas, &config.pod_name) => {
                     return Siblings::AllStop;
                 }
+                Err(Error::Missing { .. }) => return Siblings::AllStop,
                 Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
                 _ => return Siblings::MayRun,
             }
@@ -188,7 +195,7 @@ fn first_ordinal(
 
 /// Whether all other Pods are being deleted, or are gone. This one may have a successor already.
 fn do_others_stop(replicas: &Replicas, own: &str) -> bool {
-    replicas.count > 1
+    replicas.count != 1
         && replicas
             .pods
             .iter()
