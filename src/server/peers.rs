@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
@@ -51,13 +51,40 @@ pub struct Discovery {
     pub has_outsider: bool,
 }
 
-/// Finds the other servers and queries them. `own` has this server's addresses.
+/// Finds the other servers and queries them, and their Raft peers too. `own` has this server's
+/// addresses.
 pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
-    discover_within(config, kube, own, Duration::MAX).await
+    let mut found = discover_within(config, kube, own, Duration::MAX).await;
+    let views = found.peers.iter().filter_map(Peer::view);
+    let listed: BTreeSet<IpAddr> = views
+        .flat_map(|view| &view.raft_peers)
+        .map(SocketAddr::ip)
+        .collect();
+    let mut only_listed: Vec<Peer> = listed
+        .difference(own)
+        .filter(|ip| !found.peers.iter().any(|peer| peer.is_at(**ip)))
+        .map(|ip| Peer {
+            is_discovered: false,
+            ..Peer::at(*ip)
+        })
+        .collect();
+    join_all(
+        only_listed
+            .iter_mut()
+            .map(|peer| peer.ask(config, Duration::MAX)),
+    )
+    .await;
+    for peer in &mut only_listed {
+        if peer.view().is_some_and(|view| found.is_foreign(view)) {
+            peer.status = Status::Foreign("is in another cluster".to_owned());
+        }
+    }
+    found.peers.extend(only_listed);
+    found
 }
 
-/// Works like [`discover`], but the servers have only `limit` to answer. The status of slower ones
-/// is unknown.
+/// Finds the servers that the agent can join, and gives them `limit` to answer. The status of slower
+/// ones is unknown.
 pub async fn discover_within(
     config: &Config,
     kube: &KubeApi,
@@ -75,28 +102,7 @@ pub async fn discover_within(
         seen.extend(peer.addresses.iter().chain(&peer.service));
         true
     });
-    let begun = Instant::now();
     join_all(found.peers.iter_mut().map(|peer| peer.ask(config, limit))).await;
-    let views = found.peers.iter().filter_map(Peer::view);
-    let listed: BTreeSet<IpAddr> = views
-        .flat_map(|view| &view.raft_peers)
-        .map(SocketAddr::ip)
-        .collect();
-    let mut only_listed: Vec<Peer> = listed
-        .difference(&seen)
-        .map(|ip| Peer {
-            is_discovered: false,
-            ..Peer::at(*ip)
-        })
-        .collect();
-    let rest = limit.saturating_sub(begun.elapsed());
-    join_all(only_listed.iter_mut().map(|peer| peer.ask(config, rest))).await;
-    for peer in &mut only_listed {
-        if peer.view().is_some_and(|view| found.is_foreign(view)) {
-            peer.status = Status::Foreign("is in another cluster".to_owned());
-        }
-    }
-    found.peers.extend(only_listed);
     found
 }
 

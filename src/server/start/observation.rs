@@ -7,7 +7,7 @@ use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::read_volume;
 use crate::server::context::Context;
 use crate::server::gossip;
-use crate::server::peers::{Discovery, Peer, Status, discover_within, service_by_api};
+use crate::server::peers::{Discovery, Peer, Status, discover, discover_within, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::source::Source;
@@ -98,13 +98,12 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, begun: Instant)
     if is_new_pod && facts.marker == MarkerStatus::Unused {
         sleep_until(begun + DNS_DELAY).await;
     }
-    let limit = if needs_no_answer(facts) {
-        MEMBER_TIMEOUT
-    } else {
-        Duration::MAX
-    };
     loop {
-        let discovery = discover_within(config, &context.kube, &facts.own_addresses, limit).await;
+        let discovery = if needs_no_answer(facts) {
+            discover_within(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
+        } else {
+            discover(config, &context.kube, &facts.own_addresses).await
+        };
         if !is_early(config, &discovery) || begun.elapsed() >= ADDRESSES_TIMEOUT {
             return discovery;
         }
