@@ -8,7 +8,8 @@
 //! | watch the agent, and help it if nothing else can | [`monitor`] |
 //! | stop the agent without costing the cluster its quorum | [`stop`] |
 //!
-//! The monitor and the stop decide from one [`view`]. [`observe`] fills it, and [`quorum`] counts.
+//! The monitor and the stop decide from one [`view`]. [`observe`] fills it, and [`quorum`] counts
+//! all majorities, also those of a start.
 //!
 //! [`peers`] finds the other servers and asks them about their cluster. [`cluster`] has what the
 //! servers share: the cluster marker, and who is removed from the Raft peers. Without [`run`],

@@ -1,5 +1,5 @@
-//! Asks this server's agent, its disk and the other servers, and fills [a view](super::view).
-//! [`answer_of`] says what a failed call means.
+//! Asks this server's agent, its disk, the other servers and Kubernetes, and fills
+//! [a view](super::view). [`answer_of`] says what a failed call means.
 //!
 //! There are two ways to ask a server's own agent: its HTTP API, and else its server port.
 

@@ -71,7 +71,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     join_all(
         only_listed
             .iter_mut()
-            .map(|peer| peer.ask(config, Duration::MAX)),
+            .map(|peer| peer.ask_each_address(config)),
     )
     .await;
     for peer in &mut only_listed {

@@ -146,13 +146,20 @@ async fn wait_for_start<'a>(
         if let Decision::Start(start) = decision {
             decision = record_start(context, start, &facts, address).await?;
         }
-        match decision {
+        let obstacle = match decision {
             Decision::Start(start) => return Ok((start, facts)),
-            Decision::Wait(obstacle) if helps_to_start_now(&facts, &obstacle) => {
-                progress.wait_or_start_now(obstacle.into()).await
+            Decision::Refuse(obstacle) => return Err(obstacle),
+            Decision::Wait(obstacle) => obstacle,
+            Decision::RemovePredecessor { leader, obstacle } => {
+                remove_predecessor(context, &facts.own_addresses, leader).await;
+                obstacle
             }
-            Decision::Wait(obstacle) => progress.wait(obstacle.into()).await,
-            Decision::Refuse(obstacle) => return Err(obstacle.into()),
+        };
+        let obstacle = identity::explain(obstacle, &context.config, &facts);
+        if helps_to_start_now(&facts, &obstacle) {
+            progress.wait_or_start_now(obstacle).await;
+        } else {
+            progress.wait(obstacle).await;
         }
     }
 }
@@ -187,7 +194,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             found => return found,
         };
-        if take_override(context, pending.reason, &pending.message).await? {
+        if take_override(context, &pending).await? {
             return Ok(advertise::of_pod(config, Vec::new()));
         }
         progress.wait_or_start_now(pending).await;
@@ -220,30 +227,27 @@ fn cancel_void_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result
     Ok(())
 }
 
-/// Decides how to start. If the server has to wait for its own removal, asks the leader for it.
+/// Decides how to start. A person may have ended a wait.
 async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
-    let obstacle = match decide(facts) {
-        Decision::Wait(obstacle) => obstacle,
-        decision => return Ok(decision),
-    };
-    if let Some(start) = start_now(facts, &obstacle)
-        && take_override(context, obstacle.reason, &obstacle.message).await?
+    let decision = decide(facts);
+    if let Decision::Wait(obstacle) | Decision::RemovePredecessor { obstacle, .. } = &decision
+        && let Some(start) = start_now(facts, obstacle)
+        && take_override(context, obstacle).await?
     {
         return Ok(Decision::Start(start));
     }
-    if let Some(leader) = obstacle.remove_predecessor_at {
-        remove_predecessor(context, &facts.own_addresses, leader).await;
-    }
-    let obstacle = identity::explain(obstacle, &context.config, facts);
-    Ok(Decision::Wait(obstacle))
+    Ok(decision)
 }
 
 /// Returns whether a person has ended this wait, and reports that.
-async fn take_override(context: &Context, reason: Reason, message: &str) -> Result<bool, Failure> {
+async fn take_override(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
     if context.data.read(START_NOW)?.is_none() {
         return Ok(false);
     }
-    let message = format!("starting although a start would wait ({reason}: {message})");
+    let message = format!(
+        "starting although a start would wait ({}: {obstacle})",
+        obstacle.reason
+    );
     context.events.warn(Reason::WaitOverridden, &message).await;
     Ok(true)
 }

@@ -155,7 +155,7 @@ impl Rules {
                     ..start_facts(&name(number), number, replicas, volume, discovery.clone())
                 }) {
                     Decision::Start(start) => Some(start),
-                    Decision::Wait(_) | Decision::Refuse(_) => None,
+                    _ => None,
                 };
             }
         };

@@ -5,7 +5,7 @@ use crate::Reason;
 use std::error::Error;
 
 /// Why a command failed: a stable reason, and one line for people that includes the fix.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     pub reason: Reason,

@@ -124,9 +124,14 @@ pub enum Rule {
 pub enum Decision {
     Start(Start),
     /// The server decides again in a moment.
-    Wait(StartObstacle),
+    Wait(Failure),
+    /// As `Wait`, and this leader can now safely remove the server's old Raft peer.
+    RemovePredecessor {
+        leader: IpAddr,
+        obstacle: Failure,
+    },
     /// Waiting cannot help, so convene gives up.
-    Refuse(StartObstacle),
+    Refuse(Failure),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,35 +143,10 @@ pub struct Start {
     pub archive: bool,
 }
 
-/// Why the agent must not start now.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StartObstacle {
-    pub reason: Reason,
-    pub message: String,
-    /// The leader's address, if the leader can now safely remove this server's old Raft peer.
-    pub remove_predecessor_at: Option<IpAddr>,
-}
-
 impl StartFacts<'_> {
     /// Whether a Raft peer has one of this server's addresses.
     fn is_own(&self, peer: &SocketAddr) -> bool {
         self.own_addresses.contains(&peer.ip())
-    }
-}
-
-impl StartObstacle {
-    fn new(reason: Reason, message: String) -> Self {
-        Self {
-            reason,
-            message,
-            remove_predecessor_at: None,
-        }
-    }
-}
-
-impl From<StartObstacle> for Failure {
-    fn from(obstacle: StartObstacle) -> Self {
-        Self::new(obstacle.reason, obstacle.message)
     }
 }
 
@@ -332,7 +312,7 @@ fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
 
 /// `StartNow`: returns how the server starts if a person ends this wait. An empty server does not
 /// bootstrap, but may get its predecessor's vote. Old data and another server's volume never start.
-pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Start> {
+pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
     let may_start = if facts.volume.has_data {
         obstacle.reason == Reason::ClusterMarkerUnreadable
     } else {
@@ -345,7 +325,7 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> Option<Sta
 
 /// Whether to offer [`start_now`]. Without a leader, an empty server helps only if it completes a
 /// majority, in its predecessor's place.
-pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &StartObstacle) -> bool {
+pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
     let helps = match obstacle.reason {
         Reason::ClusterMarkerExists => false,
         Reason::NoLeader => takes_old_vote(facts) && vote::completes_majority(facts),
@@ -421,7 +401,7 @@ fn other_volume(facts: &StartFacts<'_>, previous: &State) -> Decision {
             |namespace| format!("{namespace}/{node}"),
         )
     };
-    Decision::Refuse(StartObstacle::new(
+    Decision::Refuse(Failure::new(
         Reason::VolumeOfAnotherServer,
         format!(
             "this volume is that of server {}, or a copy of it, but this server is {}. Mount the \
@@ -441,7 +421,7 @@ fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
     }
-    let obstacle = StartObstacle::new(
+    let obstacle = Failure::new(
         Reason::StateFileDamaged,
         format!(
             "{STATE} is damaged ({damage}), so convene cannot tell whether this volume has the \
@@ -635,7 +615,7 @@ fn is_later_pod_of_one(facts: &StartFacts<'_>) -> bool {
 }
 
 pub(super) fn wait(reason: Reason, message: impl Into<String>) -> Decision {
-    Decision::Wait(StartObstacle::new(reason, message.into()))
+    Decision::Wait(Failure::new(reason, message))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl World {
             (_, Rules::InheritsBesideALeader) if is_led && !is_listed_here => {
                 self.start_agent(server, listed);
             }
-            (Decision::Wait(obstacle), _) if obstacle.remove_predecessor_at.is_some() => {
+            (Decision::RemovePredecessor { .. }, _) => {
                 self.remove_predecessor(server);
             }
             (Decision::Wait(_) | Decision::Refuse(_), _) => {}

@@ -1,11 +1,11 @@
 //! The rule `Join`: when an empty server may join a cluster that exists.
 
 use super::vote::vote;
-use super::{Decision, Rule, StartFacts, StartObstacle, wait};
+use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::ledger::Volume;
 use crate::server::cluster::marker::MarkerStatus;
 use crate::server::peers::{Peer, View};
-use convene_report::Reason;
+use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
 /// `Join`: join as an empty server, but only when the cluster cannot ask for this server's vote any
@@ -89,19 +89,22 @@ fn wait_for_removal(
     if let Some((lister, _)) = views().find(|(_, view)| lists_this(facts, view)) {
         let listed = facts.discovery.listed_id(facts.node_name);
         let id = listed.map_or("ID, with the ID from list-peers", String::as_str);
-        return Decision::Wait(StartObstacle {
-            reason: Reason::PredecessorListed,
-            message: format!(
+        let obstacle = Failure::new(
+            Reason::PredecessorListed,
+            format!(
                 "waiting for the leader to remove this server's old Raft peer, since the server \
                  starts without its earlier data. {} still lists that peer. If this takes longer \
                  than a minute, as with autopilot's min_quorum, remove the peer yourself: consul \
                  operator raft remove-peer -id={id}",
                 lister.name
             ),
-            remove_predecessor_at: leading
-                .address()
-                .filter(|_| facts.discovery.most_follow_leader(|_| true)),
-        });
+        );
+        return match leading.address() {
+            Some(leader) if facts.discovery.most_follow_leader(|_| true) => {
+                Decision::RemovePredecessor { leader, obstacle }
+            }
+            _ => Decision::Wait(obstacle),
+        };
     }
     let leaders_differ = views().any(|(_, view)| view.leader.is_some_and(|other| other != leader));
     let reason = if leaders_differ {

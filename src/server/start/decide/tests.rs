@@ -122,9 +122,11 @@ impl Default for World {
 
 impl Decision {
     #[track_caller]
-    fn obstacle(self) -> StartObstacle {
+    fn obstacle(self) -> Failure {
         match self {
-            Self::Wait(obstacle) | Self::Refuse(obstacle) => obstacle,
+            Self::Wait(obstacle)
+            | Self::RemovePredecessor { obstacle, .. }
+            | Self::Refuse(obstacle) => obstacle,
             Self::Start(start) => panic!("{start:?}"),
         }
     }
@@ -193,7 +195,10 @@ impl World {
     #[track_caller]
     fn waits(self, reason: Reason) -> Option<IpAddr> {
         match self.decide() {
-            Decision::Wait(obstacle) if obstacle.reason == reason => obstacle.remove_predecessor_at,
+            Decision::Wait(obstacle) if obstacle.reason == reason => None,
+            Decision::RemovePredecessor { leader, obstacle } if obstacle.reason == reason => {
+                Some(leader)
+            }
             other => panic!("{other:?}"),
         }
     }
