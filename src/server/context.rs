@@ -156,8 +156,8 @@ impl Context {
         Ok(None)
     }
 
-    /// Adds this Pod to its own Service, since an earlier shutdown may have removed it. Does nothing
-    /// after a success.
+    /// Adds this Pod to its own Service, since an earlier shutdown may have removed it. Does
+    /// nothing after a success.
     pub async fn add_to_service(&self) {
         if self.in_service.load(Relaxed) {
             return;

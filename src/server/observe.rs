@@ -142,8 +142,9 @@ impl Local {
         }
     }
 
-    /// Asks this server, its Raft peers, and the `earlier` ones. Followers get time to reach the end
-    /// of the leader's log: [`REPLICATION_TIME`], or `patience` if the majority depends on them.
+    /// Asks this server, its Raft peers, and the `earlier` ones. Followers get time to reach the
+    /// end of the leader's log: [`REPLICATION_TIME`], or `patience` if the majority depends on
+    /// them.
     pub async fn cluster(&self, earlier: &Servers, patience: Duration) -> ClusterView {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();

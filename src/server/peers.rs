@@ -83,8 +83,8 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     found
 }
 
-/// Finds the servers that the agent can join, and gives them `limit` to answer. The status of slower
-/// ones is unknown.
+/// Finds the servers that the agent can join, and gives them `limit` to answer. The status of
+/// slower ones is unknown.
 pub async fn discover_within(
     config: &Config,
     kube: &KubeApi,

@@ -137,7 +137,8 @@ impl Discovery {
         })
     }
 
-    /// Whether this server and the others that `counts` accepts are a majority of so many `servers`.
+    /// Whether this server and the others that `counts` accepts are a majority of so many
+    /// `servers`.
     pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
         is_majority(
             1 + self.peers.iter().filter(|it| counts(it)).count(),

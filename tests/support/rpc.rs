@@ -7,7 +7,8 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 
-/// RPC calls, and the path of the HTTP API that has the same answer. Other answers have the call's name.
+/// RPC calls, and the path of the HTTP API that has the same answer. Other answers have the call's
+/// name.
 const CALLS: [(&str, &str); 4] = [
     ("Status.Leader", "/v1/status/leader"),
     ("Status.Peers", "/v1/status/peers"),
@@ -34,7 +35,8 @@ pub fn serve_peer_while(
     });
 }
 
-/// Does the same as [`serve_peer`], but closes the port at the first connection after it `has_ended`.
+/// Does the same as [`serve_peer`], but closes the port at the first connection after it
+/// `has_ended`.
 pub fn serve_peer_until(ip: IpAddr, answers: Value, has_ended: impl Fn() -> bool + Send + 'static) {
     let listener = TcpListener::bind((ip, 8300)).unwrap();
     std::thread::spawn(move || {

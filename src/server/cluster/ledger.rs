@@ -100,7 +100,8 @@ pub struct ReadyView {
 impl Ledger<'_> {
     /// This server has found its volume empty. `deleted` is the UID of the claim that had its data,
     /// if that claim was deleted. Then the data is lost permanently. It is lost too if the volume
-    /// has the node ID that the marker names: the server was interrupted before its agent wrote data.
+    /// has the node ID that the marker names: the server was interrupted before its agent wrote
+    /// data.
     pub fn find_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
@@ -282,8 +283,8 @@ impl Ledger<'_> {
         }
     }
 
-    /// The leader is about to remove a server, which may never learn of that. `id` is the node ID of
-    /// its Raft peer.
+    /// The leader is about to remove a server, which may never learn of that. `id` is the node ID
+    /// of its Raft peer.
     pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.leaving.insert(server.to_owned(), id.to_owned());

@@ -39,8 +39,8 @@ use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a ready server may fail its check, or stand still. In a rollout, Kubernetes 1.37 at once
-/// replaces all outdated Pods that are not ready, so an election must not count.
+/// How long a ready server may fail its check, or stand still. In a rollout, Kubernetes 1.37 at
+/// once replaces all outdated Pods that are not ready, so an election must not count.
 pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
 /// The least time between two views that find a server cut off. A new leader reaches one server
 /// before the other.
@@ -181,8 +181,8 @@ fn witnesses(history: &History, counts: impl Fn(&Witness) -> bool) -> Servers {
         .collect()
 }
 
-/// A leader's heartbeats go on while its disk hangs (hashicorp/consul#22064). But if the other disks
-/// hang too, nobody could elect, and the kill would also end all reads.
+/// A leader's heartbeats go on while its disk hangs (hashicorp/consul#22064). But if the other
+/// disks hang too, nobody could elect, and the kill would also end all reads.
 fn must_kill(history: &History) -> bool {
     let History { cluster, disk, .. } = history;
     // The file of a restore has its size at once, and then syncs without a sign of progress.

@@ -29,8 +29,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, asks the other servers, and returns all that [`super::decide`] needs. `own` has
-/// this server's addresses, and `begun` is the time at which it began to look for the others.
+/// Reads the volume, asks the other servers, and returns all that [`super::decide`] needs. `own`
+/// has this server's addresses, and `begun` is the time at which it began to look for the others.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,

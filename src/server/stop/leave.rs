@@ -139,9 +139,10 @@ impl Shutdown<'_> {
         Err(Failure::new(Reason::NotLeft, message))
     }
 
-    /// Waits until Raft and gossip no longer list this server, it is alone, or its agent has exited.
-    /// `left` always has what is known so far. This server's own log must have the removal too, so
-    /// that its data stays usable. The agent's own answer would take several seconds longer.
+    /// Waits until Raft and gossip no longer list this server, it is alone, or its agent has
+    /// exited. `left` always has what is known so far. This server's own log must have the removal
+    /// too, so that its data stays usable. The agent's own answer would take several seconds
+    /// longer.
     async fn wait_until_removed(&self, left: &mut HasLeft, id: Option<&str>, until: Instant) {
         let others = self.progress.observed.cluster.led();
         let lacks_this = |peers: &Servers| !peers.is_empty() && peers.is_disjoint(&self.local.own);

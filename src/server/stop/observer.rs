@@ -95,7 +95,8 @@ impl Shutdown<'_> {
             return Siblings::MayRun;
         }
         if !self.first_ordinal.initialized() {
-            // The Pods matter only before the lock, and a slow API must not use up the leave's time.
+            // The Pods matter only before the lock, and a slow API must not use up the leave's
+            // time.
             if !matches!(self.progress.lock, None | Some(Lock::Skipped)) {
                 return Siblings::MayRun;
             }

@@ -1,5 +1,6 @@
 //! When a server may stop, and whether it leaves the cluster first. This code only computes.
-//! [The cause](super::cause) of the stop has chosen a plan, and [`next_step`] tests its rules in order.
+//! [The cause](super::cause) of the stop has chosen a plan, and [`next_step`] tests its rules in
+//! order.
 //!
 //! Each wait ends 5 s before the grace period, and each step at the [`deadline`]. So the agent has
 //! 3 s to stop. Only a leave that has begun may use that time too.
@@ -175,7 +176,8 @@ impl Progress {
         self.observed.is_uninstalled || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
     }
 
-    /// False also if convene would not see it. A restart may be the cure then, as for a certificate.
+    /// False also if convene would not see it. A restart may be the cure then, as for a
+    /// certificate.
     fn can_others_recover(&self) -> bool {
         !self.is_quorum_gone() && self.since(self.last_answer) < LEADERLESS_TIMEOUT
     }
@@ -290,7 +292,8 @@ pub fn lock_deadline(stop: &Progress) -> Duration {
         })
 }
 
-/// Whether to ask for the restart lock again. Without a leader, its holder may wait for this server.
+/// Whether to ask for the restart lock again. Without a leader, its holder may wait for this
+/// server.
 pub fn waits_for_lock(stop: &Progress) -> bool {
     matches!(stop.lock, Some(Lock::HeldBy(_) | Lock::Unknown))
         && stop.now < lock_deadline(stop)

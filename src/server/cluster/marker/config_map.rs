@@ -23,8 +23,8 @@ const LOST: &str = "lost";
 const VOTES: &str = "/votes";
 
 impl Marker {
-    /// Reads the marker of this server's StatefulSet. A missing marker counts as an empty one. After
-    /// an error, it is unknown whether a cluster exists.
+    /// Reads the marker of this server's StatefulSet. A missing marker counts as an empty one.
+    /// After an error, it is unknown whether a cluster exists.
     ///
     /// Returns `None` without access to the Kubernetes API, and for a server without a
     /// PersistentVolumeClaim: its data is deleted with its Pod.
