@@ -79,8 +79,8 @@ pub struct Progress {
     pub observed: Observation,
     /// When this server began to observe, or last offered leadership.
     pub waits_since: Duration,
-    /// The last times at which this server may have had a leader, convene could ask it, and it was
-    /// known whether others leave.
+    /// The last times at which this server may have had a leader, it told its Raft peers, and it
+    /// was known whether others leave.
     pub last_leader: Duration,
     pub last_answer: Duration,
     pub last_leaving: Duration,
@@ -127,7 +127,7 @@ impl Progress {
         if !matches!(cluster.answer, Answer::NoLeader | Answer::Refused) {
             self.last_leader = now;
         }
-        if !cluster.answer.is_unknown() {
+        if cluster.peers.is_some() {
             self.last_answer = now;
         }
         if observed.leaving != Leaving::Unknown {

@@ -2,22 +2,23 @@
 //! [The cause](super::cause) of the stop has chosen a plan, and [`next_step`] tests its rules in
 //! order.
 //!
-//! Each wait ends 5 s before the grace period, and each step at the [`deadline`]. So the agent has
-//! 3 s to stop. Only a leave that has begun may use that time too.
+//! Each wait ends when 5 s of the grace period are left, and each step at the [`deadline`]. So the
+//! agent has 3 s to stop. Only a leave that has begun may use that time too. The plan `Stop` waits
+//! for nothing, and needs no rule.
 //!
 //! # A restart: the server keeps its vote
 //!
 //! | situation | step |
 //! |---|---|
 //! | The servers are being uninstalled. Or the agent does not run, or was never part of a cluster. | Stop. |
+//! | This server leads, and its own Service has a new address. | Transfer leadership first. |
 //! | The own Services of this server and of others have new addresses, so no majority answers. | Stop after 2 s: none would be ready before the others have restarted. |
 //! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
-//! | The other voters are no majority that keeps up with a leader. A leader that takes no writes does not count. | Wait, unless there are only two voters. Stop anyway after 10 s without a leader or a way to ask, and outside of Kubernetes after 2 s, unless a server is joining. |
-//! | That wait took half of the grace period. | Ask for the lock again. |
+//! | Of three voters or more, the others are no majority that keeps up with a leader. | Wait. A leader that takes no writes is still a leader, but no part of that majority. |
+//! | That wait runs out: with the grace period, after 10 s without a leader, or after 10 s in which this server's agent is frozen or cannot be asked. Outside of Kubernetes, it runs out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
+//! | That wait has succeeded, but took half of the grace period. | Ask for the lock again. |
 //! | None of these applies. | Transfer leadership, leave the own Service, and stop. |
-//!
-//! A stop that costs the quorum is a warning.
 //!
 //! # A leave: the cluster removes the server
 //!
@@ -30,7 +31,7 @@
 //! | | Services may still send requests to this Pod. | Wait. |
 //! | * | The Pods of all other servers are being deleted too. | Stay. |
 //! | | This server lacks the restart lock. | Ask for it as above, until 15 s are left. |
-//! | * | Another server keeps the restart lock. | Restart. |
+//! | * | Another server still has the restart lock after that. | Restart. |
 //! | | The whole StatefulSet stops, and the voters outside of it stop too. | Stay. |
 //! | | The other voters would have no quorum. | Wait, and in the end give up. |
 //! | | Another server has joined, and does not vote yet. | Wait while there is time. |
@@ -52,7 +53,7 @@
 //! |---|---|
 //! | has the first ordinal | Keep the vote: let begun leaves end, transfer leadership, and restart. Stay if a leader that stops has just handed over. |
 //! | sees the first ordinal stop | Stay. If this server ran on, the cluster would keep a leader, whose autopilot would remove the first ordinal. |
-//! | sees the first ordinal run for 5 s, or until 7 s are left | Go on with the rules above, and so leave. |
+//! | sees the first ordinal run for 5 s, or until 7 s are left | Go on with the rules above, and so leave. If the cluster could not spare a voter, first watch for 3 s after it can. |
 //!
 //! # Several servers leave at once
 //!
@@ -120,9 +121,9 @@ pub enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Leave,
-    /// Keep the vote. The others have a quorum without this server, or no wait can give them one.
+    /// Keep the vote. The others have a quorum without this server, or no wait could give them one.
     Restart,
-    /// Keep the vote. The wait for the others has run out.
+    /// Keep the vote. The wait for the others has run out, so the Event is a warning.
     RestartWithoutQuorum,
     /// Stop now, since the agent is in no cluster.
     NoCluster,
@@ -176,8 +177,8 @@ impl Progress {
         self.observed.is_uninstalled || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
     }
 
-    /// False also if convene would not see it. A restart may be the cure then, as for a
-    /// certificate.
+    /// False also if convene would not see it. A restart may be the fix then, as for a frozen agent
+    /// or a certificate.
     fn can_others_recover(&self) -> bool {
         !self.is_quorum_gone() && self.since(self.last_answer) < LEADERLESS_TIMEOUT
     }
@@ -268,7 +269,7 @@ fn restart(stop: &Progress) -> Step {
 /// Waits until this server can restart and the cluster keeps its leader.
 fn when_others_work(stop: &Progress) -> Step {
     let cluster = &stop.observed.cluster;
-    if cluster.allow_restart() || stop.is_quorum_gone() {
+    if cluster.allow_restart() {
         return Step::End(End::Restart);
     }
     // Outside of Kubernetes, all servers may be stopping at once. So wait longer only for a new

@@ -301,6 +301,23 @@ fn a_stop_whose_wait_runs_out_is_a_warning() {
     );
 }
 
+/// Somebody deletes the Pod to end an outage, so a wait for the grace period would prolong it.
+#[test]
+fn the_stop_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
+    let Some(consul) =
+        needs_consul("the_stop_of_a_frozen_agent_does_not_wait_out_the_grace_period")
+    else {
+        return;
+    };
+    let (kubernetes, mut servers) = installed::<3>("1h");
+    form(&mut servers, &consul, &[]);
+    let [_, _, frozen] = &mut servers;
+    kill(descendants(frozen.pid())[1], Signal::SIGSTOP).unwrap();
+    super::setup::delete(&kubernetes, frozen);
+    assert_eq!(frozen.logged("Restarting").unwrap()["level"], "WARN");
+    assert_eq!(frozen.count("AgentKilled"), 1);
+}
+
 #[test]
 fn a_log_that_cannot_be_written_ends_nothing() {
     let Some(consul) = needs_consul("a_log_that_cannot_be_written_ends_nothing") else {

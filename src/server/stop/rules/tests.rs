@@ -83,6 +83,12 @@ const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server !=
 const NO_LEADER: Change =
     |it| (it.cluster.answer, it.cluster.others) = (Answer::NoLeader, [].into());
 const BLIND: Change = |it| it.cluster = ClusterView::default();
+const FROZEN: Change = |it| {
+    it.cluster = ClusterView {
+        answer: Answer::Silent,
+        ..ClusterView::default()
+    };
+};
 const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
 const HEALS: Change = |it| it.cluster = healthy().cluster;
 const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
@@ -110,6 +116,7 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
         ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
         ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
         ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
+        ("frozen", &[(0, FROZEN)], GiveUp, 10),
         (
             "uninstall",
             &[(0, ONE_IS_DOWN), (4, uninstalled)],
@@ -333,12 +340,19 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             Restart,
             20,
         ),
-        ("no leader", &[calm, (0, NO_LEADER)], Restart, 10),
+        ("no leader", &[calm, (0, NO_LEADER)], RestartWithoutQuorum, 10),
         (
             "no way to ask",
             &[calm, (0, BLIND)],
             RestartWithoutQuorum,
             10,
+        ),
+        ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 10),
+        (
+            "frozen for a moment, while one is away",
+            &[calm, (0, FROZEN), (9, HEALS), (9, ONE_IS_DOWN), (20, HEALS)],
+            Restart,
+            20,
         ),
         (
             "others have moved too",
@@ -350,7 +364,8 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
     assert_ends(&restart, Lock::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
         ("the lock is taken over", &[calm], Restart, 15),
-        ("no leader", &[calm, (0, NO_LEADER)], Restart, 10),
+        ("no leader", &[calm, (0, NO_LEADER)], RestartWithoutQuorum, 10),
+        ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 15),
         (
             "no way to ask",
             &[calm, (0, BLIND)],
@@ -369,6 +384,7 @@ fn is_any_stop_late(surplus: u64) -> bool {
         ONE_IS_DOWN,
         NO_LEADER,
         BLIND,
+        FROZEN,
         BLOCKED,
         HEALS,
         JOINS,
