@@ -25,6 +25,8 @@ fn the_rules_only_compute() {
         "server/monitor/rules",
         "server/monitor/history",
         "server/monitor/schedule",
+        "server/monitor/failover",
+        "server/start/decide",
         "server/stop/rules",
         "server/stop/progress",
     ] {

@@ -1,5 +1,5 @@
-//! Takes a server whose node has died out of the Service for applications. Kubernetes itself does
-//! that only when it misses the node, after 50 s by default.
+//! When to take a server whose node has died out of the Service for applications. Kubernetes itself
+//! does that only when it misses the node, after 50 s by default. This code only computes.
 //!
 //! Each server connects to the Pods of its StatefulSet twice a second. If one stays silent, the
 //! leader sets its condition `Ready` to false, as Kubernetes' node controller would do later. If
@@ -8,21 +8,15 @@
 //!
 //! The right to patch `pods/status` turns this on.
 
-use super::Monitor;
-use crate::server::observe::{port, replicas};
 use crate::server::view::Replicas;
-use convene_kubernetes::events::Events;
+use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
-use convene_kubernetes::{Error, pod};
-use convene_report::Reason;
-use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
-use tracing::debug;
 
 /// How often to connect to each Pod, and how long to wait for its answer.
 pub const ROUND: Duration = Duration::from_millis(500);
@@ -32,7 +26,7 @@ const SILENT_ROUNDS: u32 = 6;
 #[derive(Clone, Default)]
 pub struct Failover {
     /// Empty without the right.
-    replicas: Replicas,
+    pub replicas: Replicas,
     /// The addresses that did not answer in the last round.
     silent: BTreeMap<IpAddr, Silence>,
 }
@@ -41,59 +35,6 @@ pub struct Failover {
 struct Silence {
     rounds: u32,
     is_marked: bool,
-}
-
-impl Monitor {
-    pub(super) async fn connect_to_pods(&self) {
-        let server_port = self.context.config.server_port;
-        let ips = self.history().failover.addresses();
-        let asked = ips
-            .into_iter()
-            .map(async |ip| Some((ip, port::node_lives((ip, server_port).into(), ROUND).await?)));
-        let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        self.history().failover.count(&answers);
-    }
-
-    /// Turns the failover off if a call was forbidden.
-    pub(super) fn note_right(&self, result: Result<(), Error>) {
-        let Err(error) = result else { return };
-        debug!(%error, "could not look for silent servers");
-        if error.is_forbidden() {
-            self.history().failover = Failover::default();
-        }
-    }
-
-    pub(super) async fn read_pods(&self) -> Result<(), Error> {
-        let (kube, _) = self.context.stateful_set_api()?;
-        let has_right = self.history().failover.has_right();
-        if has_right
-            || kube
-                .may_set_conditions(&self.context.config.pod_name)
-                .await?
-        {
-            let replicas = replicas(&self.context).await?;
-            self.history().failover.replicas = replicas;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn mark_silent_server(&self) -> Result<(), Error> {
-        // A rollout may have begun.
-        self.read_pods().await?;
-        let Some((pod, address)) = self.history().failover.to_mark() else {
-            return Ok(());
-        };
-        let kube = self.context.kube.client()?;
-        let reason = Reason::ServerSilent;
-        kube.set_not_ready(&pod, &reason.to_string()).await?;
-        self.history().failover.set_marked(address);
-        let message = format!(
-            "marked {} as not ready, since nothing has answered at {address} for 3 s",
-            pod.name_any()
-        );
-        Events::on(kube, &pod).warn(reason, &message).await;
-        Ok(())
-    }
 }
 
 fn address_of(pod: &Pod) -> Option<IpAddr> {
@@ -110,7 +51,7 @@ impl Failover {
         !self.replicas.pods.is_empty()
     }
 
-    fn addresses(&self) -> Vec<IpAddr> {
+    pub fn addresses(&self) -> Vec<IpAddr> {
         self.replicas.pods.iter().filter_map(address_of).collect()
     }
 

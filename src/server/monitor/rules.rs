@@ -7,21 +7,21 @@
 //! | convene | when | but not |
 //! |---|---|---|
 //! | takes a server out of its Services | `/ready` has failed for 30 s | for a call that is denied, limited or slow, while the API or the server port names a leader |
-//! | does so at once | the agent names no leader or is silent, twice, while a majority has a leader; or the next row applies | |
-//! | makes a server unready (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
+//! | takes it out sooner | the agent names no leader or is silent for a second, while a majority has a leader | |
+//! | makes a server unready, and takes it out (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
 //! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
 //! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that setting, or convene could not remove a Raft peer itself |
 //! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer names a leader, or Kubernetes does not tell the replicas |
 //! | makes a server join others | it knows no leader for 5 s (15 s if it is the only Raft peer), or does not vote after its start | while the agent leaves |
 //! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
-//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of a snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
+//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of any snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
 //! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
-//! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, or a snapshot grows |
+//! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, a snapshot grows, or the ends of the logs are unknown |
 //! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority keeps up without the server |
 //! | restarts a server in its turn (`AddressChanged`) | its own Service has a new address, twice in 10 s | if the Service is missing |
-//! | restarts the container (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
+//! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
 //! | restarts a client * | its gossip has ended, or it sees no leader or no live server 60 s after it has joined servers that have a leader, or that reject its certificate | while it only limits its requests |
-//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, or if no majority has just stored a write |
+//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, if its log's end is unknown, or if no majority has just written to its disks |
 //!
 //! The pause after a restart, before an action with *, doubles from a minute up to an hour.
 
@@ -153,6 +153,7 @@ fn restart(history: &History) -> Option<RestartCause> {
     if history.lasted(MissesLeader) >= STUCK_AFTER && others_keep_up(history) {
         return Some(RestartCause::ServerMissesLeader);
     }
+    // A search for servers has asked for this, or a leader whose transfer has failed.
     history.wanted_restart
 }
 
@@ -337,7 +338,7 @@ pub fn serving(history: &History) -> ProbeResult {
     }
 }
 
-/// `/live`. A missing leader is never a reason to restart the agent.
+/// `/live`. A missing leader never fails it.
 pub fn live(history: &History) -> ProbeResult {
     match &history.live {
         _ if history.disk.hangs() => {

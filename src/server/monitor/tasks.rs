@@ -1,11 +1,13 @@
 //! Carries out the monitor's tasks. The [`rules`] have decided that they are due.
 
+use super::failover::{Failover, ROUND};
 use super::restart_cause::RestartCause;
 use super::schedule::Task;
 use super::{Monitor, rules};
 use crate::server::cluster::confirm::{confirm_ready, keep_votes, save_cluster};
 use crate::server::cluster::record;
 use crate::server::context::Context;
+use crate::server::observe::{port, replicas};
 use crate::server::peers::service_by_api;
 use crate::server::rejoin::join_running_servers;
 use crate::server::stop::leadership::{NextLeader, transfer};
@@ -14,10 +16,14 @@ use crate::server::view::Servers;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
 use convene_consul::survivors::SEGMENT;
+use convene_kubernetes::Error;
+use convene_kubernetes::events::Events;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
+use futures_util::future::join_all;
+use kube::ResourceExt;
 use std::net::IpAddr;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 impl Monitor {
     /// Runs a task, on another thread if it touches the volume.
@@ -97,6 +103,57 @@ impl Monitor {
         if let Some(snapshots) = snapshots {
             history.note_snapshots(snapshots);
         }
+    }
+
+    async fn connect_to_pods(&self) {
+        let server_port = self.context.config.server_port;
+        let ips = self.history().failover.addresses();
+        let asked = ips
+            .into_iter()
+            .map(async |ip| Some((ip, port::node_lives((ip, server_port).into(), ROUND).await?)));
+        let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        self.history().failover.count(&answers);
+    }
+
+    /// Turns the failover off if a call was forbidden.
+    fn note_right(&self, result: Result<(), Error>) {
+        let Err(error) = result else { return };
+        debug!(%error, "could not look for silent servers");
+        if error.is_forbidden() {
+            self.history().failover = Failover::default();
+        }
+    }
+
+    async fn read_pods(&self) -> Result<(), Error> {
+        let (kube, _) = self.context.stateful_set_api()?;
+        let has_right = self.history().failover.has_right();
+        if has_right
+            || kube
+                .may_set_conditions(&self.context.config.pod_name)
+                .await?
+        {
+            let replicas = replicas(&self.context).await?;
+            self.history().failover.replicas = replicas;
+        }
+        Ok(())
+    }
+
+    async fn mark_silent_server(&self) -> Result<(), Error> {
+        // A rollout may have begun.
+        self.read_pods().await?;
+        let Some((pod, address)) = self.history().failover.to_mark() else {
+            return Ok(());
+        };
+        let kube = self.context.kube.client()?;
+        let reason = Reason::ServerSilent;
+        kube.set_not_ready(&pod, &reason.to_string()).await?;
+        self.history().failover.set_marked(address);
+        let message = format!(
+            "marked {} as not ready, since nothing has answered at {address} for 3 s",
+            pod.name_any()
+        );
+        Events::on(kube, &pod).warn(reason, &message).await;
+        Ok(())
     }
 
     /// Records that the server is ready.

@@ -340,7 +340,12 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             Restart,
             20,
         ),
-        ("no leader", &[calm, (0, NO_LEADER)], RestartWithoutQuorum, 10),
+        (
+            "no leader",
+            &[calm, (0, NO_LEADER)],
+            RestartWithoutQuorum,
+            10,
+        ),
         (
             "no way to ask",
             &[calm, (0, BLIND)],
@@ -364,7 +369,12 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
     assert_ends(&restart, Lock::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
         ("the lock is taken over", &[calm], Restart, 15),
-        ("no leader", &[calm, (0, NO_LEADER)], RestartWithoutQuorum, 10),
+        (
+            "no leader",
+            &[calm, (0, NO_LEADER)],
+            RestartWithoutQuorum,
+            10,
+        ),
         ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 15),
         (
             "no way to ask",
