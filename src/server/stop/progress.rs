@@ -86,6 +86,8 @@ pub struct Progress {
     pub last_leaving: Duration,
     /// When the cluster last could not spare a voter, or had a server that did not vote yet.
     pub last_degraded: Option<Duration>,
+    /// When the others last were no majority, if a voter that stored nothing was ever the cause.
+    pub last_stall: Option<Duration>,
     /// Whether the first ordinal was silent in any observation. It may have returned since.
     pub first_was_silent: bool,
     /// Whether another server has led at any time during this stop.
@@ -135,6 +137,9 @@ impl Progress {
         }
         if cluster.has_joining() || !cluster.allow_restart() {
             self.last_degraded = Some(now);
+        }
+        if !cluster.allow_restart() && (self.last_stall.is_some() || !cluster.behind().is_empty()) {
+            self.last_stall = Some(now);
         }
         self.observed = observed;
     }

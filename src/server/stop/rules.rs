@@ -16,6 +16,7 @@
 //! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
 //! | Of three voters or more, the others are no majority that keeps up with a leader. | Wait. A leader that takes no writes is still a leader, but no part of that majority. |
+//! | That majority was missing since a voter stored nothing, and is back for less than 3 s. | Wait on. |
 //! | That wait runs out: with the grace period, after 10 s without a leader, or after 10 s in which this server's agent is frozen or cannot be asked. Outside of Kubernetes, it runs out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
 //! | That wait has succeeded, but took half of the grace period. | Ask for the lock again. |
 //! | None of these applies. | Transfer leadership, leave the own Service, and stop. |
@@ -34,7 +35,7 @@
 //! | * | Another server still has the restart lock after that. | Restart. |
 //! | | The whole StatefulSet stops, and the voters outside of it stop too. | Stay. |
 //! | | The other voters would have no quorum. | Wait, and in the end give up. |
-//! | | Another server has joined, and does not vote yet. | Wait while there is time. |
+//! | | Another server has joined, and does not vote yet. Or a voter has just stalled, as above. | Wait while there is time. |
 //! | | This server still leads, and has no lock. | Let the others leave first. |
 //! | | None of these applies. | Leave. |
 //!
@@ -97,6 +98,8 @@ const SERVICE_DELAY: Duration = Duration::from_secs(2);
 /// How much later than this server another one may begin to stop, if Kubernetes deletes both Pods
 /// at once.
 const STOP_SKEW: Duration = Duration::from_secs(3);
+/// How long the others must keep up after a stall. A disk that stalls also works for moments.
+const STEADY_AFTER: Duration = Duration::from_secs(3);
 /// How long a server watches the external voters before it leaves the cluster to them.
 const WATCH_EXTERNAL: Duration = Duration::from_secs(1);
 /// How long a server waits until most external voters see a leader. Then it keeps its vote.
@@ -188,6 +191,16 @@ impl Progress {
         !self.must_leave_now() && self.can_others_recover()
     }
 
+    fn has_just_stalled(&self) -> bool {
+        self.last_stall
+            .is_some_and(|time| self.since(time) < STEADY_AFTER)
+    }
+
+    /// Whether the cluster keeps its leader if this server restarts now.
+    fn do_others_work(&self) -> bool {
+        self.observed.cluster.allow_restart() && !self.has_just_stalled()
+    }
+
     /// Whether this server leads, and has not tried to transfer leadership yet.
     fn must_offer(&self) -> bool {
         self.observed.cluster.leads() && !self.has_offered && !self.has_at_most(STOP_RESERVE)
@@ -235,7 +248,7 @@ fn restart(stop: &Progress) -> Step {
     }
     if let Some(ended) = stop.lock_ended {
         // Another server may have taken the lock over, and would now stop too.
-        if cluster.allow_restart()
+        if stop.do_others_work()
             && stop.since(ended) >= (request.grace_period / 2).max(KUBERNETES_TIMEOUT)
         {
             return Step::TakeLock;
@@ -269,7 +282,7 @@ fn restart(stop: &Progress) -> Step {
 /// Waits until this server can restart and the cluster keeps its leader.
 fn when_others_work(stop: &Progress) -> Step {
     let cluster = &stop.observed.cluster;
-    if cluster.allow_restart() {
+    if stop.do_others_work() {
         return Step::End(End::Restart);
     }
     // Outside of Kubernetes, all servers may be stopping at once. So wait longer only for a new
@@ -450,7 +463,7 @@ fn by_quorum(stop: &Progress) -> Option<Step> {
     // If the quorum needs a server that does not vote yet, no leave is possible before it votes. So
     // this wait may also use the time that is reserved for the leave.
     let needs_votes = others.has_joining() && !keeps_quorum;
-    if stop.may_wait() && (!keeps_quorum || others.has_joining())
+    if stop.may_wait() && (!keeps_quorum || others.has_joining() || stop.has_just_stalled())
         || !keeps_quorum && stop.is_early() && stop.can_others_recover()
         || needs_votes && stop.can_others_recover() && !stop.has_at_most(STOP_RESERVE)
     {

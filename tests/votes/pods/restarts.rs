@@ -64,7 +64,7 @@ fn a_server_that_has_lost_the_lock_does_not_stop_together_with_its_holder() {
         Event::Delete(vec![1, 2]),
         Event::Pass(18),
         Event::Resume(0),
-        Event::Pass(3),
+        Event::Pass(6),
     ] {
         world.apply(&event);
     }

@@ -90,6 +90,7 @@ const FROZEN: Change = |it| {
     };
 };
 const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
+const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().log_end = Some((1, 8));
 const HEALS: Change = |it| it.cluster = healthy().cluster;
 const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
 const VOTES: Change = |it| it.cluster.non_voters.clear();
@@ -115,6 +116,7 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
         ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
         ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("one has lagged", &[(0, ONE_LAGS), (5, HEALS)], Leave, 7),
         ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
         ("frozen", &[(0, FROZEN)], GiveUp, 10),
         (
@@ -338,7 +340,25 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             "the leader's disk hangs",
             &[calm, (0, BLOCKED), (20, HEALS)],
             Restart,
-            20,
+            22,
+        ),
+        (
+            "a follower's disk works for a moment",
+            &[calm, (0, ONE_LAGS), (5, HEALS), (6, ONE_LAGS), (10, HEALS)],
+            Restart,
+            12,
+        ),
+        (
+            "the leader's disk works for a moment, and an election follows",
+            &[calm, (0, BLOCKED), (5, HEALS), (6, NO_LEADER), (12, HEALS)],
+            Restart,
+            14,
+        ),
+        (
+            "one of five lags",
+            &[calm, (0, FIVE_VOTE), (0, ONE_LAGS)],
+            Restart,
+            0,
         ),
         (
             "no leader",
