@@ -2,9 +2,9 @@
 //! [The cause](super::cause) of the stop has chosen a plan, and [`next_step`] tests its rules in
 //! order.
 //!
-//! Each wait ends when 5 s of the grace period are left, and each step at the [`deadline`]. So the
+//! No wait uses the last 5 s of the grace period, and each step ends at the [`deadline`]. So the
 //! agent has 3 s to stop. Only a leave that has begun may use that time too. The plan `Stop` waits
-//! for nothing, and needs no rule.
+//! for nothing, so its caller does not ask these rules.
 //!
 //! # A restart: the server keeps its vote
 //!
@@ -13,7 +13,7 @@
 //! | The servers are being uninstalled. Or the agent does not run, or was never part of a cluster. | Stop. |
 //! | This server leads, and its own Service has a new address. | Transfer leadership first. |
 //! | The own Services of this server and of others have new addresses, so no majority answers. | Stop after 2 s: none would be ready before the others have restarted. |
-//! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most. |
+//! | A server that was scaled down needs this server's vote to leave. | Wait, for half of the grace period at most, or 5 s if that is unknown. |
 //! | Another server has the restart lock. | Wait. Take the lock over after half of the grace period. Go on without it after 10 s without a leader, or 5 s without Kubernetes. |
 //! | Of three voters or more, the others are no majority that keeps up with a leader. | Wait. A leader that takes no writes is still a leader, but no part of that majority. |
 //! | That majority was missing since a voter stored nothing, and is back for less than 3 s. | Wait on. |
