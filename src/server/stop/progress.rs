@@ -82,7 +82,7 @@ pub struct Progress {
     /// The last times at which this server may have had a leader, it told its Raft peers, and it
     /// was known whether others leave.
     pub last_leader: Duration,
-    pub last_answer: Duration,
+    pub last_peers: Duration,
     pub last_leaving: Duration,
     /// When the cluster last could not spare a voter, or had a server that did not vote yet.
     pub last_degraded: Option<Duration>,
@@ -114,7 +114,7 @@ impl Progress {
             now,
             waits_since: now,
             last_leader: now,
-            last_answer: now,
+            last_peers: now,
             last_leaving: now,
             ..Self::default()
         }
@@ -130,7 +130,7 @@ impl Progress {
             self.last_leader = now;
         }
         if cluster.peers.is_some() {
-            self.last_answer = now;
+            self.last_peers = now;
         }
         if observed.leaving != Leaving::Unknown {
             self.last_leaving = now;

@@ -183,7 +183,7 @@ impl Progress {
     /// False also if convene would not see it. A restart may be the fix then, as for a frozen agent
     /// or a certificate.
     fn can_others_recover(&self) -> bool {
-        !self.is_quorum_gone() && self.since(self.last_answer) < LEADERLESS_TIMEOUT
+        !self.is_quorum_gone() && self.since(self.last_peers) < LEADERLESS_TIMEOUT
     }
 
     /// Whether a wait for the other servers can succeed, and there is time for it.
