@@ -66,7 +66,12 @@ impl Kube {
                 Err(_) => {}
             }
         }
+        let code = match &answer {
+            Ok(Err(kube::Error::Api(status))) => Some(status.code),
+            _ => None,
+        };
         let failed = |message| FailedCall {
+            status: code,
             verb,
             kind: K::kind(&()).into_owned(),
             name: name.to_owned(),

@@ -59,6 +59,8 @@ pub struct FailedCall {
     verb: &'static str,
     kind: String,
     name: String,
+    /// The HTTP status code. `None` if the request timed out or the connection failed.
+    status: Option<u16>,
     pub message: String,
 }
 
@@ -139,6 +141,11 @@ impl Error {
 
     pub fn is_unauthorized(&self) -> bool {
         matches!(self, Self::Unauthorized(_))
+    }
+
+    /// Whether the API server is reachable but rejected the request with 429 Too Many Requests.
+    pub fn is_throttled(&self) -> bool {
+        matches!(self, Self::Failed(call) if call.status == Some(429))
     }
 
     /// The reason to log while convene tries again.
