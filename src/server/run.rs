@@ -382,7 +382,11 @@ impl Supervisor<'_> {
                     self.must_exit = true;
                     if signal == Signal::SIGINT {
                         self.process.signal(Signal::SIGTERM);
-                        self.process.signal(Signal::SIGINT);
+                        // A server in Kubernetes exits on SIGTERM, but would leave on SIGINT.
+                        let config = &self.monitor.context.config;
+                        if config.role == Role::Client || config.namespace.is_none() {
+                            self.process.signal(Signal::SIGINT);
+                        }
                     }
                 }
                 End::Exited(_) => return None,
