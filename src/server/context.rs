@@ -4,7 +4,7 @@
 //! answer.
 
 use crate::server::kubernetes::{KubeApi, if_allowed};
-use crate::settings::{Config, Role};
+use crate::settings::{Advertise, Config, Role};
 use crate::volume::{DataDir, State, create};
 use convene_consul::access::{self, AgentClient, Token};
 use convene_consul::agent_command::RunningAgent;
@@ -36,6 +36,8 @@ pub struct Context {
     claim: OnceCell<Option<OwnerReference>>,
     /// Whether the Pod is known to have the label by which its own Service selects it.
     in_service: AtomicBool,
+    /// Whether this process started the agent with an address that outlives the Pod.
+    has_stable_address: AtomicBool,
     /// For messages about calls that convene repeats.
     log: Mutex<Limit>,
 }
@@ -82,6 +84,7 @@ impl Context {
             obstacle: watch::Sender::new(None),
             claim: OnceCell::new(),
             in_service: AtomicBool::new(false),
+            has_stable_address: AtomicBool::new(false),
             log: Mutex::default(),
         };
         this.config.agent_client = this.agent_client().await;
@@ -106,9 +109,21 @@ impl Context {
             advertise: state.advertise.or(advertised),
             outlives_pod: state.outlives_pod
                 || self.config.namespace.is_none()
-                || settings.boolean("skip_leave_on_interrupt") == Some(true),
+                || self.has_stable_address.load(Relaxed)
+                || advertised.is_some_and(|ip| self.is_service_address(ip)),
             ..state
         }
+    }
+
+    /// Remembers whether the advertised address outlives the Pod, in case the state file is lost.
+    pub fn set_stable_address(&self, is_stable: bool) {
+        self.has_stable_address.store(is_stable, Relaxed);
+    }
+
+    /// Whether the `advertised` address must be that of the per-Pod Service: convene chose it, and
+    /// it is not a Pod IP.
+    fn is_service_address(&self, advertised: IpAddr) -> bool {
+        self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
     }
 
     /// This server's own addresses, including the one that it advertised at its last start.

@@ -61,6 +61,7 @@ pub(super) fn write_config(
         join = join.join(" "),
         "the agent can start now"
     );
+    context.set_stable_address(address.outlives_pod);
     let rendered = render(config, start.bootstrap_expect, address, &join);
     warn_of_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
@@ -99,9 +100,9 @@ fn render(
         set("bootstrap_expect", json!(bootstrap_expect.unwrap_or(0)));
         if config.namespace.is_some() {
             set("leave_on_terminate", json!(false));
-            // A server at its Pod's address must leave when it stops. SIGINT makes the agent do
-            // that without a token.
-            set("skip_leave_on_interrupt", json!(address.outlives_pod));
+            // Any server can be scaled down, and SIGINT is the only way to make it leave without an
+            // ACL token. convene stops a restarting server with SIGTERM.
+            set("skip_leave_on_interrupt", json!(false));
         }
     }
     let is_set = |key: &str| config.agent.get(key).is_some();

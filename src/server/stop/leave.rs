@@ -116,7 +116,7 @@ impl Shutdown<'_> {
     }
 
     /// Sends SIGINT to the agent, if the agent leaves on that signal. This needs no token. convene
-    /// configures a server at its Pod's address in this way.
+    /// configures every server in Kubernetes this way.
     fn leave_by_signal(&self, refusal: &Error) -> Result<(), Failure> {
         let why_not = match RunningAgent::find(&self.context.data.path) {
             None => "the agent's process is not in this container".to_owned(),
