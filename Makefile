@@ -18,12 +18,8 @@ help: ## list these commands
 demo: ## restart Consul servers on this machine, with and without convene, while clients write
 	consul=$$(tests/support/find-consul); cargo build --locked --bin convene --example demo; $(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
 
-# The tests mostly wait, so four times as many tests run at a time as the machine has cores.
-test: ## run all tests that need no Kubernetes, and count those that this machine cannot run
-	@tests/support/find-consul >/dev/null || echo "Tests that need Consul are skipped."
-	@mkdir -p $(TARGET) && : >$(TARGET)/skipped
-	CONVENE_SKIPPED=$(TARGET)/skipped RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((4 * $$(nproc)))} cargo test --locked --workspace --no-fail-fast | tee $(TARGET)/test.log || code=$$?; \
-	tests/support/summary $(TARGET)/test.log $(TARGET)/skipped $${code:-0}
+test: ## run every test that this machine can run without Kubernetes, and list the rest
+	@tests/run
 
 E2E = cargo test --locked --test e2e --
 # These tests measure how long writes pause, so only three of them run at a time, beside `away`, which begins first and mostly sleeps.
@@ -75,12 +71,12 @@ chaos: ## disturb SETUP=fast-failover, or an example, for SECONDS=600; fails if 
 	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) $(BENCH) chaos
 
 reference: ## generate docs/reference from the source code
-	UPDATE=1 cargo test --locked --workspace --quiet --lib --test it -- --test-threads=1 up_to_date
+	UPDATE=1 cargo test --locked --workspace --quiet --lib --test integration -- --test-threads=1 up_to_date
 
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets --test e2e --all-features -- -D warnings
-	cargo clippy --locked --no-default-features -- -D warnings
+	cargo clippy --locked --package consul-convene --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny)"; fi

@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_state_file_is_written_as_it_was_read() {
-        let stored = include_str!("../../tests/it/run/format-3/volume/convene/state.json");
+        let stored = include_str!("../../tests/fixtures/format-3/volume/convene/state.json");
         let state = State::parse(stored.as_bytes()).unwrap();
         let text = state.to_text().unwrap();
         // The file may lack later fields.

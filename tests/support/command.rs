@@ -1,8 +1,8 @@
 //! Finds programs, and runs them.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::OnceLock;
+use std::process::Command;
+use std::sync::LazyLock;
 
 /// Returns the root of the repository.
 pub fn repository() -> &'static Path {
@@ -21,16 +21,14 @@ pub fn scratch_directory() -> PathBuf {
     convene().ancestors().nth(2).unwrap().join("tmp")
 }
 
-/// Returns the path that the script `find-consul` prints. The script runs only once in each
-/// process, and says on stderr why it finds no Consul.
-pub fn consul() -> Option<PathBuf> {
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let search = || {
+/// Returns the path of the Consul binary, which the script `find-consul` may have to download.
+/// Mark each test that calls this `#[ignore = "needs consul"]`.
+pub fn consul_binary() -> PathBuf {
+    static PATH: LazyLock<Result<String, String>> = LazyLock::new(|| {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/find-consul");
-        let path = run(Command::new(script).stderr(Stdio::inherit())).ok()?;
-        Some(path.trim().into())
-    };
-    FOUND.get_or_init(search).clone()
+        run(&mut Command::new(script))
+    });
+    PATH.as_ref().unwrap().trim().into()
 }
 
 /// Returns one of the variables that `tests/e2e/images` prints, such as `CONSUL_IMAGE`.

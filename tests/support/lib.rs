@@ -25,7 +25,6 @@ pub mod kustomize;
 pub mod namespace;
 pub mod rpc;
 pub mod server;
-pub mod skip;
 pub mod wait;
 pub mod whole_state;
 pub mod writer;

@@ -185,7 +185,7 @@ fn entries_that_a_later_segment_replaces_do_not_count() {
 
 #[test]
 fn the_database_of_a_real_server_is_read() {
-    let volume = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/it/run/format-1/volume");
+    let volume = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-1/volume");
     let found = RaftFiles::read(&volume).unwrap();
     let id = fs::read_to_string(volume.join("node-id")).unwrap();
     assert!(found.peers.iter().any(|peer| peer.id == id && peer.voter));

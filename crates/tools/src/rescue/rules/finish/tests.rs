@@ -108,7 +108,7 @@ fn a_cluster_works_only_if_applications_see_that() {
 /// The annotation as the first release wrote it. That release must also read what this one writes.
 #[test]
 fn a_rescue_that_an_earlier_version_began_is_finished() {
-    let note = include_str!("../../../../../../tests/it/rescue/annotation.json");
+    let note = include_str!("annotation.json");
     let mut view = healthy(3);
     (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(note).unwrap()), true);
     assert_eq!(

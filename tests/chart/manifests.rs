@@ -1,0 +1,280 @@
+//! Tests that kustomize can build every directory of `deploy/`, with each pair of its components
+//! and with all of them.
+
+use crate::common::manifests::check_grace_period;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::process::Command;
+use support::command::run;
+use support::kustomize::relative;
+
+/// The directories that earlier versions had, which people name in their own kustomizations.
+const EARLIER: [&str; 27] = [
+    "client",
+    "components/acls",
+    "components/backup",
+    "components/backup-volume",
+    "components/external",
+    "components/gossip-encryption",
+    "components/init-container",
+    "components/locks",
+    "components/monitoring",
+    "components/no-kubernetes-api",
+    "components/node-address",
+    "components/one-node",
+    "components/openshift",
+    "components/pod-ip",
+    "components/secure",
+    "components/secure/step-1",
+    "components/secure/step-2",
+    "components/sync",
+    "components/tls",
+    "examples/sidecar",
+    "hashicorp-chart",
+    "migrate/own-statefulset",
+    "policies",
+    "recover",
+    "server",
+    "sync",
+    "sync/access",
+];
+
+/// The components for `deploy/server`.
+const SERVERS: [&str; 15] = [
+    "backup",
+    "backup-volume",
+    "secure",
+    "tls",
+    "acls",
+    "gossip-encryption",
+    "init-container",
+    "no-kubernetes-api",
+    "pod-ip",
+    "monitoring",
+    "one-node",
+    "openshift",
+    "external",
+    "locks",
+    "fast-failover",
+];
+
+/// The components that `secure` contains.
+const IN_SECURE: [&str; 3] = ["tls", "acls", "gossip-encryption"];
+
+#[test]
+#[ignore = "needs kubectl"]
+fn kustomize_builds_every_directory_with_its_components() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let write = |base: &str, kustomization: serde_json::Value| {
+        let base = directory.path().join(base);
+        std::fs::create_dir_all(&base).unwrap();
+        std::fs::write(base.join("kustomization.yaml"), kustomization.to_string()).unwrap();
+    };
+    let deploy = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+    let found = run(Command::new("find")
+        .args(["-name", "kustomization.yaml", "-printf", "%P\n"])
+        .current_dir(deploy))
+    .unwrap();
+    let bases: Vec<&str> = found
+        .lines()
+        .filter(|file| !file.starts_with("components/"))
+        .collect();
+    for directory in EARLIER {
+        let file = format!("{directory}/kustomization.yaml");
+        assert!(found.lines().any(|found| found == file), "{directory}");
+    }
+    let mut names = Vec::new();
+    for base in bases
+        .iter()
+        .filter_map(|file| file.strip_suffix("/kustomization.yaml"))
+    {
+        let components = match base {
+            "server" => &SERVERS[..],
+            "sync" => &["openshift"],
+            "recover" => &["consul-for-recovery", "openshift"],
+            "client" => &[
+                "tls",
+                "acls",
+                "gossip-encryption",
+                "sync",
+                "openshift",
+                "node-address",
+            ],
+            _ => &[],
+        };
+        let all = (1_u32 << components.len()) - 1;
+        for combination in (0..=all).filter(|chosen| chosen.count_ones() <= 2 || *chosen == all) {
+            let name = format!("{}-{combination}", base.replace('/', "-"));
+            let deploy = relative(&directory.path().join(&name), "deploy");
+            let chosen = components
+                .iter()
+                .enumerate()
+                .filter(|(number, _)| combination >> number & 1 == 1);
+            let mut chosen: Vec<&str> = chosen.map(|(_, component)| *component).collect();
+            if chosen.contains(&"secure") {
+                chosen.retain(|component| !IN_SECURE.contains(component));
+            }
+            let chosen: Vec<String> = chosen
+                .iter()
+                .map(|component| format!("{deploy}/components/{component}"))
+                .collect();
+            let resources = [format!("{deploy}/{base}")];
+            write(
+                &name,
+                json!({"namePrefix": format!("{name}-"), "resources": resources, "components": chosen}),
+            );
+            names.push(name);
+        }
+    }
+    // Build 16 kustomizations with each call. A call for every single one would take long. One call
+    // for all would take long too, since kustomize compares each object with every other object.
+    let built = names.chunks(16).map(|names| {
+        write("", json!({"resources": names}));
+        run(Command::new("kubectl")
+            .arg("kustomize")
+            .arg(directory.path()))
+        .unwrap()
+    });
+    let built = built.collect::<Vec<_>>().join("---\n");
+    assert_eq!(built.matches("\nkind: DaemonSet").count(), 25);
+    // `convene secrets` starts no agent, so it needs no time to stop one.
+    let pods = built.split("\n---\n").filter(|object| {
+        object.contains("- /convene/convene\n") && !object.contains("- secrets\n")
+    });
+    for object in pods {
+        let object: Value = serde_saphyr::from_str(object).unwrap();
+        check_grace_period(&object["spec"]["template"]);
+    }
+    // An image without a tag would be `latest`, which nobody builds.
+    let images = built
+        .lines()
+        .filter_map(|line| line.trim_start_matches([' ', '-']).strip_prefix("image: "));
+    let untagged: BTreeSet<&str> = images.filter(|image| !image.contains(':')).collect();
+    assert_eq!(untagged, BTreeSet::new());
+}
+
+/// Builds a directory of `deploy/` with these components.
+fn build(base: &str, components: &[&str]) -> String {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let deploy = relative(directory.path(), "deploy");
+    let components: Vec<String> = components
+        .iter()
+        .map(|component| format!("{deploy}/components/{component}"))
+        .collect();
+    let kustomization =
+        json!({"resources": [format!("{deploy}/{base}")], "components": components});
+    std::fs::write(
+        directory.path().join("kustomization.yaml"),
+        kustomization.to_string(),
+    )
+    .unwrap();
+    run(Command::new("kubectl")
+        .arg("kustomize")
+        .arg(directory.path()))
+    .unwrap()
+}
+
+#[test]
+#[ignore = "needs kubectl"]
+fn openshift_chooses_the_ids_of_users_and_groups() {
+    for base in ["server", "client", "sync", "recover"] {
+        let built = build(base, &["openshift"]);
+        let fixed: Vec<&str> = built
+            .lines()
+            .filter(|line| {
+                ["runAsUser:", "runAsGroup:", "fsGroup:"]
+                    .iter()
+                    .any(|key| line.contains(key))
+            })
+            .collect();
+        assert!(fixed.is_empty(), "{base}: {fixed:?}");
+    }
+}
+
+/// A ResourceQuota can demand that each container requests CPU time and memory, also init
+/// containers.
+#[test]
+#[ignore = "needs kubectl"]
+fn every_container_requests_cpu_time_and_memory() {
+    for (base, components) in [
+        ("server", &["secure", "backup"][..]),
+        ("client", &["sync"]),
+        ("sync", &[]),
+        ("recover", &[]),
+    ] {
+        let built = build(base, components);
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&built).unwrap();
+        let pods = objects.iter().filter_map(|object| {
+            let paths = [
+                "/spec/jobTemplate/spec/template/spec",
+                "/spec/template/spec",
+                "/spec",
+            ];
+            let mut specs = paths.iter().filter_map(|path| object.pointer(path));
+            specs.find(|spec| spec["containers"].is_array())
+        });
+        let mut count = 0;
+        for pod in pods {
+            let containers = ["initContainers", "containers"].map(|list| pod[list].as_array());
+            for container in containers.into_iter().flatten().flatten() {
+                let requests = &container["resources"]["requests"];
+                assert!(
+                    requests["cpu"].is_string() && requests["memory"].is_string(),
+                    "{base}: {container:#}"
+                );
+                count += 1;
+            }
+        }
+        assert!(count > 0, "{base}");
+    }
+}
+
+/// Two Consul clusters can run in two namespaces of one Kubernetes cluster. Objects that belong to
+/// no namespace need another name for the second one: docs/applications.md has the patches.
+#[test]
+#[ignore = "needs kubectl"]
+fn two_installations_share_no_object() {
+    let page = include_str!("../../docs/applications.md");
+    let patches = page
+        .split("```yaml")
+        .filter_map(|rest| rest.split("```").next())
+        .find(|block| block.contains("ClusterRoleBinding") && block.contains("patches:"))
+        .expect("docs/applications.md has the patches");
+    let objects = |namespace: &str, more: &str| {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let deploy = relative(directory.path(), "deploy");
+        let kustomization = format!(
+            "namespace: {namespace}\nresources: [{deploy}/server, {deploy}/client]\ncomponents: [{deploy}/components/secure, {deploy}/components/sync]\n{}",
+            more.replace("NAMESPACE", namespace)
+        );
+        std::fs::write(directory.path().join("kustomization.yaml"), kustomization).unwrap();
+        let built = run(Command::new("kubectl")
+            .arg("kustomize")
+            .arg(directory.path()))
+        .unwrap();
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&built).unwrap();
+        for binding in objects
+            .iter()
+            .filter(|object| object["kind"] == "ClusterRoleBinding")
+        {
+            assert_eq!(binding["subjects"][0]["namespace"], namespace);
+            let role = &binding["roleRef"]["name"];
+            assert!(
+                objects
+                    .iter()
+                    .any(|object| object["kind"] == "ClusterRole"
+                        && object["metadata"]["name"] == *role),
+                "{role}"
+            );
+        }
+        let identity = |object: &Value| {
+            let metadata = &object["metadata"];
+            [&object["kind"], &metadata["namespace"], &metadata["name"]].map(Value::to_string)
+        };
+        objects.iter().map(identity).collect::<BTreeSet<_>>()
+    };
+    let first = objects("first", "");
+    let second = objects("second", patches);
+    let shared: Vec<_> = first.intersection(&second).collect();
+    assert!(shared.is_empty(), "{shared:?}");
+}

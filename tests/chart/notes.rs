@@ -1,0 +1,111 @@
+//! Tests that the chart's notes warn of values that open Consul or lose its data, and that the chart
+//! still accepts them.
+
+use super::{copy_with_notes, render_notes, values_file};
+use serde_json::{Value, json};
+
+const OPEN: &[&str] = &["OpenApi"];
+
+const LOST: &[&str] = &["DataNotPersistent"];
+
+/// Returns the checks of `convene doctor` that the notes name.
+fn warnings(values: &Value) -> Vec<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let chart = directory.path().join("chart");
+    copy_with_notes(&chart);
+    let file = values_file(values);
+    let output = render_notes(&chart, &["-f", file.to_str().unwrap()]);
+    let output = output.unwrap_or_else(|error| panic!("{values}: {error}"));
+    let named = output.lines().filter_map(|line| {
+        let (check, _) = line.strip_prefix("WARNING (")?.split_once(')')?;
+        Some(check.to_owned())
+    });
+    named.collect()
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_notes_warn_of_a_consul_that_is_open_to_the_outside() {
+    let (balancer, on) = (json!({"type": "LoadBalancer"}), json!({"enabled": true}));
+    let allow = json!({"acl": {"default_policy": "allow"}});
+    let deny = json!({"acl": {"enabled": true, "default_policy": "deny"}});
+    let off = "-hcl=acl { enabled = false }";
+    let variable = json!([{"name": "POLICY", "value": "allow"}]);
+    let by_variable = ["-hcl", "acl { default_policy = \"$(POLICY)\" }"];
+    for (values, expected) in [
+        (json!({"service": balancer, "extraConfig": allow}), OPEN),
+        (
+            json!({"service": {"type": "NodePort"}, "extraConfig": allow}),
+            OPEN,
+        ),
+        (json!({"ingress": on, "extraConfig": allow}), OPEN),
+        (json!({"external": on, "extraConfig": allow}), OPEN),
+        (
+            json!({"service": balancer, "extraConfig": {"ACL": [{"Enabled": false}]}}),
+            OPEN,
+        ),
+        (
+            json!({"service": balancer, "extraConfig": {"acl_default_policy": "allow"}}),
+            OPEN,
+        ),
+        (json!({"service": balancer, "extraArgs": [off]}), OPEN),
+        (
+            json!({"service": balancer, "extraArgs": by_variable, "extraEnvVars": variable}),
+            OPEN,
+        ),
+        (
+            json!({"service": {"type": "NodePort"}, "secure": false}),
+            OPEN,
+        ),
+        (
+            json!({"ingress": on, "components": ["secure/step-1"]}),
+            OPEN,
+        ),
+        (json!({"service": balancer, "ingress": on}), &[]),
+        (json!({"extraConfig": allow}), &[]),
+        (
+            json!({"service": balancer, "extraArgs": [off], "extraConfig": deny}),
+            &[],
+        ),
+        (
+            json!({"service": balancer, "secure": false, "extraConfig": deny}),
+            &[],
+        ),
+        (
+            json!({"service": balancer, "extraConfig": {"acl": {"down_policy": "allow"}, "connect": {"enabled": false}}}),
+            &[],
+        ),
+    ] {
+        assert_eq!(warnings(&values), expected, "{values}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_notes_warn_of_data_beside_the_volume() {
+    let on_volume = |data_dir: &str, path: &str, kind: &str| {
+        json!({
+            "extraConfig": {"data_dir": data_dir},
+            "extraVolumes": [{"name": "own", kind: {}}],
+            "extraVolumeMounts": [{"name": "own", "mountPath": path}],
+        })
+    };
+    for (values, expected) in [
+        (json!({"extraConfig": {"data_dir": "/tmp/consul"}}), LOST),
+        (json!({"extraConfig": {"data_dir": "/consul/data2"}}), LOST),
+        (json!({"extraArgs": ["-hcl=data_dir = \"/tmp\""]}), LOST),
+        (on_volume("/own/consul", "/own", "emptyDir"), LOST),
+        (
+            on_volume("/consul/data", "/consul/data/raft", "emptyDir"),
+            LOST,
+        ),
+        (on_volume("/own/consul", "/own/", "hostPath"), &[]),
+        (
+            json!({"extraConfig": {"data_dir": "/consul/data/deeper/"}}),
+            &[],
+        ),
+        (json!({}), &[]),
+    ] {
+        assert_eq!(warnings(&values), expected, "{values}");
+    }
+}

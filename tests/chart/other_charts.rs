@@ -1,0 +1,72 @@
+//! Tests that the chart ignores no value of HashiCorp's or Bitnami's chart in silence.
+
+use super::{DEPLOY, copy_with_notes, render_notes, template};
+use std::fs;
+use std::path::Path;
+use tempfile::TempDir;
+
+/// Values that the chart once accepted, and their counterparts.
+const ACCEPTED: [(&str, &str); 7] = [
+    ("global.datacenter=prod", "extraConfig.datacenter"),
+    ("global.gossipEncryption.autoGenerate=true", "secure"),
+    ("global.tls.enabled=false", "secure"),
+    ("global.image=consul:1.21.0", "image.tag"),
+    ("global.logJSON=true", "extraConfig.log_json"),
+    ("global.storageClass=fast", "persistence.storageClass"),
+    ("image.repository=bitnami/consul", "hashicorp/consul"),
+];
+
+/// Returns a chart that has convene's chart below it.
+fn parent() -> TempDir {
+    let parent = tempfile::tempdir().unwrap();
+    let chart = "{apiVersion: v2, name: parent, version: 1.0.0}";
+    fs::write(parent.path().join("Chart.yaml"), chart).unwrap();
+    fs::create_dir(parent.path().join("charts")).unwrap();
+    copy_with_notes(&parent.path().join("charts/convene"));
+    parent
+}
+
+/// Returns the notes of a first install.
+fn notes(chart: &Path, values: &str) -> String {
+    render_notes(chart, &["--set", values]).unwrap()
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn a_first_install_is_refused_with_the_counterpart() {
+    let never_accepted = [
+        ("server.replicas=5", "replicaCount"),
+        ("syncCatalog.enabled=true", "sync.enabled"),
+    ];
+    for (value, counterpart) in ACCEPTED.into_iter().chain(never_accepted) {
+        let refused = template(DEPLOY, &["--set", value]).expect_err(value);
+        assert!(refused.contains(counterpart), "{value}: {refused}");
+    }
+    for (value, _) in never_accepted {
+        template(DEPLOY, &["--is-upgrade", "--set", value]).expect_err(value);
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn an_upgrade_keeps_the_objects() {
+    let values = ACCEPTED.map(|(value, _)| value).join(",");
+    let upgrade = |values: &str| template(DEPLOY, &["--is-upgrade", "--set", values]).unwrap();
+    assert_eq!(upgrade(&values), upgrade("image.repository=bitnami/consul"));
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_notes_name_what_is_ignored() {
+    let parent = parent();
+    let chart = parent.path().join("charts/convene");
+    let harmless = "global.name=consul,global.datacenter=dc1,global.logJSON=false,global.team=a";
+    let top = notes(&chart, harmless);
+    assert!(top.contains("global.name") && top.contains("global.team"));
+    assert!(!notes(&chart, "global.imageRegistry=a").contains("global."));
+
+    // `global.team` may be for another chart.
+    let values = "global.datacenter=prod,global.team=a";
+    let below = notes(parent.path(), values);
+    assert!(below.contains("extraConfig.datacenter") && !below.contains("global.team"));
+}

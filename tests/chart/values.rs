@@ -1,0 +1,168 @@
+//! Tests that each value of the chart reaches the objects, alone and together with others. The values
+//! are in `values.yaml`.
+
+use super::{DEPLOY, objects, template, values_file};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Deserialize)]
+struct Values {
+    cases: Vec<Case>,
+    bases: Vec<Value>,
+    combined: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+struct Case {
+    values: Value,
+    /// The kind and name of an object.
+    object: String,
+    /// A JSON pointer.
+    field: String,
+    expected: Value,
+}
+
+fn values() -> Values {
+    serde_saphyr::from_str(include_str!("values.yaml")).unwrap()
+}
+
+/// Renders the chart with values from a file.
+fn render(values: &Value) -> BTreeMap<String, Value> {
+    let file = values_file(values);
+    let text = template(DEPLOY, &["-f", file.to_str().unwrap()]);
+    objects(&text.unwrap_or_else(|error| panic!("{values}: {error}")))
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn each_value_reaches_the_object_that_it_is_for() {
+    for case in values().cases {
+        let (kind, name) = case.object.split_once(' ').unwrap();
+        let objects = render(&case.values);
+        let object = &objects[&format!("{kind:?} {name:?}")];
+        let found = object.pointer(&case.field).unwrap_or(&Value::Null);
+        assert_eq!(found, &case.expected, "{}: {}", case.values, case.field);
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn only_the_disruption_budget_goes_if_it_is_turned_off() {
+    let mut expected = render(&json!({}));
+    let budget = expected.remove("\"PodDisruptionBudget\" \"consul-server\"");
+    assert!(budget.is_some());
+    let without = render(&json!({"podDisruptionBudget": {"enabled": false}}));
+    assert_eq!(without, expected);
+}
+
+/// Merges values into others, as Helm does with two files.
+fn merge(into: &mut Value, values: &Value) {
+    match (into, values) {
+        (Value::Object(into), Value::Object(values)) => {
+            for (name, value) in values {
+                merge(into.entry(name).or_insert(Value::Null), value);
+            }
+        }
+        (into, values) => *into = values.clone(),
+    }
+}
+
+/// Returns a field of each item in a list.
+fn fields(list: &Value, field: &str) -> Vec<String> {
+    let items = list.as_array().into_iter().flatten();
+    items.map(|item| item[field].to_string()).collect()
+}
+
+#[track_caller]
+fn assert_unique(names: &[String]) {
+    let different: BTreeSet<&String> = names.iter().collect();
+    assert_eq!(different.len(), names.len(), "{names:?}");
+}
+
+/// Checks what Kubernetes would refuse in a Pod. `claims` are the names of its volume claims.
+fn check_pod(pod: &Value, claims: Vec<String>) {
+    let volumes = [fields(&pod["volumes"], "name"), claims].concat();
+    assert_unique(&volumes);
+    let lists = [&pod["initContainers"], &pod["containers"]];
+    assert_unique(&lists.map(|list| fields(list, "name")).concat());
+    let containers = lists.into_iter().filter_map(Value::as_array);
+    for container in containers.flatten() {
+        assert!(container["image"].is_string(), "{container}");
+        assert_unique(&fields(&container["env"], "name"));
+        assert_unique(&fields(&container["ports"], "name"));
+        assert_unique(&fields(&container["volumeMounts"], "mountPath"));
+        for name in fields(&container["volumeMounts"], "name") {
+            assert!(volumes.contains(&name), "there is no volume {name}");
+        }
+    }
+}
+
+/// Checks all objects that the chart makes with these values.
+fn check(values: &Value) {
+    println!("{values}");
+    for (key, object) in render(values) {
+        let has_namespace = object["metadata"]["namespace"].is_string();
+        let is_own = key.starts_with("\"A\"");
+        assert!(has_namespace || is_own || key.contains("Cluster"), "{key}");
+        let templates = ["/spec/jobTemplate/spec/template", "/spec/template"];
+        let template = templates.iter().find_map(|path| object.pointer(path));
+        let Some(template) = template else { continue };
+        let selector = &object["spec"]["selector"]["matchLabels"];
+        for (name, value) in selector.as_object().into_iter().flatten() {
+            assert_eq!(&template["metadata"]["labels"][name], value, "{key}");
+        }
+        let claims = object["spec"]["volumeClaimTemplates"].as_array();
+        let claims = claims.into_iter().flatten();
+        let claims = claims.map(|claim| claim["metadata"]["name"].to_string());
+        check_pod(&template["spec"], claims.collect());
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn any_two_values_work_together() {
+    let Values {
+        bases, combined, ..
+    } = values();
+    // Two numbers below 32 have a binary digit in common, unless each has the opposite of every digit
+    // of the other. So these groups, and all values together, contain each pair.
+    let mut groups = vec![combined.iter().collect::<Vec<_>>()];
+    for (digit, bit) in (0..5).flat_map(|digit| [(digit, 0), (digit, 1)]) {
+        let values = combined.iter().enumerate();
+        let chosen = values.filter(|(number, _)| number >> digit & 1 == bit);
+        groups.push(chosen.map(|(_, values)| values).collect());
+    }
+    for base in &bases {
+        check(base);
+        for group in &groups {
+            let mut together = base.clone();
+            group.iter().for_each(|values| merge(&mut together, values));
+            check(&together);
+        }
+    }
+}
+
+/// With `--reuse-values`, Helm uses the defaults of the earlier chart, which lack the new values.
+#[test]
+#[ignore = "needs helm"]
+fn the_values_of_version_0_1_0_are_enough() {
+    let defaults = std::fs::read_to_string(format!("{DEPLOY}/values.yaml")).unwrap();
+    let mut values: Value = serde_saphyr::from_str(&defaults).unwrap();
+    let earlier = "replicaCount podAntiAffinityPreset extraConfig secure ui image conveneImage imagePullSecrets persistence resources nodeSelector tolerations priorityClassName backup monitoring client sync components";
+    for (name, value) in values.as_object_mut().unwrap() {
+        if !earlier.split(' ').any(|earlier| earlier == name) {
+            *value = Value::Null;
+        }
+    }
+    values["image"]["pullPolicy"] = Value::Null;
+    values["monitoring"]["labels"] = Value::Null;
+    for field in ["extraEnvVars", "serviceAccount"] {
+        values["backup"][field] = Value::Null;
+    }
+    values["backup"]["enabled"] = json!(true);
+    assert_eq!(
+        render(&values),
+        render(&json!({"backup": {"enabled": true}}))
+    );
+}

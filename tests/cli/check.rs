@@ -1,0 +1,359 @@
+//! Tests `convene check` with simulated agents: HTTP servers with fixed answers.
+
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::mock_agent::{healthy, serve_agent};
+use serde_json::{Value, json};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use support::http::{accept, serve};
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+/// How Consul refuses a token that it does not know, and one that lacks a right.
+const UNKNOWN: &str = "ACL not found";
+
+const DENIED: &str = "Permission denied";
+
+/// Returns a server, and the address at which a test can simulate the server's agent.
+fn server() -> (Server, SocketAddr) {
+    let mut server = Server::new("consul-server-0");
+    let address = SocketAddr::new(server.ip, 8500);
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    (server, address)
+}
+
+#[track_caller]
+fn says(server: &mut Server, what: &str, code: i32, begin: &str) {
+    let before = server.output().len();
+    server.spawn(server.convene(["check", what]));
+    assert_eq!(server.end(), code, "{what}: {}", server.output());
+    let line = server.output().split_off(before);
+    assert!(line.starts_with(begin), "{what}: {line}");
+}
+
+#[test]
+fn a_server_is_ready_as_a_healthy_voter() {
+    for (path, key, value, code, begin) in [
+        ("/v1/status/leader", "", json!("127.0.0.1:8300"), 0, "ready"),
+        ("/v1/status/leader", "", json!(""), 1, "NoLeader"),
+        (
+            "/v1/operator/raft/configuration",
+            "/Servers/0/Voter",
+            json!(false),
+            1,
+            "NotAVoter",
+        ),
+        (
+            "/v1/operator/raft/configuration",
+            "/Servers",
+            json!([]),
+            1,
+            "NotAVoter",
+        ),
+        (
+            "/v1/agent/self",
+            "/Stats/raft/commit_index",
+            json!("0"),
+            1,
+            "NotCaughtUp",
+        ),
+    ] {
+        let (mut server, address) = server();
+        let mut answers = healthy(&server);
+        *answers[path].pointer_mut(key).unwrap() = value;
+        serve_agent(address, answers);
+        says(&mut server, "ready", code, begin);
+    }
+}
+
+#[test]
+fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
+    for (own, leaders, code, begin) in [
+        (UNKNOWN, None, 1, "NotCaughtUp"),
+        (UNKNOWN, Some(DENIED), 1, "NotCaughtUp"),
+        // The token does not exist yet, or lacks rights. No wait would change that.
+        (UNKNOWN, Some(UNKNOWN), 0, "ready"),
+        (DENIED, Some(DENIED), 0, "ready"),
+    ] {
+        let server = started();
+        serve_with_acls(&server, healthy(&server), own, leaders);
+        probe_says(&server, code, begin);
+    }
+}
+
+/// In the rollout that turns ACLs on, the leader has none yet, and answers any token.
+#[test]
+fn a_server_with_acls_is_ready_beside_a_leader_without() {
+    let server = started();
+    let answers = healthy(&server);
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        Some(match request.path.as_str() {
+            "/v1/agent/self" => (403, json!(UNKNOWN)),
+            "/v1/acl/token/self" => (500, json!("rpc error making call: ACL support disabled")),
+            path => (200, answers[path].clone()),
+        })
+    });
+    probe_says(&server, 0, "ready");
+}
+
+#[test]
+fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
+    // Where the server's own log ends, and where the leader's does. `None` if nothing answers.
+    for (own, leaders, code, begin) in [
+        (Some(8), Some(9), 1, "NotCaughtUp"),
+        (Some(9), Some(9), 0, "ready"),
+        // What is unknown must not keep a server unready for ever.
+        (Some(0), Some(9), 0, "ready"),
+        (None, Some(9), 0, "ready"),
+        (Some(8), None, 0, "ready"),
+    ] {
+        let (server, leader) = (started(), new_ip());
+        for (ip, log_end) in [(server.ip, own), (leader, leaders)] {
+            if let Some(log_end) = log_end {
+                serve_log(ip, log_end);
+            }
+        }
+        let mut answers = healthy(&server);
+        answers["/v1/status/leader"] = json!(format!("{leader}:8300"));
+        serve_with_acls(&server, answers, DENIED, Some(DENIED));
+        probe_says(&server, code, begin);
+    }
+}
+
+/// Returns a server for which `convene init` has run.
+fn started() -> Server {
+    let mut server = fake("");
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    server
+}
+
+/// Simulates an agent with ACLs. `own` is how it refuses the token, and `leaders` how its leader
+/// does.
+fn serve_with_acls(
+    server: &Server,
+    answers: Value,
+    own: &'static str,
+    leaders: Option<&'static str>,
+) {
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        let refusal = match request.path.as_str() {
+            "/v1/agent/self" => Some(own),
+            "/v1/operator/raft/configuration" => leaders,
+            _ => None,
+        };
+        Some(match refusal {
+            Some(refusal) => (403, json!(refusal)),
+            None => (200, answers[&request.path].clone()),
+        })
+    });
+}
+
+/// Checks the result of `convene check ready`, beside the server's own process.
+#[track_caller]
+fn probe_says(server: &Server, code: i32, begin: &str) {
+    let answer = server.convene(["check", "ready"]).output().unwrap();
+    assert_eq!(answer.status.code(), Some(code), "{answer:?}");
+    assert!(answer.stdout.starts_with(begin.as_bytes()), "{answer:?}");
+}
+
+/// A server beside a leader whose log ends at entry 9.
+struct Follower {
+    server: Server,
+    answers: Arc<Mutex<Value>>,
+    /// The agent's server port. After a restart, it is another socket.
+    port: Option<TcpListener>,
+}
+
+impl Follower {
+    fn new() -> Self {
+        let (server, address) = server();
+        let mut answers = healthy(&server);
+        answers["/v1/status/leader"] = json!(leader(9));
+        let bound = format!("tcp://{}:8300", server.ip);
+        answers["/v1/agent/self"]["DebugConfig"] = json!({"RPCBindAddr": bound});
+        let answers = Arc::new(Mutex::new(answers));
+        let served = Arc::clone(&answers);
+        serve(address, move |request| {
+            Some((200, served.lock().unwrap()[&request.path].clone()))
+        });
+        let mut this = Self {
+            server,
+            answers,
+            port: None,
+        };
+        this.restart();
+        this
+    }
+
+    fn restart(&mut self) {
+        // Close the old socket first.
+        self.port = None;
+        // A process that another test is starting can hold that socket for a moment.
+        let open = || TcpListener::bind((self.server.ip, 8300)).ok();
+        self.port = Some(self.server.until("a free server port", open));
+    }
+
+    /// Checks the result while the agent has applied its log up to `index`, with `pending` batches in its
+    /// queue.
+    #[track_caller]
+    fn says(&mut self, index: u64, pending: u64, code: i32, begin: &str) {
+        let raft = json!({"commit_index": "9", "applied_index": index.to_string(), "fsm_pending": pending.to_string()});
+        self.answers.lock().unwrap()["/v1/agent/self"]["Stats"]["raft"] = raft;
+        says(&mut self.server, "ready", code, begin);
+    }
+}
+
+/// Returns the address of a new leader whose log ends at this entry.
+fn leader(log_end: u64) -> String {
+    let ip = new_ip();
+    serve_log(ip, log_end);
+    format!("{ip}:8300")
+}
+
+/// Serves the port of a server whose log ends at this entry.
+fn serve_log(ip: IpAddr, log_end: u64) {
+    let raft = json!({"last_log_term": "1", "last_log_index": log_end.to_string()});
+    serve_peer(ip, json!({"/v1/agent/self": {"Stats": {"raft": raft}}}));
+}
+
+#[test]
+fn a_server_is_ready_when_it_has_applied_the_log_once_after_its_start() {
+    let mut follower = Follower::new();
+    follower.says(8, 0, 1, "NotCaughtUp");
+    // The entries have left the log, but are still in the queue.
+    follower.says(9, 1, 1, "NotCaughtUp");
+    follower.says(9, 0, 0, "ready");
+    // From now on, no load makes the server unready.
+    follower.says(8, 5, 0, "ready");
+    follower.answers.lock().unwrap()["/v1/status/leader"] = json!(leader(100));
+    follower.says(9, 5, 0, "ready");
+
+    follower.restart();
+    follower.says(9, 0, 1, "NotCaughtUp");
+    // A new leader may have a longer log.
+    follower.answers.lock().unwrap()["/v1/status/leader"] = json!(leader(200));
+    follower.says(100, 0, 1, "NotCaughtUp");
+    // Under constant load, the queue is never empty.
+    follower.says(1000, 2, 0, "ready");
+}
+
+#[test]
+fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
+    const VOTES: &str = "/v1/operator/raft/configuration";
+    let mut follower = Follower::new();
+    let listed = follower.answers.lock().unwrap()[VOTES].clone();
+    let (removed, fails) = (json!({"Servers": []}), Value::Null);
+    for (restarts, votes, applied, code, begin) in [
+        (false, &listed, 8, 1, "NotCaughtUp"),
+        (false, &fails, 9, 1, "AgentUnavailable"),
+        (false, &listed, 9, 0, "ready"),
+        (false, &fails, 9, 0, "ready"),
+        (false, &removed, 9, 1, "NotAVoter"),
+        (false, &fails, 9, 1, "AgentUnavailable"),
+        (false, &listed, 9, 0, "ready"),
+        (true, &fails, 9, 1, "AgentUnavailable"),
+    ] {
+        if restarts {
+            follower.restart();
+        }
+        follower.answers.lock().unwrap()[VOTES] = votes.clone();
+        follower.says(applied, 0, code, begin);
+    }
+}
+
+#[test]
+fn a_volume_that_cannot_be_written_keeps_no_server_from_being_ready() {
+    let mut follower = Follower::new();
+    // Nobody can write a file with the name of a directory.
+    std::fs::create_dir_all(follower.server.data.join("convene/log-applied.json")).unwrap();
+    follower.says(8, 0, 0, "ready");
+}
+
+#[test]
+fn a_healthy_voter_is_ready_while_the_kubernetes_api_hangs() {
+    let took = [false, true].map(|hangs| {
+        let (mut server, address) = server();
+        serve_agent(address, healthy(&server));
+        if hangs {
+            server.in_kubernetes(&Kubernetes::hang(SocketAddr::new(new_ip(), 6443)));
+        }
+        let begun = Instant::now();
+        says(&mut server, "ready", 0, "ready");
+        begun.elapsed()
+    });
+    // Kubernetes waits 5 s for the answer to a probe. Without the API, the probe takes as long as
+    // this machine is slow.
+    assert!(took[1] < took[0] + Duration::from_secs(5), "{took:?}");
+}
+
+#[test]
+fn a_leader_and_a_living_server_make_an_agent_joined() {
+    for (status, code, begin) in [(1, 0, "joined"), (4, 1, "NoServerAlive")] {
+        let (mut server, address) = server();
+        let mut answers = healthy(&server);
+        answers["/v1/agent/members"][0]["Status"] = json!(status);
+        serve_agent(address, answers);
+        says(&mut server, "joined", code, begin);
+    }
+}
+
+#[test]
+fn only_a_hanging_agent_is_not_live() {
+    let (mut server, address) = server();
+    says(&mut server, "live", 0, "live");
+    says(&mut server, "ready", 1, "AgentUnavailable");
+    // From now on, the agent accepts connections but does not answer.
+    accept(address, std::mem::forget);
+    says(&mut server, "live", 1, "AgentHangs");
+    let (mut server, address) = self::server();
+    serve_agent(address, json!({}));
+    says(&mut server, "live", 0, "live");
+}
+
+#[test]
+fn the_address_of_a_service_is_for_applications() {
+    let mut server = fake("");
+    server.set("CONSUL_HTTP_ADDR", "https://consul.example");
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
+    for what in ["ready", "joined"] {
+        let answer = server.convene(["check", what]).output().unwrap();
+        assert!(answer.status.success(), "{answer:?}");
+    }
+}
+
+#[test]
+fn the_agent_of_another_server_is_a_configuration_error() {
+    let mut server = fake("");
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    let address = SocketAddr::new(server.ip, 8500);
+    let mut answers = healthy(&server);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+    serve_agent(address, answers);
+    // Before `convene init`, `check` accepts an agent with any name.
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    says(&mut server, "ready", 0, "ready");
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    // `check live` still succeeds. If it failed, Kubernetes would restart the container, which
+    // would not help.
+    assert!(
+        server
+            .convene(["check", "live"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    says(&mut server, "ready", 64, "{");
+    assert!(
+        server.logged("AgentNotLocal").unwrap()["message"]
+            .as_str()
+            .unwrap()
+            .contains("CONSUL_HTTP_ADDR")
+    );
+}

@@ -1,0 +1,302 @@
+//! Tests `convene discover` with simulated agents, a simulated Kubernetes API and a simulated
+//! nameserver.
+
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::mock_agent::healthy;
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, socket,
+};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::net::{SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+use support::dns::serve_names;
+use support::http::accept;
+use support::kubernetes::Kubernetes;
+use support::rpc::{serve_peer, serve_peer_recording};
+use support::server::{Server, new_ip};
+use support::wait::until;
+
+/// Runs `convene discover`, and returns the exit code and the output.
+fn discover(server: &mut Server, options: &[&str]) -> (i32, Value) {
+    server.spawn(server.convene(["discover", "--output=json"].iter().chain(options)));
+    let code = server.end();
+    (
+        code,
+        serde_json::from_str(&std::fs::read_to_string(server.file("stdout")).unwrap()).unwrap(),
+    )
+}
+
+#[test]
+fn each_server_has_a_status() {
+    let [member, empty, intercepted, absent] = ["a", "b", "c", "d"].map(Server::new);
+    serve_peer(member.ip, healthy(&member));
+    serve_peer(
+        empty.ip,
+        json!({"/v1/status/peers": [], "/v1/status/leader": ""}),
+    );
+    // This server is behind a service mesh. The mesh accepts every connection, and closes the
+    // connection if no program listens at the port.
+    [8300, 8500]
+        .into_iter()
+        .for_each(|port| accept(SocketAddr::new(intercepted.ip, port), drop));
+    let all = [&member, &empty, &intercepted, &absent].map(|server| server.ip.to_string());
+    let all = format!("--discover=static:{}", all.join(","));
+    // On a busy machine, the mesh may close a connection so late that convene does not notice it.
+    let (code, found) = until("a hint at the mesh", || {
+        let answer = discover(&mut Server::new("e"), &[&all]);
+        let message = answer.1["peers"][2]["message"].as_str()?;
+        message.contains("8301").then_some(answer)
+    });
+    let statuses: Vec<_> = found["peers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|peer| peer["status"].as_str().unwrap())
+        .collect();
+    assert_eq!(
+        (code, statuses),
+        (
+            0,
+            vec!["InCluster", "Uninitialized", "Unknown", "NotRunning"]
+        ),
+        "{found:#}"
+    );
+    let message = found["peers"][2]["message"].as_str().unwrap();
+    for fact in ["8300", "traffic.sidecar.istio.io/excludeInboundPorts"] {
+        assert!(message.contains(fact), "{message}");
+    }
+}
+
+/// The selector finds a server at its Pod's address, and the cluster lists it at that of its Service.
+#[test]
+fn the_table_has_each_server_once_in_aligned_columns() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let (pod, service) = (new_ip(), new_ip());
+    let listed = format!("{service}:8300");
+    for ip in [pod, service] {
+        serve_peer(
+            ip,
+            json!({"/v1/status/leader": listed, "/v1/status/peers": [listed]}),
+        );
+    }
+    let names = [0, 1, 2].map(|number| format!("a-long-name-of-consul-servers-{number}"));
+    kubernetes.apply(
+        "statefulsets/a-long-name-of-consul-servers",
+        json!({"spec": {"replicas": 3}}),
+    );
+    kubernetes.pod(&names[1], pod);
+    kubernetes.apply(
+        &format!("services/{}", names[1]),
+        json!({"spec": {"clusterIPs": [service]}}),
+    );
+    kubernetes.apply(&format!("pods/{}", names[2]), json!({}));
+    let mut server = Server::new(&names[0]);
+    server.in_kubernetes(&kubernetes);
+    for sources in [
+        "k8s:app=consul",
+        "k8s:app=consul;statefulset",
+        &format!("static:{pod};statefulset"),
+    ] {
+        let mut command = server.convene(["discover", "--discover", sources]);
+        let table = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let (second, third) = (
+            table.find("ADDRESSES").unwrap(),
+            table.find("STATUS").unwrap(),
+        );
+        let rows: Vec<_> = table
+            .lines()
+            .map(|line| [line[..second].trim_end(), line[second..third].trim_end()])
+            .collect();
+        let expected = [
+            ["NAME", "ADDRESSES"],
+            [&names[1], &format!("{pod},{service}")],
+            [&names[2], "<none>"],
+        ];
+        assert_eq!(rows, expected, "{sources}");
+    }
+}
+
+#[test]
+fn the_datacenter_is_that_of_the_servers_own_agent() {
+    let peer = Server::new("a");
+    let mut answers = healthy(&peer);
+    answers["/v1/catalog/datacenters"] = json!(["eu-west"]);
+    serve_peer(peer.ip, answers);
+    let mut server = fake("exit 7");
+    let command = [agent(&server), vec!["-datacenter=eu-west".to_owned()]].concat();
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    let (_, found) = discover(&mut server, &[&format!("--discover=static:{}", peer.ip)]);
+    assert_eq!(found["peers"][0]["status"], "InCluster", "{found:#}");
+}
+
+#[test]
+fn a_service_without_the_server_port_is_no_server_that_may_run() {
+    let peer = new_ip();
+    // The queue of this socket is full, so new connections get no answer. A Service without this
+    // port behaves in the same way.
+    let full = socket(
+        AddressFamily::Inet,
+        SockType::Stream,
+        SockFlag::empty(),
+        None,
+    )
+    .unwrap();
+    bind(
+        full.as_raw_fd(),
+        &SockaddrIn::from(SocketAddrV4::new(peer.to_string().parse().unwrap(), 8300)),
+    )
+    .unwrap();
+    listen(&full, Backlog::new(0).unwrap()).unwrap();
+    let _waiting: Vec<_> = (0..3)
+        .map(|_| {
+            TcpStream::connect_timeout(&SocketAddr::new(peer, 8300), Duration::from_millis(50))
+        })
+        .collect();
+    for serf_answers in [false, true] {
+        if serf_answers {
+            accept(SocketAddr::new(peer, 8301), drop);
+        }
+        let (_, found) = discover(
+            &mut Server::new("a"),
+            &[&format!("--discover=static:{peer}")],
+        );
+        assert_eq!(found["peers"][0]["status"], "NotRunning", "{found:#}");
+    }
+}
+
+#[test]
+fn a_pods_host_port_counts_on_the_host_network() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let node = new_ip();
+    kubernetes.pod("consul-abcde", node);
+    let ports = json!([{"name": "serflan", "containerPort": 8301, "hostPort": 9301}]);
+    kubernetes.apply(
+        "pods/consul-abcde",
+        json!({
+            "metadata": {"annotations": {"consul.hashicorp.com/auto-join-port": "serflan"}},
+            "spec": {"containers": [{"name": "consul", "ports": ports}]},
+        }),
+    );
+    let mut client = Server::new("client");
+    client.in_kubernetes(&kubernetes).fake_agent("exit 7");
+    let data = format!("-data-dir={}", client.data.display());
+    let join = "-retry-join=provider=k8s label_selector=\"app=consul\" host_network=true";
+    assert_eq!(client.run_to_end(&[], &["consul", "agent", join, &data]), 7);
+    assert_eq!(
+        client.rendered()["retry_join"],
+        json!([format!("{node}:9301")])
+    );
+}
+
+#[test]
+fn the_kubernetes_api_is_asked_by_a_companys_proxy() {
+    let mut server = Server::new("consul-server-0");
+    server.in_kubernetes(&Kubernetes::start(SocketAddr::new(new_ip(), 6443)));
+    let config = std::fs::read_to_string(server.file("kubeconfig")).unwrap();
+    let (begin, _) = config.split_once("http://").unwrap();
+    let end = config.split_once(":6443").unwrap().1;
+    std::fs::write(
+        server.file("kubeconfig"),
+        format!("{begin}https://kubernetes.example:6443{end}"),
+    )
+    .unwrap();
+    let (proxy, (sender, receiver)) = (SocketAddr::new(new_ip(), 3128), channel());
+    accept(proxy, move |stream| {
+        let mut line = String::new();
+        let _ = BufReader::new(stream).read_line(&mut line);
+        let _ = sender.send(line);
+    });
+    server
+        .set("HTTPS_PROXY", &format!("http://{proxy}"))
+        .set("NO_PROXY", ".internal,10.0.0.0/8");
+    discover(&mut server, &["--discover=k8s:app=consul"]);
+    assert!(
+        receiver
+            .recv()
+            .unwrap()
+            .starts_with("CONNECT kubernetes.example:6443 ")
+    );
+}
+
+#[test]
+fn a_nameserver_that_knows_no_service_is_a_failure_and_no_empty_answer() {
+    let nameserver = UdpSocket::bind(SocketAddr::new(new_ip(), 0)).unwrap();
+    let address = nameserver.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let mut message = [0; 512];
+        while let Ok((length, from)) = nameserver.recv_from(&mut message) {
+            // Answers each question with the code NXDOMAIN: the name does not exist.
+            (message[2], message[3]) = (message[2] | 0x80, 0x83);
+            let _ = nameserver.send_to(&message[..length], from);
+        }
+    });
+    let mut server = Server::new("consul-server-0");
+    server.set("POD_NAMESPACE", "demo").fake_agent("exit 7");
+    let data = format!("-data-dir={}", server.data.display());
+    server.run(
+        &[&format!("--nameserver={address}"), "--expect=3"],
+        &["consul", "agent", "-server", &data],
+    );
+    let line = server.until_logged("DiscoveryFailed");
+    assert!(
+        line["message"]
+            .as_str()
+            .unwrap()
+            .contains("ClusterFirstWithHostNet"),
+        "{line}"
+    );
+    assert_eq!(server.stop(), 143);
+}
+
+#[test]
+fn an_empty_answer_names_the_source() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let nameserver = format!("--nameserver={}", serve_names(&[("consull.test", &[])]));
+    for (source, name) in [
+        ("--discover=dns:consull.test", "consull.test"),
+        ("--discover=srv:consull.test", "consull.test"),
+        ("--discover=k8s:app=consull", "app=consull"),
+    ] {
+        let mut server = Server::new("consul-server-0");
+        server.in_kubernetes(&kubernetes);
+        let (code, found) = discover(&mut server, &[source, &nameserver]);
+        assert_eq!((code, &found["failures"]), (1, &json!([])), "{found}");
+        let hint = found["hints"][0].as_str().unwrap();
+        assert!(hint.contains(name), "{hint}");
+        let table = server
+            .convene(["discover", source, &nameserver])
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8(table.stdout).unwrap().trim(), hint);
+
+        let command = agent(&server);
+        assert_eq!(
+            init(&mut server, &["--expect=3", source, &nameserver], &command),
+            0
+        );
+        assert_eq!(server.count_naming("NoServerFound", name), 1);
+    }
+}
+
+/// Consul would hold that read until there is a leader, which may need the server that asks.
+#[test]
+fn a_server_that_has_heard_nobody_is_not_asked_for_its_raft_configuration() {
+    for (contact, is_asked) in [("never", false), ("1m3s", true)] {
+        let other = Server::new("a");
+        let mut answers = healthy(&other);
+        answers["/v1/status/leader"] = json!("");
+        answers["Status.RaftStats"] = json!({"LastContact": contact});
+        let calls = serve_peer_recording(other.ip, answers);
+        let source = format!("--discover=static:{}", other.ip);
+        let (_, found) = discover(&mut Server::new("b"), &[&source]);
+        assert_eq!(found["peers"][0]["status"], "InCluster");
+        let was_asked = calls
+            .try_iter()
+            .any(|call| call == "Operator.RaftGetConfiguration");
+        assert_eq!(was_asked, is_asked, "{contact}");
+    }
+}

@@ -1,0 +1,21 @@
+//! Tests what `convene doctor` advises for servers without convene.
+
+use serde_json::json;
+use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+#[test]
+fn servers_in_a_deployment_are_named() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    for (name, image) in [("app", "nginx"), ("ring", "hashicorp/consul:1.22.6")] {
+        let pod = json!({"spec": {"containers": [{"name": name, "image": image}]}});
+        let deployment = json!({"spec": {"selector": {}, "template": pod}});
+        kubernetes.apply(&format!("deployments/{name}"), deployment);
+    }
+    let mut person = Server::new("person");
+    let doctor = person.in_kubernetes(&kubernetes).convene(["doctor"]);
+    person.spawn(doctor);
+    assert_eq!(person.end(), 64);
+    assert!(person.output().contains("deployment/ring"));
+}

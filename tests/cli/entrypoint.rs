@@ -1,0 +1,88 @@
+//! Tests convene as the entrypoint of Consul's image. There the binary has the name
+//! `docker-entrypoint.sh`.
+
+use crate::common::fake_agent::{agent, fake};
+use std::process::Command;
+use support::server::{BIN, Server};
+
+/// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` has
+/// the same files as in the image that `Dockerfile` builds.
+fn run(server: &mut Server, words: &[String]) -> i32 {
+    run_behind(server, &[], words)
+}
+
+/// Runs the image's entrypoint like [`run`], but puts the words of `before` in front of the
+/// entrypoint.
+fn run_behind(server: &mut Server, before: &[&str], words: &[String]) -> i32 {
+    let image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
+                 ln -s \"$2\" /usr/local/bin/docker-entrypoint.sh && shift 2 && exec \"$@\"";
+    server
+        .set("CONVENE_EXPECT", "1")
+        .set("CONVENE_DISCOVER", "static:127.0.0.1");
+    let environment = server.convene(words);
+    let mut command = Command::new("unshare");
+    command.args([
+        "-m",
+        "sh",
+        "-c",
+        image,
+        "sh",
+        &format!("{BIN}/docker-entrypoint.sh"),
+    ]);
+    command.arg(environment.get_program()).args(before);
+    command
+        .arg("/usr/local/bin/docker-entrypoint.sh")
+        .args(words)
+        .env_clear();
+    command.envs(
+        environment
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    server.spawn(command);
+    server.end()
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn an_agent_is_run_and_every_other_command_becomes_the_images_own_entrypoint() {
+    let mut server = fake("echo \"words: $*\"; exit 7");
+    let command = agent(&server);
+    assert_eq!(run(&mut server, &command), 7, "{}", server.output());
+    assert!(server.output().contains(" -hcl={"), "{}", server.output());
+    let convene = env!("CARGO_BIN_EXE_convene");
+    for before in [
+        &[convene, "run", "--"][..],
+        &[convene, "run", "--", "timeout", "20"],
+        &[convene, "run", "--exec", "--"],
+    ] {
+        assert_eq!(
+            run_behind(&mut server, before, &command),
+            7,
+            "{before:?}: {}",
+            server.output()
+        );
+        let words = server.output();
+        let words = words
+            .lines()
+            .rfind(|line| line.starts_with("words: "))
+            .unwrap();
+        assert_eq!(
+            words.matches("-hcl=").count(),
+            1,
+            "one convene is enough: {words}"
+        );
+    }
+    for words in [
+        "agent -dev -client 0.0.0.0",
+        "consul agent -help",
+        "version",
+        "sh -c x",
+        "",
+    ] {
+        let mut server = fake("echo \"words: $*\"; exit 7");
+        let command: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+        assert_eq!(run(&mut server, &command), 7);
+        assert_eq!(server.output(), format!("words: {words}\n"));
+    }
+}

@@ -1,0 +1,226 @@
+//! Tests `convene init`, which prepares the start of an agent that convene does not run itself.
+
+use crate::common::commands::{begin_init, init};
+use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::mock_agent::healthy;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+/// Returns the files that convene wrote, with their content.
+fn written(server: &Server) -> BTreeMap<PathBuf, String> {
+    let files = fs::read_dir(server.data.join("convene"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    files
+        .map(|file| (file.clone(), fs::read_to_string(file).unwrap()))
+        .collect()
+}
+
+#[test]
+fn a_second_run_writes_the_same_bytes() {
+    let mut server = fake("");
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    let first = written(&server);
+    assert_eq!(server.rendered()["bootstrap_expect"], 1);
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(written(&server), first);
+}
+
+/// A host's name may end with a number, like that of a StatefulSet's Pod.
+#[test]
+fn outside_of_kubernetes_the_users_settings_decide_about_leaving() {
+    let mut server = fake("");
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    let rendered = server.rendered();
+    for key in [
+        "leave_on_terminate",
+        "skip_leave_on_interrupt",
+        "rejoin_after_leave",
+        "autopilot",
+    ] {
+        assert!(rendered[key].is_null(), "{rendered}");
+    }
+}
+
+#[test]
+fn a_volume_stays_with_a_server_that_gets_another_name() {
+    let mut server = fake("");
+    let mut command = agent(&server);
+    command.push("-node=consul-1".to_owned());
+    server.in_namespace("demo");
+    for pod in ["consul-1-5d8f9c7b6d-x2k9p", "consul-1-5d8f9c7b6d-q7w4z"] {
+        server.set("POD_NAME", pod);
+        assert_eq!(init(&mut server, &ALONE, &command), 0, "{pod}");
+    }
+    command.push("-node=consul-2".to_owned());
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    // Outside of Kubernetes, a container without a fixed host name gets a new name at each start.
+    server.set("POD_NAMESPACE", "");
+    command.truncate(command.len() - 2);
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+}
+
+#[test]
+fn an_error_is_no_empty_volume() {
+    let mut server = fake("");
+    std::os::unix::fs::symlink("raft", server.data.join("raft")).unwrap();
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &ALONE, &command), 78);
+    server.until_logged("DataDirUnusable");
+}
+
+#[test]
+fn in_a_pod_a_missing_volume_needs_a_person() {
+    let mut server = fake("");
+    fs::remove_dir(&server.data).unwrap();
+    let command = agent(&server);
+    // Outside of Kubernetes, convene creates the missing directory, as Consul does.
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    server.set("POD_NAMESPACE", "demo");
+    let missing = [
+        "consul",
+        "agent",
+        "-server",
+        "-data-dir=/no-such-volume/data",
+    ]
+    .map(str::to_owned);
+    assert_eq!(init(&mut server, &ALONE, &missing), 78);
+    server.until_logged("DataDirUnusable");
+}
+
+/// Returns the second server of a StatefulSet whose first one leads, and its `--discover`.
+fn beside_a_leader() -> (Server, String) {
+    let first = Server::new("consul-server-0");
+    serve_peer(first.ip, healthy(&first));
+    let mut second = Server::new("consul-server-1");
+    second.in_namespace("demo");
+    (second, format!("--discover=static:{}", first.ip))
+}
+
+#[test]
+fn an_empty_server_waits_while_a_flag_would_form_a_second_cluster() {
+    for flag in [
+        "-bootstrap",
+        "-bootstrap-expect=1",
+        "-hcl=bootstrap_expect = 1",
+    ] {
+        let (mut server, discover) = beside_a_leader();
+        let command = [agent(&server), vec![flag.to_owned()]].concat();
+        begin_init(&mut server, &[&discover], &command);
+        server.until_logged("BootstrapForced");
+        assert!(server.rendered().is_null(), "{flag}");
+    }
+}
+
+#[test]
+fn a_flag_counts_if_only_the_agents_container_has_it() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let (mut server, discover) = beside_a_leader();
+    let command = [
+        "consul",
+        "agent",
+        "-bootstrap",
+        "-config-file=/data/convene/agent.json",
+    ];
+    let container = json!({"name": "consul", "command": command});
+    kubernetes.apply(
+        "pods/consul-server-1",
+        json!({"spec": {"containers": [container]}}),
+    );
+    server.in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    begin_init(&mut server, &[&discover], &command);
+    server.until_logged("BootstrapForced");
+}
+
+#[test]
+fn other_ways_to_set_the_number_of_servers_go_on_working() {
+    let (mut server, discover) = beside_a_leader();
+    let command = [agent(&server), vec!["-bootstrap-expect=3".to_owned()]].concat();
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(
+        server.logged("SettingOverridden").unwrap()["setting"],
+        "bootstrap_expect"
+    );
+
+    // convene's file overrides another file.
+    let (mut server, discover) = beside_a_leader();
+    let file = server.file("one.hcl");
+    fs::write(&file, "bootstrap_expect = 1").unwrap();
+    let command = [
+        agent(&server),
+        vec![format!("-config-file={}", file.display())],
+    ]
+    .concat();
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+
+    let mut alone = fake("");
+    alone.in_namespace("demo");
+    let command = [agent(&alone), vec!["-bootstrap-expect=1".to_owned()]].concat();
+    assert_eq!(init(&mut alone, &ALONE[1..], &command), 0);
+    assert_eq!(alone.logged("SettingOverridden"), None);
+}
+
+#[test]
+fn a_server_whose_flag_advertises_the_pod_has_no_lasting_address() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut server = fake("");
+    kubernetes.apply(
+        "services/consul-server-0",
+        json!({"spec": {"clusterIPs": [new_ip()]}}),
+    );
+    server.in_kubernetes(&kubernetes);
+    let command = [agent(&server), vec![format!("-advertise={}", server.ip)]].concat();
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(
+        server.logged("SettingOverridden").unwrap()["setting"],
+        "advertise_addr"
+    );
+    assert_eq!(server.json("convene/state.json")["outlives_pod"], false);
+}
+
+#[test]
+fn a_datacenter_in_an_unread_file_is_not_guessed() {
+    let first = Server::new("consul-server-0");
+    let mut answers = healthy(&first);
+    answers["/v1/catalog/datacenters"] = json!(["eu1"]);
+    serve_peer(first.ip, answers);
+    let mut server = Server::new("consul-server-1");
+    let command = [agent(&server), vec!["-config-dir=/missing".to_owned()]].concat();
+    let discover = format!("--discover=static:{}", first.ip);
+    assert_eq!(init(&mut server, &[&discover], &command), 0);
+    assert_eq!(
+        server.rendered()["retry_join"],
+        json!([format!("{}:8301", first.ip)])
+    );
+}
+
+/// A selector needs the Kubernetes API, so no time ends this wait.
+#[test]
+fn without_a_network_the_wait_names_what_to_change() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.fail("GET", "", 500);
+    let mut server = fake("");
+    server.in_namespace("demo").in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    begin_init(
+        &mut server,
+        &["--expect=3", "--discover=k8s:app=consul"],
+        &command,
+    );
+    let wait = server.until_logged("ClusterMarkerUnreadable");
+    let message = wait["message"].as_str().unwrap();
+    for change in ["--discover=dns:", "convene run", "kubectl debug"] {
+        assert!(message.contains(change), "{change}: {message}");
+    }
+    assert!(!message.contains("60 s"), "{message}");
+}

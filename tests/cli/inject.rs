@@ -1,0 +1,898 @@
+//! Tests `convene inject`, which adds convene to manifests.
+
+use crate::common::manifests::{check_grace_period, without_lists};
+use convene_report::Reason;
+use convene_tools::inject::{Injected, inject as inject_with};
+use json_patch::merge;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+const IMAGE: &str = "registry.example/convene:0.1.0";
+
+#[track_caller]
+fn inject(manifest: &str) -> Injected {
+    inject_with(manifest, IMAGE).unwrap()
+}
+
+/// Returns the reason for which a manifest is refused.
+#[track_caller]
+fn refused(manifest: &str) -> Reason {
+    inject_with(manifest, IMAGE).unwrap_err().reason
+}
+
+/// Counts the fields without a value. Kubernetes refuses those that an object's kind does not have.
+fn nulls(documents: &[Value]) -> usize {
+    json!(documents).to_string().matches("\":null").count()
+}
+
+/// Injects a manifest, checks that no field without a value is added and that a second run changes
+/// nothing, and returns all objects.
+#[track_caller]
+fn objects(manifest: &str) -> Vec<Value> {
+    let first = inject(manifest);
+    let second = inject(&first.manifest);
+    assert_eq!(second.manifest, first.manifest, "{:?}", second.report);
+    let documents: Vec<Value> = serde_saphyr::from_multiple(&first.manifest).unwrap();
+    let given: Vec<Value> = serde_saphyr::from_multiple(manifest).unwrap();
+    assert!(nulls(&documents) <= nulls(&given), "{}", first.manifest);
+    without_lists(documents)
+}
+
+#[track_caller]
+fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
+    let mut found = objects
+        .iter()
+        .filter(|object| object["kind"] == kind && object["metadata"]["name"] == name);
+    let first = found.next().unwrap_or_else(|| panic!("no {kind} {name}"));
+    assert!(found.next().is_none());
+    first
+}
+
+/// A StatefulSet of three servers, with this change of their container.
+fn stateful_set(change: &Value) -> Value {
+    let mounts = json!([{"name": "data", "mountPath": "/consul/data"}]);
+    let mut container =
+        json!({"name": "consul", "image": "hashicorp/consul:1.22.6", "volumeMounts": mounts});
+    merge(&mut container, change);
+    json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "consul"},
+        "spec": {
+            "serviceName": "consul", "replicas": 3, "selector": {"matchLabels": {"app": "consul"}},
+            "template": {"metadata": {"labels": {"app": "consul"}}, "spec": {"containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}],
+        },
+    })
+}
+
+/// A StatefulSet that nothing is wrong with.
+fn plain() -> Value {
+    stateful_set(&json!({"args": ["agent", "-server"]}))
+}
+
+/// Applies a merge patch to the specification of the Pods.
+fn with_pods(mut set: Value, change: Value) -> Value {
+    merge(&mut set["spec"]["template"]["spec"], &change);
+    set
+}
+
+/// The StatefulSet with convene.
+#[track_caller]
+fn injected(manifest: &Value) -> Value {
+    find(&objects(&manifest.to_string()), "StatefulSet", "consul").clone()
+}
+
+/// The container with convene.
+#[track_caller]
+fn container(manifest: &Value) -> Value {
+    injected(manifest)["spec"]["template"]["spec"]["containers"][0].clone()
+}
+
+#[test]
+fn convene_goes_in_front_of_every_command_that_starts_a_server() {
+    let run = |words: &[&str]| json!([&["/convene/convene", "run", "--"], words].concat());
+    let flags = ["-server", "-data-dir=/consul/data"];
+    for (given, command, args) in [
+        (
+            json!({"args": ["agent", flags[0], flags[1]]}),
+            run(&[]),
+            json!(["agent", flags[0], flags[1]]),
+        ),
+        // Without a command, the image's entrypoint changes the user.
+        (
+            json!({"args": ["consul", "agent", "-server"]}),
+            run(&["docker-entrypoint.sh"]),
+            json!(["consul", "agent", "-server"]),
+        ),
+        (
+            json!({"command": ["consul"], "args": ["agent", "-server"]}),
+            run(&["consul"]),
+            json!(["agent", "-server"]),
+        ),
+        (
+            json!({"command": ["/bin/consul", "agent", "-bootstrap-expect=3"]}),
+            run(&["/bin/consul", "agent", "-bootstrap-expect=3"]),
+            json!(null),
+        ),
+        (
+            json!({"command": ["docker-entrypoint.sh"], "args": ["agent", "-server"]}),
+            run(&["docker-entrypoint.sh"]),
+            json!(["agent", "-server"]),
+        ),
+        (
+            json!({"command": ["/bin/sh", "-ec", "# starts consul agent\nA=1 exec /bin/consul agent \\\n  -hcl='a; b' -server -bootstrap-expect=$(echo \"$A\" | wc -w) 2>&1\n\n"]}),
+            json!([
+                "/bin/sh",
+                "-ec",
+                "# starts consul agent\nA=1 exec /convene/convene run -- /bin/consul agent \\\n  -hcl='a; b' -server -bootstrap-expect=$(echo \"$A\" | wc -w) 2>&1\n\n"
+            ]),
+            json!(null),
+        ),
+        (
+            json!({"command": ["bash", "-c"], "args": ["sleep 1 && consul agent -server"]}),
+            json!(["bash", "-c"]),
+            json!(["sleep 1 && exec /convene/convene run -- consul agent -server"]),
+        ),
+        (
+            json!({"command": ["sh", "-c", "exec docker-entrypoint.sh \\\n  consul agent -server"]}),
+            json!([
+                "sh",
+                "-c",
+                "exec /convene/convene run -- docker-entrypoint.sh \\\n  consul agent -server"
+            ]),
+            json!(null),
+        ),
+        // The configuration is in the variable.
+        (
+            json!({"args": ["agent"], "env": [{"name": "CONSUL_LOCAL_CONFIG", "value": "{\"server\": true}"}]}),
+            run(&[]),
+            json!(["agent"]),
+        ),
+        // The configuration is not in the manifest, but the container has a volume claim.
+        (
+            json!({"args": ["agent"], "envFrom": [{"configMapRef": {"name": "settings"}}]}),
+            run(&[]),
+            json!(["agent"]),
+        ),
+    ] {
+        let changed = container(&stateful_set(&given));
+        assert_eq!(
+            (&changed["command"], &changed["args"]),
+            (&command, &args),
+            "{given}"
+        );
+        // Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So the
+        // probe must outlast an election, and a convene that stalls.
+        assert_eq!(changed["readinessProbe"]["httpGet"]["path"], "/serving");
+        assert_eq!(changed["readinessProbe"]["timeoutSeconds"], 30);
+        assert_eq!(changed["readinessProbe"]["failureThreshold"], 2);
+    }
+    let bitnami = container(&stateful_set(&json!({"image": "bitnami/consul:1.21.4"})));
+    let script = bitnami["args"][0].as_str().unwrap();
+    assert!(script.contains("consul/setup.sh") && script.contains("exec /convene/convene run -- "));
+}
+
+#[test]
+fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
+    let changed = |probe: Value| {
+        let given = json!({"args": ["agent", "-server"], "livenessProbe": probe});
+        container(&stateful_set(&given))["livenessProbe"].clone()
+    };
+    assert_eq!(changed(Value::Null), Value::Null);
+    let socket = |port| json!({"tcpSocket": {"port": port}});
+    assert_eq!(changed(socket(8300)), socket(8510));
+    for (period, failures) in [(1, 6), (60, 18)] {
+        let given = json!({"exec": {"command": ["consul", "members"]}, "periodSeconds": period});
+        let probe = changed(given);
+        assert_eq!(probe["httpGet"]["path"], "/live");
+        assert_eq!(probe["failureThreshold"], failures);
+    }
+}
+
+#[test]
+fn empty_rules_of_an_earlier_version_are_removed() {
+    let manifest = plain();
+    let expected = objects(&manifest.to_string());
+    let mut earlier = expected.clone();
+    for object in &mut earlier {
+        if object["kind"] == "ServiceAccount" || object["kind"] == "RoleBinding" {
+            object["rules"] = Value::Null;
+        }
+    }
+    let earlier = json!({"apiVersion": "v1", "kind": "List", "items": earlier});
+    assert_eq!(objects(&earlier.to_string()), expected);
+}
+
+#[test]
+fn a_manifest_that_a_person_must_change_is_refused() {
+    for (container, reason) in [
+        (
+            json!({"args": ["agent", "-dev"]}),
+            Reason::ConsulWithoutData,
+        ),
+        (json!({}), Reason::ConsulWithoutData),
+        (
+            json!({"command": ["sh", "-c", "consul agent -server & wait"]}),
+            Reason::CommandUnclear,
+        ),
+        (
+            json!({"command": ["sh", "-c", "consul agent -server\nconsul leave"]}),
+            Reason::CommandUnclear,
+        ),
+        (
+            json!({"command": ["sh", "-c", "if x; then consul agent -server; else consul agent -server; fi"]}),
+            Reason::CommandUnclear,
+        ),
+        (
+            json!({"command": ["/scripts/start.sh"], "env": [{"name": "CONFIG"}]}),
+            Reason::CommandUnclear,
+        ),
+        (
+            json!({"args": ["agent", "-server"], "image": "consul:1.15.4"}),
+            Reason::ConsulTooOld,
+        ),
+    ] {
+        assert_eq!(
+            refused(&stateful_set(&container).to_string()),
+            reason,
+            "{container}"
+        );
+    }
+    // After the user has done what the message says, the manifest is accepted.
+    let env = json!([{"name": "CONVENE_PROBE_PORT", "value": "8510"}]);
+    let by_hand = json!({"command": ["/scripts/start.sh"], "env": env});
+    assert_eq!(
+        container(&stateful_set(&by_hand))["command"],
+        by_hand["command"]
+    );
+
+    let server = plain();
+    let service = json!({"kind": "Service", "metadata": {"name": "consul-1"}, "spec": {"selector": {"app": "consul"}}});
+    assert_eq!(
+        refused(&format!("{server}\n---\n{service}")),
+        Reason::ServiceExists
+    );
+    for manifest in ["a: b: c", "a:\n\tb: c", "a: {{ .Values.a }}\n"] {
+        assert_eq!(
+            refused(manifest),
+            Reason::InvalidConfiguration,
+            "{manifest}"
+        );
+    }
+}
+
+/// Consul's configuration is in a ConfigMap that is not in the manifest.
+#[test]
+fn a_client_beside_another_program_is_no_server() {
+    let joins = "-retry-join=consul";
+    // The name of the StatefulSet, its programs, the agent's flags, and whether it gets convene.
+    for (name, programs, flags, expected) in [
+        ("vault", ["vault", "consul"], &[joins][..], Ok(false)),
+        ("vault", ["consul", "vault"], &[joins], Ok(false)),
+        ("vault", ["vault", "consul"], &["-server=false"], Ok(false)),
+        (
+            "consul",
+            ["consul", "exporter"],
+            &["-server=false"],
+            Ok(false),
+        ),
+        // Nothing says what this agent is.
+        (
+            "vault",
+            ["vault", "consul"],
+            &[],
+            Err(Reason::CommandUnclear),
+        ),
+        ("vault", ["vault", "consul"], &[joins, "-server"], Ok(true)),
+        // The other program helps Consul.
+        ("consul", ["exporter", "consul"], &[joins], Ok(true)),
+        ("discovery", ["consul", "exporter"], &[joins], Ok(true)),
+    ] {
+        let args = [&["agent", "-config-dir=/consul/config"], flags].concat();
+        let mut set = stateful_set(&json!({ "args": args }));
+        set["metadata"]["name"] = json!(name);
+        let containers = &mut set["spec"]["template"]["spec"]["containers"];
+        *containers = json!(programs.map(|program| match program {
+            "consul" => containers[0].clone(),
+            other => json!({"name": other, "image": other}),
+        }));
+        let given = set.to_string();
+        let changes = inject_with(&given, IMAGE)
+            .map(|output| output.manifest != given)
+            .map_err(|failure| failure.reason);
+        assert_eq!(changes, expected, "{set}");
+    }
+}
+
+#[test]
+fn the_report_says_what_the_manifest_does_not_show() {
+    let report = |container: &Value| inject(&stateful_set(container).to_string()).report.concat();
+    let assumption = "-server=false";
+    let hidden = json!({"args": ["agent", "-config-dir=/consul/config"]});
+    assert!(report(&hidden).contains(assumption));
+    assert!(!report(&json!({"args": ["agent", "-server"]})).contains(assumption));
+
+    let token = "CONSUL_HTTP_TOKEN_FILE";
+    let acls = "-hcl=acl { enabled = true, default_policy = \"deny\" }";
+    let with = |env: Value| json!({"args": ["agent", "-server", acls], "env": env});
+    assert!(report(&with(json!([]))).contains(token));
+    assert!(!report(&with(json!([{"name": token, "value": "/token"}]))).contains(token));
+    let server = stateful_set(
+        &json!({"args": ["agent", "-server"], "envFrom": [{"configMapRef": {"name": "acls"}}]}),
+    );
+    for (policy, lacks) in [("deny", true), ("allow", false)] {
+        let data = json!({"a.json": format!(r#"{{"acl": {{"default_policy": "{policy}"}}}}"#)});
+        let map = json!({"kind": "ConfigMap", "metadata": {"name": "acls"}, "data": data});
+        let report = inject(&format!("{server}\n---\n{map}")).report.concat();
+        assert_eq!(report.contains(token), lacks, "{data}");
+    }
+}
+
+/// Returns the warnings about a manifest.
+fn warnings(manifest: &str) -> Vec<String> {
+    let report = inject(manifest).report.join("\n");
+    report
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix("warning: "))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn each_warning_has_a_reason_in_the_manifest() {
+    let plain = plain();
+    assert_eq!(warnings(&plain.to_string()), [""; 0]);
+
+    let service = |kind: &str| json!({"kind": "Service", "metadata": {"name": "gossip"}, "spec": {"type": kind, "selector": {"app": "consul"}, "ports": [{"port": 8301}]}});
+    let inside = format!("{plain}\n---\n{}", service("ClusterIP"));
+    assert_eq!(warnings(&inside), [""; 0]);
+
+    let private = json!({"args": ["agent", "-server"], "image": "a.example/consul:1.22.6"});
+    let cloud = json!({"args": ["agent", "-server", "-retry-join=provider=aws tag_key=a"]});
+    for (manifest, named) in [
+        (format!("{plain}\n---\n{}", service("NodePort")), "consul-0"),
+        (stateful_set(&cloud).to_string(), "consul-0"),
+        (stateful_set(&private).to_string(), "imagePullSecrets"),
+    ] {
+        let warnings = warnings(&manifest);
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(named)),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn other_datacenters_keep_an_address_that_they_reach() {
+    let manifest = |flags: &[&str]| {
+        let args = [&["agent", "-server"], flags].concat();
+        stateful_set(&json!({ "args": args })).to_string()
+    };
+    let services = |manifest: &str| {
+        let objects = objects(manifest);
+        objects
+            .iter()
+            .filter(|object| object["kind"] == "Service")
+            .count()
+    };
+    for (flags, expected) in [
+        (&["-retry-join-wan=a"][..], (0, 1)),
+        (&["-hcl=retry_join_wan = [\"a\"]"], (0, 1)),
+        (&["-hcl=retry_join_wan = []"], (5, 0)),
+        (&["-retry-join-wan=a", "-advertise-wan=$(POD_IP)"], (5, 0)),
+    ] {
+        let manifest = manifest(flags);
+        assert_eq!(
+            (services(&manifest), warnings(&manifest).len()),
+            expected,
+            "{flags:?}"
+        );
+    }
+    // Servers that run with their Services keep them.
+    let earlier = inject(&manifest(&["-retry-join=a"])).manifest;
+    let earlier = earlier.replace("-retry-join=a", "-retry-join-wan=a");
+    assert_eq!((services(&earlier), warnings(&earlier).len()), (5, 1));
+}
+
+#[test]
+fn a_container_that_ignores_sigterm_delays_no_stop_longer_than_before() {
+    let script = |text: &str| json!(["/bin/sh", "-c", text]);
+    for (command, seconds) in [
+        (script("while true; do date; sleep 5; done\n"), 10),
+        (script("touch /log && exec tail -f /log"), 10),
+        (json!(["/bin/sleep", "infinity"]), 10),
+        (script("trap exit TERM; while sleep 1; do date; done"), 120),
+        (script("until date; do sleep 1; done; exec exporter"), 120),
+        (json!(null), 120),
+    ] {
+        let mut set = plain();
+        let pod = &mut set["spec"]["template"]["spec"];
+        pod["terminationGracePeriodSeconds"] = json!(10);
+        let sidecar = json!({"name": "second", "image": "busybox", "command": command});
+        pod["containers"].as_array_mut().unwrap().push(sidecar);
+        let template = &injected(&set)["spec"]["template"];
+        assert_eq!(
+            template["spec"]["terminationGracePeriodSeconds"], seconds,
+            "{command}"
+        );
+        check_grace_period(template);
+        let warnings = warnings(&set.to_string());
+        assert!(
+            matches!(&warnings[..], [only] if only.contains("second")),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn a_port_that_a_person_chose_stays() {
+    let env = json!([{"name": "CONVENE_PROBE_PORT", "value": "9000"}]);
+    let ports = |container: &Value| container["ports"].clone();
+    let chosen = json!({"args": ["agent", "-server"], "env": env});
+    let changed = container(&stateful_set(&chosen));
+    assert_eq!(changed["readinessProbe"]["httpGet"]["port"], 9000);
+    assert_eq!(
+        ports(&changed),
+        json!([{"name": "convene", "containerPort": 9000}])
+    );
+    // A Service may use the name of a port.
+    for (given, expected) in [
+        (
+            json!([{"containerPort": 8510}]),
+            json!([{"containerPort": 8510, "name": "convene"}]),
+        ),
+        (
+            json!([{"containerPort": 8510, "name": "probes"}]),
+            json!([{"containerPort": 8510, "name": "probes"}]),
+        ),
+    ] {
+        let declared = json!({"args": ["agent", "-server"], "ports": given});
+        assert_eq!(ports(&container(&stateful_set(&declared))), expected);
+    }
+}
+
+#[test]
+fn convene_knows_the_grace_period() {
+    for given in [json!(null), json!(10), json!(600)] {
+        let set = with_pods(plain(), json!({"terminationGracePeriodSeconds": given}));
+        let mut changed = injected(&set);
+        check_grace_period(&changed["spec"]["template"]);
+        // The user changes only one of the two values, and runs the command again.
+        changed["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(900);
+        check_grace_period(&injected(&changed)["spec"]["template"]);
+    }
+}
+
+/// Runs `convene doctor` for a StatefulSet whose agents answer only through convene, and returns the
+/// leader that it finds. Also checks that it mentions once what ACLs hide, and once that there is no
+/// `kubectl` for this cluster.
+fn leader_for_doctor(set: &Value) -> Value {
+    const LEADER: &str = "10.0.0.1:8300";
+    let ip = new_ip();
+    let kubernetes = Kubernetes::start(SocketAddr::new(ip, 6443));
+    kubernetes.apply("statefulsets/consul", set.clone());
+    (0..3).for_each(|number| kubernetes.pod(&format!("consul-{number}"), ip));
+    let proxy = kubernetes.at(SocketAddr::new(ip, 6444), |api, asked| {
+        Some(match asked.path.split_once(":8510/proxy/v1/") {
+            Some((_, "status/leader")) => (200, json!(LEADER)),
+            Some((_, "status/peers")) => (200, json!([LEADER])),
+            // With ACLs, these are the only answers without a token.
+            Some(_) => (403, json!("Permission denied")),
+            None if asked.path.ends_with("/log") => (200, json!("")),
+            None => api.answer(asked),
+        })
+    });
+    let mut machine = Server::new("doctor");
+    machine.in_kubernetes(&proxy);
+    let mut doctor = machine.convene(["doctor", "--stateful-set=consul", "--output=json"]);
+    let output = doctor.output().unwrap();
+    let found: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(found["not_checked"].as_array().unwrap().len(), 2, "{found}");
+    found["leader"].clone()
+}
+
+#[test]
+fn doctor_sees_servers_whose_api_is_open_only_to_convene() {
+    let server = stateful_set(&json!({"args": ["agent", "-server", "-client=127.0.0.1"]}));
+    let mut set = injected(&server);
+    assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
+    // Earlier versions declared no port.
+    set["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([]);
+    assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
+}
+
+/// A manifest as people write it, with one StatefulSet between other documents.
+const MANIFEST: &str = r#"# All of Consul.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name:   consul}   # three spaces
+data: {server.json: '{"bootstrap_expect": 3}'}
+---
+
+# The servers.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: consul, namespace: prod}
+spec:
+  replicas: 7   # too many
+  serviceName: consul
+  updateStrategy: {type: RollingUpdate}
+  template:
+    metadata: {labels: &labels {app: consul}}
+    spec:
+      terminationGracePeriodSeconds: 10
+      containers:
+        - name: proxy
+          image: proxy
+        - name: consul
+          image: hashicorp/consul:1.22.6
+          command: [consul, agent, -config-dir=/etc/consul]
+          startupProbe: {tcpSocket: {port: 8500}}
+          lifecycle: {preStop: {exec: {command: [consul, leave]}}, postStart: {exec: {command: ["true"]}}}
+          resources: {requests: {cpu: 1}}
+          volumeMounts: [{name: config, mountPath: /etc/consul}, {name: data, mountPath: /data}]
+      volumes:
+        - {name: config, configMap: {name: consul, defaultMode: 0644, optional: no}}
+  selector: {matchLabels: *labels}
+  volumeClaimTemplates: [{metadata: {name: data, annotations: {a: "yes"}}}]
+--- # The last document has no line break.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: consul}
+spec: {maxUnavailable: 1, selector: {matchLabels: {app: consul}}}"#;
+
+#[test]
+fn only_the_statefulset_changes() {
+    let output = inject(MANIFEST);
+    let (before, after) = (
+        MANIFEST.split("---\n").next().unwrap(),
+        MANIFEST.rsplit("\n---").next().unwrap(),
+    );
+    assert!(output.manifest.starts_with(before) && output.manifest.ends_with(after));
+    assert!(
+        output
+            .manifest
+            .contains("---\n\n# The servers.\napiVersion: apps/v1\nkind: StatefulSet\n")
+    );
+    assert!(
+        output.report.concat().contains("13"),
+        "the line of the lost comment: {:?}",
+        output.report
+    );
+
+    let objects = objects(MANIFEST);
+    let set = find(&objects, "StatefulSet", "consul");
+    let pod = &set["spec"]["template"]["spec"];
+    assert_eq!(set["spec"]["podManagementPolicy"], "Parallel");
+    assert_eq!(
+        set["spec"]["updateStrategy"]["rollingUpdate"],
+        json!({"partition": 0})
+    );
+    assert_eq!(
+        set["spec"]["selector"],
+        json!({"matchLabels": {"app": "consul"}})
+    );
+    assert_eq!(
+        set["spec"]["volumeClaimTemplates"][0]["metadata"]["annotations"]["a"],
+        "yes"
+    );
+    assert_eq!(
+        pod["volumes"][0]["configMap"],
+        json!({"name": "consul", "defaultMode": 420, "optional": false})
+    );
+    assert_eq!(
+        pod["containers"][0],
+        json!({"name": "proxy", "image": "proxy"})
+    );
+    let consul = &pod["containers"][1];
+    assert_eq!(
+        consul["lifecycle"],
+        json!({"postStart": {"exec": {"command": ["true"]}}})
+    );
+    assert_eq!(consul["startupProbe"], Value::Null);
+    assert_eq!(pod["terminationGracePeriodSeconds"], 120);
+    assert_eq!(
+        (
+            &pod["initContainers"][0]["image"],
+            &pod["initContainers"][0]["resources"]
+        ),
+        (&json!(IMAGE), &consul["resources"])
+    );
+}
+
+#[test]
+fn the_servers_get_services_and_rights_of_their_own() {
+    let objects = objects(MANIFEST);
+    for server in 0..7 {
+        let service = find(&objects, "Service", &format!("consul-{server}"));
+        assert_eq!(service["metadata"]["namespace"], "prod");
+        assert_eq!(
+            service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"],
+            format!("consul-{server}")
+        );
+    }
+    let role = find(&objects, "Role", "consul-convene").to_string();
+    assert!(
+        role.contains("\"consul-6\"")
+            && role.contains("\"data-consul-6\"")
+            && !role.contains("consul-server"),
+        "{role}"
+    );
+    // Other Pods use the ServiceAccount `default` too.
+    find(&objects, "ServiceAccount", "consul-convene");
+    assert_eq!(
+        find(&objects, "RoleBinding", "consul-convene")["subjects"][0]["name"],
+        "consul-convene"
+    );
+    // A name that contains the one in `deploy/server`.
+    let manifest = plain();
+    let manifest = manifest
+        .to_string()
+        .replace("{\"name\":\"consul\"}", "{\"name\":\"my-consul-server\"}");
+    let renamed = self::objects(&manifest);
+    let role = find(&renamed, "Role", "my-consul-server-convene").to_string();
+    assert!(
+        role.contains("\"my-consul-server-0\"") && role.contains("\"data-my-consul-server-0\""),
+        "{role}"
+    );
+    let budgets = objects
+        .iter()
+        .filter(|object| object["kind"] == "PodDisruptionBudget");
+    assert_eq!(budgets.count(), 1, "two would block each drain");
+}
+
+/// Kubernetes takes an empty list of names for all names.
+#[test]
+fn a_role_names_only_the_servers_own_claims() {
+    let volume = |source: Value| json!([{"name": "data", "persistentVolumeClaim": source}]);
+    for (templates, volumes, claims) in [
+        (json!([]), json!([{"name": "data", "emptyDir": {}}]), None),
+        (
+            json!([]),
+            json!([{"name": "data", "hostPath": {"path": "/data"}}]),
+            None,
+        ),
+        (
+            json!(null),
+            volume(json!({"claimName": "consul-data"})),
+            Some(json!(["consul-data"])),
+        ),
+        (
+            json!([{"metadata": {"name": "data"}}, {"metadata": {"name": "of-the-sidecar"}}]),
+            json!([{"name": "other", "persistentVolumeClaim": {"claimName": "not-mounted"}}]),
+            Some(
+                (0..5)
+                    .map(|number| format!("data-consul-{number}"))
+                    .collect(),
+            ),
+        ),
+    ] {
+        let mut set = with_pods(plain(), json!({ "volumes": volumes }));
+        set["spec"]["volumeClaimTemplates"] = templates;
+        let objects = objects(&set.to_string());
+        let rules = find(&objects, "Role", "consul-convene")["rules"]
+            .as_array()
+            .unwrap();
+        assert!(
+            !rules.is_empty() && rules.iter().all(|rule| rule["resourceNames"] != json!([])),
+            "{rules:?}"
+        );
+        let of_claims = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
+        let named = rules
+            .iter()
+            .find(of_claims)
+            .map(|rule| rule["resourceNames"].clone());
+        assert_eq!(named, claims);
+    }
+    // Earlier versions wrote an empty list.
+    let mut set = plain();
+    merge(&mut set, &json!({"spec": {"volumeClaimTemplates": null}}));
+    let right = inject(&set.to_string()).manifest;
+    let mut wrong: Value = serde_json::from_str(&right).unwrap();
+    let roles = wrong["items"].as_array_mut().unwrap().iter_mut();
+    for role in roles.filter(|object| object["kind"] == "Role") {
+        let rule = json!({"apiGroups": [""], "resources": ["persistentvolumeclaims"], "resourceNames": [], "verbs": ["get"]});
+        role["rules"].as_array_mut().unwrap().push(rule);
+    }
+    assert_eq!(inject(&wrong.to_string()).manifest, right);
+}
+
+#[test]
+fn servers_without_a_lasting_volume_are_reported() {
+    let report = |container: Value, volumes: Value| {
+        let set = with_pods(stateful_set(&container), json!({ "volumes": volumes }));
+        inject(&set.to_string()).report.concat()
+    };
+    let note = "volumeClaimTemplates";
+    let args = |data: &str| json!({"args": ["agent", "-server", format!("-data-dir={data}")]});
+    let temporary = json!([{"name": "tmp", "emptyDir": {}}]);
+    let mut elsewhere = args("/tmp/consul");
+    elsewhere["volumeMounts"] =
+        json!([{"name": "data", "mountPath": "/consul"}, {"name": "tmp", "mountPath": "/tmp"}]);
+    assert!(!report(args("/consul/data"), json!([])).contains(note));
+    assert!(report(elsewhere, temporary.clone()).contains(note));
+    let mut none = args("/consul/data");
+    none["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/consul/data"}]);
+    assert!(report(none.clone(), temporary).contains(note));
+    let disk = json!([{"name": "tmp", "hostPath": {"path": "/data"}}]);
+    assert!(!report(none, disk).contains(note));
+}
+
+#[test]
+fn servers_with_a_rule_for_hosts_get_one_for_zones() {
+    const HOST: &str = "kubernetes.io/hostname";
+    const ZONE: &str = "topology.kubernetes.io/zone";
+    let rule = |key: &str, when: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": when, "labelSelector": {"matchLabels": {"app": "consul"}}});
+    let spread = |pod: Value| {
+        let pod = &injected(&with_pods(plain(), pod))["spec"]["template"]["spec"];
+        (
+            pod["topologySpreadConstraints"].clone(),
+            pod["affinity"].clone(),
+        )
+    };
+    // Kubernetes itself spreads these over zones.
+    assert_eq!(spread(json!({})), (json!(null), json!(null)));
+    let (hard, soft) = (rule(HOST, "DoNotSchedule"), rule(HOST, "ScheduleAnyway"));
+    let zone = rule(ZONE, "ScheduleAnyway");
+    let rules = |rules: &[&Value]| json!({"topologySpreadConstraints": rules});
+    assert_eq!(spread(rules(&[&hard])), (json!([hard, zone]), json!(null)));
+    // Without zones, Kubernetes would ignore both constraints.
+    let (constraints, affinity) = spread(rules(&[&soft]));
+    assert_eq!(constraints, json!([soft, zone]));
+    assert!(affinity.to_string().contains(HOST), "{affinity}");
+    // The user's own rule stays alone.
+    for own in [
+        rule(ZONE, "DoNotSchedule"),
+        rule("failure-domain.beta.kubernetes.io/zone", "ScheduleAnyway"),
+    ] {
+        assert_eq!(
+            spread(rules(&[&soft, &own])),
+            (json!([soft, own]), json!(null))
+        );
+    }
+}
+
+#[test]
+fn with_the_host_network_servers_keep_the_addresses_of_their_nodes() {
+    let pods = json!({"hostNetwork": true, "serviceAccountName": "mine"});
+    let set = with_pods(plain(), pods);
+    let objects = objects(&set.to_string());
+    assert!(!objects.iter().any(|object| ["Service", "ServiceAccount"].contains(&object["kind"].as_str().unwrap())));
+    assert_eq!(
+        find(&objects, "RoleBinding", "consul-convene")["subjects"][0]["name"],
+        "mine"
+    );
+    assert!(container(&set)["env"].to_string().contains("POD_NAME"));
+}
+
+#[test]
+fn a_stateful_set_of_a_removed_version_becomes_a_current_one() {
+    let mut old = plain();
+    let expected = old["spec"]["selector"].take();
+    old["apiVersion"] = json!("apps/v1beta1");
+    old["spec"].as_object_mut().unwrap().remove("selector");
+    // An earlier version of convene added this label, but no selector.
+    old["spec"]["template"]["metadata"]["labels"]["convene.dev/reachable"] = json!("true");
+    let set = injected(&old);
+    assert_eq!(set["apiVersion"], "apps/v1");
+    assert_eq!(set["spec"]["selector"], expected);
+}
+
+#[test]
+fn a_running_object_loses_only_what_the_api_server_set() {
+    let mut set = plain();
+    set["metadata"] = json!({
+        "annotations": {"mine": "1"}, "creationTimestamp": "2026-01-01T00:00:00Z", "generation": 2, "managedFields": [],
+        "name": "consul", "resourceVersion": "5", "uid": "5f2f7a3e",
+    });
+    set["status"] = json!({"replicas": 3});
+    let output = inject(&format!("{set:#}"));
+    let list: Value = serde_json::from_str(&output.manifest).unwrap();
+    let set = find(list["items"].as_array().unwrap(), "StatefulSet", "consul");
+    assert_eq!(
+        set["metadata"],
+        json!({"annotations": {"mine": "1"}, "name": "consul"})
+    );
+    assert_eq!(set["status"], Value::Null);
+    let again = inject(&output.manifest);
+    assert_eq!(again.manifest, output.manifest);
+}
+
+#[test]
+fn everything_else_comes_out_byte_by_byte() {
+    let client = json!({"args": ["agent", "-retry-join=consul"], "volumeMounts": []});
+    let sidecar = stateful_set(&client).to_string();
+    for manifest in [
+        sidecar.as_str(),
+        "kind: StatefulSet\r\nmetadata: {name: db}\r\n---\r\n# nothing\r\n---\r\nkind: Deployment\r\n",
+        "\u{feff}kind: List\nitems: []\n...\n",
+        "%YAML 1.1\n---\nkind: CronJob\n",
+    ] {
+        let output = inject(manifest);
+        assert_eq!(output.manifest, manifest, "{:?}", output.report);
+    }
+    // These servers have convene already.
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/server/");
+    let files = ["access", "pod-disruption-budget", "services", "statefulset"];
+    let server = files
+        .map(|file| std::fs::read_to_string(format!("{directory}{file}.yaml")).unwrap())
+        .join("---\n");
+    let output = inject_with(&server, "convene").unwrap();
+    assert_eq!(output.manifest, server, "{:?}", output.report);
+}
+
+#[test]
+fn a_later_version_updates_what_an_earlier_one_added() {
+    let first = inject(MANIFEST).manifest;
+    let older = first
+        .replace("  - name: grpc-tls\n    port: 8503\n", "")
+        .replace("  - patch\n", "  - list\n");
+    assert_ne!(older, first);
+    let updated = inject_with(&older, "convene:0.2.0").unwrap();
+    assert_eq!(updated.manifest, first.replace(IMAGE, "convene:0.2.0"));
+}
+
+#[test]
+fn manifests_from_windows_are_read() {
+    let text = MANIFEST.replace('\n', "\r\n");
+    let output = inject(&text);
+    assert_eq!(
+        output.manifest.matches('\n').count(),
+        output.manifest.matches("\r\n").count()
+    );
+}
+
+/// Runs the command with a manifest as standard input. Returns the exit code and the output.
+fn run(manifest: &[u8]) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
+    command.env_clear().args(["inject", "--image", IMAGE]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    child.stdin.take().unwrap().write_all(manifest).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[test]
+fn the_command_prints_the_whole_manifest_or_nothing() {
+    // PowerShell writes UTF-16.
+    let utf16 = format!("\u{feff}{MANIFEST}");
+    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(run(&utf16), (0, inject(MANIFEST).manifest));
+    let refused = MANIFEST.replace(":1.22.6", ":1.8");
+    assert_eq!(run(refused.as_bytes()), (1, String::new()));
+    // The shell empties a file that is also the output.
+    assert_eq!(run(b""), (64, String::new()));
+}
+
+#[test]
+fn servers_in_a_deployment_stay_as_they_are_and_get_a_way_on() {
+    for (flag, is_named) in [("-server", true), ("-dev", true), ("-retry-join=a", false)] {
+        let mut deployment = stateful_set(&json!({"args": ["agent", flag]}));
+        merge(
+            &mut deployment,
+            &json!({"kind": "Deployment", "spec": {"volumeClaimTemplates": null}}),
+        );
+        let manifest = deployment.to_string();
+        let output = inject(&manifest);
+        assert_eq!(output.manifest, manifest);
+        assert_eq!(
+            output.report.concat().contains("#a-deployment"),
+            is_named,
+            "{flag}"
+        );
+    }
+}
+
+#[test]
+fn a_node_id_in_the_command_is_warned_of() {
+    for (flag, warns) in [("-node-id=$(ID)", true), ("-disable-host-node-id", false)] {
+        let set = stateful_set(&json!({"args": ["agent", "-server", flag]}));
+        let report = inject(&set.to_string()).report.concat();
+        assert_eq!(report.contains("warning: -node-id"), warns, "{report}");
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests that `convene doctor` and `rescue` reach the Kubernetes API wherever the real `kubectl`
+//! does, and also without `kubectl`.
+
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use support::http::Request;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::server::{Server, new_ip};
+use support::wait::until;
+
+/// A person's machine, whose file `config` leads to a StatefulSet without servers.
+fn machine() -> (Server, Kubernetes) {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let template = json!({"spec": {"containers": [{"name": "consul", "image": "consul"}]}});
+    let spec = json!({"replicas": 0, "selector": {}, "template": template});
+    kubernetes.apply("statefulsets/consul", json!({ "spec": spec }));
+    let mut machine = Server::new("laptop");
+    fs::write(machine.file("config"), kubernetes.kubeconfig()).unwrap();
+    use_files(&mut machine, &["config"]);
+    (machine, kubernetes)
+}
+
+fn use_files(machine: &mut Server, names: &[&str]) {
+    let files = std::env::join_paths(names.iter().map(|name| machine.file(name))).unwrap();
+    machine.set("KUBECONFIG", files.to_str().unwrap());
+}
+
+#[track_caller]
+fn assert_reaches(machine: &Server) {
+    let output = machine.convene(["doctor", "-o", "json"]).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let found = (&report["look"]["context"], &report["namespace"]);
+    assert_eq!(found, (&json!("test"), &json!(NAMESPACE)), "{output:?}");
+}
+
+#[test]
+#[ignore = "needs kubectl"]
+fn kubeconfig_files_are_merged_as_kubectl_does_it() {
+    for first in ["missing", "no-context"] {
+        let (mut machine, _) = machine();
+        fs::write(machine.file("no-context"), "current-context: \"\"\n").unwrap();
+        use_files(&mut machine, &[first, "config"]);
+        assert_reaches(&machine);
+        let rescue = machine.convene(["rescue"]).output().unwrap();
+        let said = String::from_utf8_lossy(&rescue.stdout);
+        assert!(said.contains("context test"), "{rescue:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs kubectl"]
+fn proxies_are_chosen_as_kubectl_does_it() {
+    // Nothing listens there. `kubectl` uses no proxy for a loopback address.
+    let proxy = format!("{}:3128", new_ip());
+    let url = format!("http://{proxy}");
+    for (proxy, exceptions) in [(&proxy, ""), (&url, ""), (&url, ".internal,")] {
+        let (mut machine, _) = machine();
+        machine
+            .set("HTTPS_PROXY", proxy)
+            .set("NO_PROXY", exceptions);
+        assert_reaches(&machine);
+    }
+}
+
+#[test]
+#[ignore = "needs kubectl"]
+fn the_path_in_the_url_of_an_api_server_is_kept() {
+    let (mut machine, kubernetes) = machine();
+    let gateway = SocketAddr::new(new_ip(), 6443);
+    let behind = kubernetes.at(gateway, |api, asked| {
+        let path = asked.path.strip_prefix("/clusters/one")?.to_owned();
+        Some(api.answer(&Request {
+            path,
+            ..asked.clone()
+        }))
+    });
+    let config = behind.kubeconfig().replace(":6443", ":6443/clusters/one");
+    fs::write(machine.file("config"), config).unwrap();
+    // Only `kubectl` accepts this list.
+    use_files(&mut machine, &["missing", "config"]);
+    assert_reaches(&machine);
+}
+
+#[test]
+fn without_kubectl_convene_reads_the_kubeconfig_file() {
+    let (mut machine, _) = machine();
+    let empty = machine.data.display().to_string();
+    machine.set("PATH", &empty);
+    assert_reaches(&machine);
+}
+
+#[test]
+fn convene_runs_no_login_plugin_that_kuberc_limits() {
+    for (kuberc, is_run) in [
+        ("kind: Preference", true),
+        ("credentialPluginPolicy: AllowAll", true),
+        ("credentialPluginPolicy: DenyAll", false),
+        ("credentialPluginPolicy: Allowlist", false),
+        ("{damaged", false),
+    ] {
+        let (mut machine, kubernetes) = machine();
+        let script = format!(": >{}", machine.file("ran").display());
+        let plugin = json!({
+            "apiVersion": "client.authentication.k8s.io/v1", "interactiveMode": "Never",
+            "command": "/bin/sh", "args": ["-c", script],
+        });
+        let mut config: Value = serde_json::from_str(&kubernetes.kubeconfig()).unwrap();
+        config["users"] = json!([{"name": "test", "user": {"exec": plugin}}]);
+        fs::write(machine.file("config"), config.to_string()).unwrap();
+        fs::write(machine.file("kuberc"), kuberc).unwrap();
+        let [empty, file] = [machine.data.clone(), machine.file("kuberc")];
+        machine
+            .set("PATH", empty.to_str().unwrap())
+            .set("KUBERC", file.to_str().unwrap());
+        let output = machine.convene(["doctor"]).output().unwrap();
+        assert_eq!(output.status.code(), Some(69), "{output:?}");
+        assert_eq!(machine.file("ran").exists(), is_run, "{kuberc}");
+    }
+}
+
+/// Returns the socket of the `kubectl proxy` that has this argument.
+fn socket_of_proxy(argument: &str) -> Option<String> {
+    fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .find_map(|process| {
+            let line = fs::read_to_string(process.path().join("cmdline")).ok()?;
+            let mut words = line.split('\0').skip_while(|word| *word != argument);
+            let socket = words.find_map(|word| word.strip_prefix("--unix-socket="))?;
+            Some(socket.to_owned())
+        })
+}
+
+#[test]
+#[ignore = "needs kubectl"]
+fn only_the_person_reaches_the_proxy_and_it_ends_with_convene() {
+    let (machine, _) = machine();
+    let flag = format!("--kubeconfig={}", machine.file("config").display());
+    let mut doctor = machine.convene(["doctor", "--watch", &flag]);
+    let mut doctor = doctor.stdout(std::process::Stdio::null()).spawn().unwrap();
+    let socket = until("the proxy", || socket_of_proxy(&flag));
+    let directory = Path::new(&socket).parent().unwrap();
+    let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(directory).unwrap());
+    doctor.kill().unwrap();
+    doctor.wait().unwrap();
+    assert_eq!(mode & 0o777, 0o700);
+    until("the end of the proxy", || {
+        (socket_of_proxy(&flag).is_none() && !directory.exists()).then_some(())
+    });
+}

@@ -1,0 +1,338 @@
+//! Tests `convene leave`, which shuts a server down in a preStop hook.
+
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake, write_file};
+use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::{api, one};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use support::http::serve;
+use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
+use support::server::{Server, new_ip};
+
+/// Simulates an agent, and returns the paths of all requests to it that are not GET.
+fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>>> {
+    let changes = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&changes);
+    serve(address, move |request| {
+        if request.method != "GET" {
+            seen.lock().unwrap().push(request.path.clone());
+        }
+        Some((200, answers[&request.path].clone()))
+    });
+    changes
+}
+
+#[test]
+fn another_servers_agent_is_not_told_to_leave() {
+    let mut server = Server::new("consul-server-0");
+    let address = SocketAddr::new(server.ip, 8500);
+    let mut answers = healthy(&server);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+    let changes = serve_recording(address, answers);
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=always"]));
+    assert_eq!(server.end(), 64, "{}", server.output());
+    server.until_logged("AgentNotLocal");
+    assert!(changes.lock().unwrap().is_empty(), "{changes:?}");
+}
+
+#[test]
+fn a_client_leaves_in_its_hook() {
+    let mut client = fake("");
+    client.in_namespace("demo");
+    let words = [
+        format!("-data-dir={}", client.data.display()),
+        format!("-client={}", client.ip),
+    ];
+    let command = [&["consul".to_owned(), "agent".to_owned()], &words[..]].concat();
+    assert_eq!(init(&mut client, &[], &command), 0);
+    let mut answers = healthy(&client);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
+    answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
+    let changes = serve_recording(SocketAddr::new(client.ip, 8500), answers);
+    client.spawn(client.convene(["leave"]));
+    assert_eq!(client.end(), 0, "{}", client.output());
+    assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
+}
+
+/// Both servers leave at the same time, and the other one is removed first. It must learn that from
+/// this one. After that, a wait only keeps Kubernetes from creating the next Pod.
+#[test]
+fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
+    const ROUNDS: usize = 3;
+    let mut server = Server::new("consul-server-0");
+    let other = new_ip();
+    let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
+    let has_asked = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(AtomicUsize::new(0));
+    let (is_last, counted) = (Arc::clone(&has_asked), Arc::clone(&rounds));
+    serve_peer_while(
+        other,
+        json!({"/v1/status/leader": own, "/v1/status/peers": [own]}),
+        move || !is_last.load(SeqCst) || counted.fetch_add(1, SeqCst) < ROUNDS,
+    );
+    let answers = healthy(&server);
+    let address = SocketAddr::new(server.ip, 8500);
+    serve(address, move |request| match request.path.as_str() {
+        "/v1/agent/leave" => {
+            has_asked.store(true, SeqCst);
+            Some((200, Value::Null))
+        }
+        "/v1/status/peers" if !has_asked.load(SeqCst) => Some((200, json!([own, others]))),
+        "/v1/operator/raft/configuration" => Some((403, json!("Permission denied"))),
+        path => Some((200, answers[path].clone())),
+    });
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
+    assert_eq!(server.end(), 0, "{}", server.output());
+    server.until_logged("Stopping");
+    assert!(rounds.load(SeqCst) > ROUNDS);
+}
+
+/// The first request can meet an election, for example if the leader has lost its lease.
+#[test]
+fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
+    let mut server = Server::new("consul-server-0");
+    let other = new_ip();
+    let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
+    let mut answers = healthy(&server);
+    answers["/v1/status/leader"] = json!(others);
+    answers["/v1/status/peers"] = json!([own, others]);
+    answers["/v1/operator/raft/configuration"] = Value::Null;
+    // The other server refuses each removal.
+    serve_peer(other, answers.clone());
+    let address = SocketAddr::new(server.ip, 8500);
+    serve_agent(address, answers);
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
+    server.until("a second request", || {
+        let log = server.log();
+        let refused = log.iter().filter(|line| line["peer"] == others).count();
+        (refused > 1).then_some(())
+    });
+}
+
+/// Stops the leader of three servers. `data` has the last change in the data of each server. The
+/// first `losers` that shall take over lose their election. Returns the IDs of the servers that
+/// were asked.
+fn successors(data: [u64; 3], losers: usize) -> Vec<String> {
+    successors_of(Server::new("consul-server-0"), data, losers)
+}
+
+fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<String> {
+    let ips = [server.ip, new_ip(), new_ip()];
+    let addresses = ips.map(|ip| format!("{ip}:8300"));
+    let raft = |(number, address): (usize, &String)| json!({"ID": number.to_string(), "Node": format!("consul-server-{number}"), "Address": address, "Leader": number == 0, "Voter": true});
+    let configuration: Vec<Value> = addresses.iter().enumerate().map(raft).collect();
+    let mut answers = healthy(&server);
+    answers["/v1/status/leader"] = json!(addresses[0]);
+    answers["/v1/status/peers"] = json!(addresses);
+    answers["/v1/operator/raft/configuration"] = json!({"Servers": configuration});
+    for (ip, index) in ips.into_iter().zip(data) {
+        serve_peer(
+            ip,
+            json!({
+                "/v1/status/leader": addresses[0],
+                "/v1/agent/self": {"Stats": {"raft": {"last_log_term": "1", "last_log_index": "9"}}},
+                "KVS.List": {"Index": index, "Entries": null},
+                "Health.NodeChecks": {"Index": 1, "HealthChecks": null},
+            }),
+        );
+    }
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&asked);
+    let new_leader = json!(addresses[1]);
+    let address = SocketAddr::new(server.ip, 8500);
+    serve(address, move |request| {
+        let mut seen = seen.lock().unwrap();
+        if request.path.contains("transfer-leader") {
+            seen.push(request.query.clone());
+        }
+        if request.path == "/v1/status/leader" && seen.len() > losers {
+            return Some((200, new_leader.clone()));
+        }
+        Some((200, answers[&request.path].clone()))
+    });
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave", "--leave=never"]));
+    assert_eq!(server.end(), 0, "{}", server.output());
+    asked.lock().unwrap().clone()
+}
+
+#[test]
+fn leadership_goes_to_another_server_if_the_first_one_loses_the_election() {
+    assert_eq!(successors([9, 9, 9], 1), ["id=2", "id=1"]);
+}
+
+/// After a restart, a server with a long log accepts no write for seconds.
+#[test]
+fn leadership_goes_to_a_server_that_has_applied_its_log() {
+    assert_eq!(successors([9, 9, 5], 0), ["id=1"]);
+    assert_eq!(successors([9, 5, 9], 0), ["id=2"]);
+}
+
+#[test]
+fn leadership_avoids_a_server_that_has_just_returned() {
+    for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
+        let kubernetes = api();
+        let mut server = Server::new("consul-server-0");
+        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
+        for (number, year) in [(0, 2000), (1, second), (2, third)] {
+            let state = json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
+            let status = json!({"containerStatuses": [{"name": "consul", "state": state}]});
+            kubernetes.apply(
+                &format!("pods/consul-server-{number}"),
+                json!({"status": status}),
+            );
+        }
+        kubernetes.terminate(&server.name);
+        let state = json!({"server": true, "outlives_pod": true}).to_string();
+        write_file(&server, "convene/state.json", state);
+        server.in_kubernetes(&kubernetes);
+        assert_eq!(successors_of(server, [9, 9, 9], 0), [expected]);
+    }
+}
+
+#[test]
+fn a_person_learns_how_to_make_a_server_leave() {
+    let (kubernetes, mut server) = one();
+    let address = SocketAddr::new(server.ip, 8500);
+    let leader = json!(format!("{}:8300", new_ip()));
+    serve(address, move |_| Some((200, leader.clone())));
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.spawn(server.convene(["leave"]));
+    assert_eq!(server.end(), 0, "{}", server.output());
+    let log = server.log();
+    let fix = log.iter().find_map(|line| line["fix"].as_str());
+    assert_eq!(fix, Some("convene leave --leave=always"));
+    // Nothing has happened.
+    assert!(kubernetes.events().is_empty());
+}
+
+#[test]
+fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
+    for (value, plan, warnings) in [
+        ("Never", "Restart", 0),
+        (" never\n", "Restart", 0),
+        ("auto", "Leave", 0),
+        ("no", "Leave", 1),
+    ] {
+        let (kubernetes, mut server) = one();
+        let annotations = json!({"metadata": {"annotations": {"convene.dev/leave": value}}});
+        kubernetes.apply("pods/consul-server-0", annotations);
+        kubernetes.terminate(&server.name);
+        server.spawn(server.convene(["leave"]));
+        server.end();
+        let log = server.log();
+        let found = log.iter().find_map(|line| line["plan"].as_str());
+        assert_eq!(found, Some(plan), "{value:?}");
+        assert_eq!(server.count("AnnotationInvalid"), warnings, "{value:?}");
+    }
+}
+
+#[test]
+fn flags_and_variables_count_in_any_letter_case() {
+    let mut server = fake("exit 7");
+    server
+        .set("CONVENE_LEAVE", "Never")
+        .set("CONVENE_LOG_FORMAT", "JSON");
+    let options = [ALONE[1], "--expect=Auto", "--adopt-volume=Fresh"];
+    assert_eq!(server.run_to_end(&options, &agent(&server)), 7);
+    server.spawn(server.convene(["leave"]));
+    server.end();
+    let log = server.log();
+    assert_eq!(
+        log.iter().find_map(|line| line["plan"].as_str()),
+        Some("Restart")
+    );
+}
+
+#[test]
+fn without_rights_a_person_learns_why_a_server_leaves() {
+    let mut server = Server::new("consul-server-0");
+    server.in_namespace("demo");
+    server.spawn(server.convene(["leave"]));
+    server.end();
+    assert_eq!(server.count("KubernetesForbidden"), 1);
+}
+
+/// `kubectl delete -k` deletes the Role and the Services before the StatefulSet.
+#[test]
+fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
+    for (has_service, reason) in [(false, "Stopping"), (true, "Restarting")] {
+        let ((kubernetes, mut server), service) = (one(), new_ip());
+        let state =
+            json!({"server": true, "outlives_pod": true, "advertise": service, "marker_id": "a"});
+        write_file(&server, "convene/state.json", state.to_string());
+        let mut answers = healthy(&server);
+        answers["/v1/status/peers"] =
+            json!([service, new_ip(), new_ip()].map(|ip| format!("{ip}:8300")));
+        if has_service {
+            serve_peer(service, answers.clone());
+        }
+        let address = SocketAddr::new(server.ip, 8500);
+        serve_agent(address, answers);
+        server.set("CONSUL_HTTP_ADDR", &address.to_string());
+        kubernetes.fail("GET", "", 403);
+        server.spawn(server.convene(["leave", "--grace-period=12s"]));
+        assert_eq!((server.end(), server.count(reason)), (0, 1));
+    }
+}
+
+/// In an uninstall, the other servers stop at the same moment.
+#[test]
+fn a_leader_waits_for_the_election_only_while_another_voter_runs() {
+    /// How often the agent answers that it knows no leader, before it names the successor.
+    const ELECTION: usize = 6;
+    for (stop, waits) in [
+        ([false, false], true),
+        ([true, false], true),
+        ([false, true], true),
+        ([true, true], false),
+    ] {
+        let (mut server, others) = (Server::new("consul-server-0"), [new_ip(), new_ip()]);
+        write_file(
+            &server,
+            "convene/state.json",
+            json!({"server": true, "advertise": server.ip}).to_string(),
+        );
+        let mut answers = healthy(&server);
+        let peers = [server.ip, others[0], others[1]].map(|ip| format!("{ip}:8300"));
+        answers["/v1/status/peers"] = json!(peers);
+        answers["/v1/operator/raft/configuration"]["Servers"] = peers.iter().map(|at| {
+            json!({"ID": at, "Node": at, "Address": at, "Leader": *at == peers[0], "Voter": true})
+        }).collect();
+        // The questions for the leader since the transfer.
+        let questions = Arc::new(Mutex::new(None));
+        for (ip, stops) in others.into_iter().zip(stop) {
+            let seen = Arc::clone(&questions);
+            serve_peer_until(ip, answers.clone(), move || {
+                stops && seen.lock().unwrap().is_some()
+            });
+        }
+        let (address, seen) = (SocketAddr::new(server.ip, 8500), Arc::clone(&questions));
+        serve(address, move |request| {
+            let answer = match (request.path.as_str(), &mut *seen.lock().unwrap()) {
+                ("/v1/operator/raft/transfer-leader", count) => {
+                    *count = Some(0);
+                    json!({"Success": true})
+                }
+                ("/v1/status/leader", Some(count)) => {
+                    *count += 1;
+                    json!(if *count > ELECTION { &peers[1] } else { "" })
+                }
+                (path, _) => answers[path].clone(),
+            };
+            Some((200, answer))
+        });
+        server.set("CONSUL_HTTP_ADDR", &address.to_string());
+        server.spawn(server.convene(["leave", "--leave=never"]));
+        assert_eq!(server.end(), 0);
+        let has_waited = questions.lock().unwrap().unwrap() > ELECTION;
+        assert_eq!(has_waited, waits, "{stop:?}");
+    }
+}

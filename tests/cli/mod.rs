@@ -1,0 +1,22 @@
+//! Tests that run the `convene` binary against fake agents and mock servers. They need no Consul.
+
+mod check;
+mod discover;
+mod doctor;
+mod entrypoint;
+mod families;
+mod init;
+mod inject;
+mod install;
+pub mod join;
+mod kubectl;
+mod leave;
+pub mod probes;
+mod recover;
+pub mod rescue;
+pub mod run;
+pub mod secrets;
+pub mod settings;
+mod sync;
+mod usage;
+mod variables;

@@ -1,0 +1,132 @@
+//! Tests the HTTP probes of `convene run --probe-port` with simulated agents.
+
+use crate::common::fake_agent::{ALONE, agent, fake};
+use crate::common::mock_agent::{healthy, serve_agent};
+use serde_json::{Value, json};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use support::http::{accept, exchange, request};
+use support::server::{Server, new_ip};
+
+const RUNS: &str = "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done";
+
+/// Returns a port that is free on all addresses of this machine.
+fn free_port() -> u16 {
+    TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0))
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port()
+}
+
+/// Starts a server with a fake agent. Returns the server, and the address of its HTTP probes. A
+/// test can simulate the agent's HTTP API, since the fake agent has none.
+pub fn start(options: &[&str], command: &[&str]) -> (Server, SocketAddr) {
+    let mut server = fake(RUNS);
+    server.in_namespace("demo");
+    let port = free_port();
+    server.set("CONVENE_PROBE_PORT", &port.to_string());
+    let own = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    if command.is_empty() {
+        server.run(options, &own)
+    } else {
+        server.run(options, command)
+    }
+    let probes = SocketAddr::new(server.ip, port);
+    server.until("its probes", || request(probes, "GET", "/live", ""));
+    (server, probes)
+}
+
+pub fn ask(probes: SocketAddr, path: &str) -> (u16, String) {
+    let (status, body) = request(probes, "GET", path, "").unwrap();
+    assert!(path == "/metrics" || body.lines().count() == 1, "{body}");
+    (status, body.split([':', '\n']).next().unwrap().to_owned())
+}
+
+#[test]
+fn a_start_that_waits_is_live_and_tells_why_it_is_not_ready() {
+    let other = SocketAddr::new(new_ip(), 8300);
+    accept(other, std::mem::forget);
+    let (server, probes) = start(
+        &["--expect=2", &format!("--discover=static:{}", other.ip())],
+        &[],
+    );
+    server.until_logged("PeerUnknown");
+    assert_eq!(ask(probes, "/live").0, 200);
+    for path in ["/ready", "/serving"] {
+        assert_eq!(ask(probes, path), (503, "PeerUnknown".to_owned()));
+    }
+    let (head, metrics) = exchange(probes, "GET", "/metrics", "").unwrap();
+    // Prometheus 3 refuses an answer without this header.
+    let kind = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
+    assert!(
+        head.to_lowercase().lines().any(|line| line == kind),
+        "{head}"
+    );
+    assert!(metrics.ends_with("# EOF\n"), "{metrics}");
+    assert!(
+        metrics.contains("convene_waiting{reason=\"PeerUnknown\"} 1\n"),
+        "{metrics}"
+    );
+    assert!(
+        metrics.contains("convene_phase{phase=\"preparing\"} 1\n"),
+        "{metrics}"
+    );
+    assert_eq!(ask(probes, "/other").0, 404);
+}
+
+#[test]
+fn probes_say_what_the_agent_says() {
+    let (server, probes) = start(&ALONE, &[]);
+    server.until("its start", || {
+        server.output().contains("up\n").then_some(())
+    });
+    assert_eq!(ask(probes, "/ready"), (503, "AgentUnavailable".to_owned()));
+    assert_eq!(ask(probes, "/live").0, 200);
+    let mut answers = healthy(&server);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
+    serve_agent(SocketAddr::new(server.ip, 8500), answers);
+    // While a check takes long, convene repeats its last answer.
+    for path in ["/ready", "/serving", "/joined", "/live"] {
+        server.until(path, || (ask(probes, path).0 == 200).then_some(()));
+    }
+    // `convene doctor` reads these if Consul's own API listens only at 127.0.0.1.
+    let address = format!("{}:8300", server.ip);
+    for (path, expected) in [
+        ("/v1/status/leader", json!(address)),
+        ("/v1/status/peers", json!([address])),
+    ] {
+        let (_, body) = request(probes, "GET", path, "").unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
+    }
+    assert_eq!(ask(probes, "/v1/agent/self").0, 404);
+}
+
+#[test]
+fn an_agent_that_hangs_delays_no_answer() {
+    let (server, probes) = start(&ALONE, &[]);
+    server.until("its start", || {
+        server.output().contains("up\n").then_some(())
+    });
+    accept(SocketAddr::new(server.ip, 8500), std::mem::forget);
+    // convene answers at once, although its check of the hanging agent has not ended yet.
+    assert_eq!(ask(probes, "/live").0, 200);
+    server.until("that it hangs", || {
+        (ask(probes, "/live") == (503, "AgentHangs".to_owned())).then_some(())
+    });
+}
+
+#[test]
+fn a_command_that_starts_as_it_is_has_probes_too() {
+    let (_server, probes) = start(&[], &["sh", "-c", "exec sleep 60"]);
+    assert_eq!(ask(probes, "/live").0, 200);
+}
+
+#[test]
+fn probes_are_answered_only_at_the_given_address() {
+    let mut server = fake("");
+    let probes = SocketAddr::new(server.ip, free_port());
+    server.set("CONVENE_PROBE_PORT", &probes.to_string());
+    server.run(&[], &["sh", "-c", "exec sleep 60"]);
+    server.until("its probes", || request(probes, "GET", "/live", ""));
+    assert!(TcpStream::connect((new_ip(), probes.port())).is_err());
+}

@@ -1,0 +1,407 @@
+//! Tests `convene recover` with simulated agents and a simulated Kubernetes API.
+
+use crate::common::commands::{recover, refused};
+use crate::common::fake_agent::agent;
+use crate::common::mock_agent::serve_agent;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+use support::http::serve;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+const MARKER: &str = "configmaps/consul-server-cluster";
+
+/// Returns three servers of one StatefulSet. Their agents do not run. Their volumes have the data
+/// of one cluster, with the node IDs "0", "1" and "2".
+fn three() -> (Kubernetes, [Server; 3]) {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    let ips = servers.each_ref().map(|server| server.ip);
+    kubernetes.stateful_set("consul-server", &ips);
+    for (number, server) in servers.iter_mut().enumerate() {
+        let address = format!("{}:8500", server.ip);
+        server
+            .in_kubernetes(&kubernetes)
+            .fake_agent("exit 7")
+            .set("CONSUL_HTTP_ADDR", &address);
+        let claim = format!("data-{}", server.name);
+        kubernetes.claim(&server.name, &server.data);
+        kubernetes.apply(
+            &format!("persistentvolumeclaims/{claim}"),
+            json!({"metadata": {"uid": claim}}),
+        );
+        fs::create_dir_all(server.data.join("raft")).unwrap();
+        fs::write(server.data.join("raft/raft.db"), "data").unwrap();
+        fs::write(server.data.join("node-id"), number.to_string()).unwrap();
+        let peer = |(number, ip)| json!({"id": format!("{number}"), "address": format!("{ip}:8300"), "voter": true});
+        write_state(
+            server,
+            json!({"raft_peers": ips.iter().enumerate().map(peer).collect::<Vec<_>>()}),
+        );
+    }
+    (kubernetes, servers)
+}
+
+/// Writes the state file of a server that was in a cluster. `change` replaces or adds fields.
+fn write_state(server: &Server, change: Value) {
+    let mut state = json!({
+        "node_name": server.name, "namespace": NAMESPACE, "stateful_set": "consul-server", "server": true,
+        "claim_uid": format!("data-{}", server.name), "in_cluster": true, "outlives_pod": true, "server_port": 8300,
+    });
+    state
+        .as_object_mut()
+        .unwrap()
+        .extend(change.as_object().unwrap().clone());
+    fs::create_dir_all(server.data.join("convene")).unwrap();
+    fs::write(server.data.join("convene/state.json"), state.to_string()).unwrap();
+}
+
+/// Returns what an agent answers that has data but knows no leader: the JSON for each path of the
+/// HTTP API.
+fn leaderless(server: &Server, last_log_index: u32) -> Value {
+    json!({
+        "/v1/status/leader": "",
+        "/v1/status/peers": [format!("{}:8300", server.ip)],
+        "/v1/agent/self": {
+            "Config": {"NodeName": server.name, "NodeID": "9", "Server": true},
+            "Stats": {"raft": {"last_log_term": "2", "last_log_index": last_log_index.to_string()}},
+        },
+    })
+}
+
+const BOTH: &str = "--stopped=consul-server-1,consul-server-2";
+
+#[test]
+fn a_server_that_joined_after_this_one_was_down_may_have_more_data() {
+    let (_kubernetes, servers) = three();
+    let [first, _, last] = &servers;
+    let peers: Vec<Value> = first.json("convene/state.json")["raft_peers"]
+        .as_array()
+        .unwrap()[..2]
+        .to_vec();
+    write_state(first, json!({"raft_peers": peers}));
+    serve_peer(last.ip, leaderless(last, 9));
+    assert_eq!(
+        recover(first, &["--stopped=consul-server-1"]),
+        refused(&["LatestData"])
+    );
+}
+
+#[test]
+fn a_server_that_joined_while_this_one_was_down_is_not_given_up_in_silence() {
+    let (kubernetes, servers) = three();
+    let peers: Vec<Value> = servers[0].json("convene/state.json")["raft_peers"]
+        .as_array()
+        .unwrap()[..2]
+        .to_vec();
+    write_state(&servers[0], json!({"raft_peers": peers}));
+    let owner = |number| {
+        let claim = format!("data-consul-server-{number}");
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": claim, "uid": claim})
+    };
+    let metadata =
+        json!({"name": "consul-server-cluster", "ownerReferences": [owner(0), owner(1), owner(2)]});
+    kubernetes.apply(
+        MARKER,
+        json!({"metadata": metadata, "data": {"formed": "true"}}),
+    );
+    // Scale to 0 replicas, as users must before they apply `deploy/recover`.
+    kubernetes.apply(
+        "statefulsets/consul-server",
+        json!({"spec": {"replicas": 0}}),
+    );
+    assert_eq!(
+        recover(&servers[0], &["--stopped=consul-server-1"]),
+        refused(&["OthersKnown"])
+    );
+    assert_eq!(recover(&servers[0], &[BOTH]), (0, vec![]));
+}
+
+#[test]
+fn a_waiting_server_may_lead_before_the_marker_has_its_recovery() {
+    let (kubernetes, [first, ..]) = three();
+    let (peers, address) = (
+        first.data.join("raft/peers.json"),
+        SocketAddr::new(first.ip, 8500),
+    );
+    let mut leads = leaderless(&first, 9);
+    leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
+    leads["/v1/agent/self"]["Config"]["NodeID"] = json!("0");
+    let agent = spawn(move || {
+        while !peers.exists() {
+            sleep(Duration::from_millis(1));
+        }
+        serve_agent(address, leads);
+    });
+    assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
+    agent.join().unwrap();
+    assert_eq!(
+        kubernetes.get(MARKER)["data"]["id"],
+        first.json("convene/state.json")["recovery"]["id"]
+    );
+}
+
+/// The second server failed while it transferred leadership to the first one.
+#[test]
+fn only_a_candidate_recovers_although_it_names_a_leader() {
+    for (state, recovers) in [("Follower", false), ("Candidate", true)] {
+        let (_kubernetes, [first, second, _]) = three();
+        let mut answers = leaderless(&first, 9);
+        answers["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
+        answers["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
+        answers["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
+            first.ip, second.ip
+        ));
+        serve_agent(SocketAddr::new(first.ip, 8500), answers);
+        assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]), "{state}");
+        let has_peers_json = first.data.join("raft/peers.json").exists();
+        assert_eq!(has_peers_json, recovers, "{state}");
+    }
+}
+
+#[test]
+fn a_candidate_that_wins_during_the_checks_recovers_nothing() {
+    let (_kubernetes, [first, ..]) = three();
+    let mut answers = leaderless(&first, 9);
+    answers["/v1/status/leader"] = answers["/v1/status/peers"][0].clone();
+    let has_won = AtomicBool::new(false);
+    serve(SocketAddr::new(first.ip, 8500), move |request| {
+        let mut answer = answers[&request.path].clone();
+        if request.path == "/v1/agent/self" {
+            let leads = has_won.swap(true, SeqCst);
+            answer["Stats"]["raft"]["state"] = json!(if leads { "Leader" } else { "Candidate" });
+        }
+        Some((200, answer))
+    });
+    assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
+    assert!(!first.data.join("raft/peers.json").exists());
+}
+
+#[test]
+fn a_silent_server_that_is_ready_for_kubernetes_is_not_stopped() {
+    let (kubernetes, [first, second, _]) = three();
+    let ready = |status: &str| {
+        let condition = json!([{"type": "Ready", "status": status}]);
+        kubernetes.apply(
+            &format!("pods/{}", second.name),
+            json!({"status": {"conditions": condition}}),
+        );
+    };
+    ready("True");
+    assert_eq!(recover(&first, &[BOTH]), refused(&["OthersKnown"]));
+    ready("False");
+    assert_eq!(recover(&first, &[BOTH]), (0, vec![]));
+    // The Role lacks a right, so nobody knows.
+    kubernetes.fail("GET", "pods", 403);
+    assert_eq!(
+        recover(&first, &[BOTH]),
+        refused(&["NoLeader", "OthersKnown"])
+    );
+}
+
+/// A Pod without a Service of its own has a new address after each restart.
+#[test]
+fn servers_with_new_addresses_are_found_by_their_names() {
+    let (_kubernetes, servers) = three();
+    let [first, second, _] = &servers;
+    let earlier = [0, 1, 2].map(|_| format!("{}:8300", new_ip()));
+    let peer = |(number, address): (usize, &String)| json!({"id": number.to_string(), "address": address, "voter": true});
+    let peers: Vec<Value> = earlier.iter().enumerate().map(peer).collect();
+    write_state(first, json!({ "raft_peers": peers }));
+    assert_eq!(recover(first, &[BOTH]), (0, vec![]));
+    let mut answers = leaderless(second, 9);
+    answers["/v1/status/peers"] = json!(earlier);
+    serve_peer(second.ip, answers);
+    // Two of three voters still have their data.
+    assert_eq!(
+        recover(first, &[BOTH]),
+        refused(&["QuorumLost", "LatestData"])
+    );
+}
+
+/// The two other servers have left, and so were no Raft peers any more.
+#[test]
+fn the_only_voter_is_found_by_the_name_that_gossip_remembers() {
+    let (_kubernetes, [first, ..]) = three();
+    let earlier = new_ip();
+    let voter = json!({"id": "lost", "address": format!("{earlier}:8300"), "voter": true});
+    write_state(&first, json!({"raft_peers": [voter]}));
+    let stopped = ["--stopped=consul-server-1"];
+    assert_eq!(recover(&first, &stopped), refused(&["OthersKnown"]));
+    fs::create_dir(first.data.join("serf")).unwrap();
+    let line = format!("alive: consul-server-1 {earlier}:8301\n");
+    fs::write(first.data.join("serf/local.snapshot"), line).unwrap();
+    assert_eq!(recover(&first, &stopped), (0, vec![]));
+}
+
+/// The term of another cluster says nothing, and its leader would take over this server.
+#[test]
+fn the_data_of_another_cluster_is_not_newer() {
+    const IDS: [&str; 2] = [
+        "68af913c-e0bd-dbaf-b45e-1706f3382a61",
+        "68af913c-e0bd-dbaf-b45e-1706f3382a62",
+    ];
+    let (_kubernetes, servers) = three();
+    let [first, second, _] = &servers;
+    let snapshot = first.data.join("raft/snapshots/1-1");
+    fs::create_dir_all(&snapshot).unwrap();
+    let meta = json!({"Term": 1, "Index": 1, "Configuration": {"Servers": []}});
+    fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
+    // A header, and the type of the record with the settings of Connect.
+    let settings = rmp_serde::to_vec(&json!({"ClusterID": IDS[0]})).unwrap();
+    fs::write(
+        snapshot.join("state.bin"),
+        [vec![0x80, 15], settings].concat(),
+    )
+    .unwrap();
+    let mut answers = leaderless(second, 9);
+    answers["/v1/connect/ca/roots"] = json!({"TrustDomain": format!("{}.consul", IDS[1])});
+    serve_peer(second.ip, answers);
+    let others = "--stopped=consul-server-2";
+    assert_eq!(recover(first, &[others]), refused(&["OthersKnown"]));
+}
+
+/// Data that is not on a volume ends with the container.
+#[test]
+#[ignore = "needs TMPDIR on the root file system"]
+fn no_container_restarts_that_has_the_data_itself() {
+    let (_kubernetes, [mut first, ..]) = three();
+    let device = |path: &Path| fs::metadata(path).unwrap().dev();
+    assert_eq!(
+        device(&first.data),
+        device(Path::new("/")),
+        "TMPDIR is not on the root file system"
+    );
+    first.set("KUBERNETES_SERVICE_HOST", "127.0.0.1");
+    assert_eq!(
+        recover(&first, &[BOTH, "--yes"]),
+        refused(&["DataOnVolume"])
+    );
+    assert!(!first.data.join("raft/peers.json").exists());
+}
+
+/// Returns three servers of the cluster "first". `convene recover` has run on the first one, but its
+/// agent has not started since.
+fn recovered() -> (Kubernetes, [Server; 3]) {
+    let (kubernetes, servers) = three();
+    for server in &servers {
+        let peers = server.json("convene/state.json")["raft_peers"].clone();
+        write_state(server, json!({"raft_peers": peers, "marker_id": "first"}));
+    }
+    kubernetes.apply(MARKER, json!({"data": {"formed": "true", "id": "first"}}));
+    assert_eq!(recover(&servers[0], &["--yes", BOTH]), (0, vec![]));
+    assert_ne!(kubernetes.get(MARKER)["data"]["id"], "first");
+    (kubernetes, servers)
+}
+
+/// Starts a server, and returns whether it uses its data.
+fn starts_with_data(server: &mut Server) -> bool {
+    let command = agent(server);
+    server.run(&[], &command);
+    let decided = || {
+        let waits = server.logged("VolumeOutdated").map(|_| false);
+        waits.or_else(|| {
+            server
+                .log()
+                .iter()
+                .any(|line| line["rule"] == "Data")
+                .then_some(true)
+        })
+    };
+    let starts = server.until("its decision", decided);
+    server.kill();
+    starts
+}
+
+#[test]
+fn after_a_recovery_only_its_server_starts_with_its_data() {
+    let (_kubernetes, servers) = recovered();
+    let starts = servers.map(|mut server| starts_with_data(&mut server));
+    assert_eq!(starts, [true, false, false]);
+}
+
+#[test]
+fn a_recovery_is_cancelled_if_another_server_sees_a_leader() {
+    let (_kubernetes, [mut first, second, _]) = recovered();
+    let mut leads = leaderless(&second, 9);
+    leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
+    serve_peer(second.ip, leads);
+    assert!(starts_with_data(&mut first));
+    first.until_logged("RecoveryVoid");
+    assert!(!first.data.join("raft/peers.json").exists());
+}
+
+#[test]
+fn an_interrupted_recovery_gives_no_data_up() {
+    let (kubernetes, [mut first, second, last]) = recovered();
+    // Undo the last change, as if `convene recover` had been killed before it.
+    kubernetes.apply(MARKER, json!({"data": {"id": "first"}}));
+    let mut others = [second, last];
+    let starts = others.each_mut().map(starts_with_data);
+    assert_eq!(starts, [true, true]);
+    // They run again, and will elect a leader.
+    for server in &others {
+        serve_peer(server.ip, leaderless(server, 9));
+    }
+    assert!(starts_with_data(&mut first));
+    first.until_logged("RecoveryVoid");
+    assert_eq!(kubernetes.get(MARKER)["data"]["id"], "first");
+}
+
+#[test]
+fn a_later_recovery_of_another_server_voids_one_that_has_not_begun() {
+    let (kubernetes, [mut first, ..]) = recovered();
+    kubernetes.apply(MARKER, json!({"data": {"id": "later"}}));
+    assert!(!starts_with_data(&mut first));
+    assert!(!first.data.join("raft/peers.json").exists());
+}
+
+#[test]
+fn one_copy_is_adopted_and_only_where_it_was_in_a_cluster() {
+    let (kubernetes, mut servers) = three();
+    let copy = json!({"namespace": "production", "claim_uid": "original"});
+    servers
+        .iter()
+        .for_each(|server| write_state(server, copy.clone()));
+    write_state(
+        &servers[0],
+        json!({"namespace": "production", "in_cluster": false}),
+    );
+    assert_eq!(
+        recover(&servers[0], &["--adopt", "--yes"]),
+        refused(&["ClusterData"])
+    );
+    assert_eq!(recover(&servers[1], &["--adopt", "--yes"]), (0, vec![]));
+    assert_eq!(
+        recover(&servers[2], &["--adopt", "--yes"]),
+        refused(&["OnlyCopy"])
+    );
+    assert_eq!(
+        kubernetes.get(MARKER)["metadata"]["ownerReferences"][0]["uid"],
+        "data-consul-server-1"
+    );
+    let command = agent(&servers[1]);
+    // Without `peers.json`, the agent would contact the original cluster. So convene must not start
+    // the agent.
+    fs::rename(
+        servers[1].data.join("raft/peers.json"),
+        servers[1].file("peers.json"),
+    )
+    .unwrap();
+    assert_eq!(servers[1].run_to_end(&[], &command), 78);
+    fs::rename(
+        servers[1].file("peers.json"),
+        servers[1].data.join("raft/peers.json"),
+    )
+    .unwrap();
+    assert_eq!(servers[1].run_to_end(&[], &command), 7);
+}

@@ -1,0 +1,490 @@
+//! Tests `convene rescue` and `convene doctor` as programs: with a simulated Kubernetes API, simulated
+//! agents, and a scripted `kubectl`. The tests of the rules stand beside each rule.
+
+use serde_json::{Value, json};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use support::command::run;
+use support::http::{Request, serve};
+use support::kubernetes::Kubernetes;
+use support::server::new_ip;
+use tempfile::TempDir;
+
+/// Each server has a directory with its address and its files. Commands that only read files really run
+/// there. Those that change something are only noted in `calls`.
+const KUBECTL: &str = r#"#!/bin/sh
+cd "$STATE" || exit 1
+echo "$*" >>all-calls
+for word; do case $word in consul-[0-9]) pod=$word;; esac; last=$word; done
+case "$*" in
+  *' port-forward '*) echo "Forwarding from $(cat "$pod/ip")$last -> $last"; exec sleep 60;;
+  *'/dev/tcp/'* | *'config view '* | *--help) exit 1;;
+  *' exec '*) [ ! -e no-shell ] || { echo 'sh: executable file not found' >&2; exit 1; };;
+esac
+case "$last" in
+  *cmdline*) printf '\0360\036consul\0agent\0-data-dir=.\0360\036\0360\036'; exit;;
+  *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; command() { [ -e ../has-convene ]; }; $last";;
+esac
+printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
+case "$*" in
+  *'tar c '*)
+    [ ! -e full ] || exit 1
+    # As in a terminal, Ctrl-C reaches the whole process group.
+    [ ! -e interrupt ] || { kill -INT "-$PPID"; exec sleep 600; }
+    [ ! -e pasted ] || exec tar c -C "$pod" raft
+    # A slow line loses the end, unless the command in the container waits for its input.
+    [ ! -e slow ] || {
+      tar c -C "$pod" raft >whole; head -c 300 whole
+      timeout 0.2 cat || case "$*" in *' -i '*' cat') tail -c +301 whole; cat;; esac; exit
+    }
+    # At first, all or a part is lost, without an error and then with one.
+    echo >>saved
+    case $(wc -l <saved) in
+      1) ;;
+      2) tar c -C "$pod" raft | head -c 300;;
+      3) tar c -C "$pod" raft | head -c 300; exit 1;;
+      *) tar c -C "$pod" raft;;
+    esac;;
+  *raft.copy*) [ ! -e copy-crashes ];;
+  *'raft/peers.json'*) [ ! -e interrupt-change ] || kill -INT "-$PPID"; touch led; exit 137;;
+esac
+"#;
+
+const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
+
+pub struct Cluster {
+    directory: TempDir,
+    kubernetes: Kubernetes,
+}
+
+impl Cluster {
+    /// Two of three servers have got new claims. When the first has a `peers.json`, all work.
+    pub fn without_majority() -> Self {
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        let directory = tempfile::tempdir().unwrap();
+        let this = Self {
+            directory,
+            kubernetes,
+        };
+        fs::write(this.path("kubeconfig"), this.kubernetes.kubeconfig()).unwrap();
+        fs::write(this.path("kubectl"), KUBECTL).unwrap();
+        fs::set_permissions(this.path("kubectl"), fs::Permissions::from_mode(0o755)).unwrap();
+        let mounts = json!([{"name": "data", "mountPath": "."}]);
+        let container = json!({"name": "consul", "image": "consul:1.22.6", "args": ["agent"], "volumeMounts": mounts});
+        let spec = json!({
+            "replicas": 3, "selector": {}, "template": {"spec": {"containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        });
+        this.kubernetes
+            .apply("statefulsets/consul", json!({ "spec": spec }));
+        let ips = [new_ip(), new_ip(), new_ip()];
+        for number in 0..3 {
+            this.add_server(number, ips, &container);
+        }
+        this
+    }
+
+    fn healthy() -> Self {
+        let this = Self::without_majority();
+        this.touch("led");
+        this
+    }
+
+    fn add_server(&self, number: usize, ips: [IpAddr; 3], container: &Value) {
+        let (name, created) = (format!("consul-{number}"), "2026-01-01T00:00:00Z");
+        let (claim, metadata) = (
+            format!("data-{name}"),
+            json!({"creationTimestamp": created}),
+        );
+        self.kubernetes.apply(
+            &format!("persistentvolumeclaims/{claim}"),
+            json!({ "metadata": metadata }),
+        );
+        let status = json!({
+            "name": "consul", "ready": true, "restartCount": 0, "image": "", "imageID": "",
+            "state": {"running": {"startedAt": created}},
+        });
+        let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}});
+        let pod = json!({
+            "metadata": metadata,
+            "spec": {"containers": [container], "volumes": [volume]},
+            "status": {
+                "podIPs": [{"ip": ips[number]}], "containerStatuses": [status],
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        });
+        self.kubernetes.apply(&format!("pods/{name}"), pod);
+        fs::create_dir_all(self.path(&name).join("raft")).unwrap();
+        fs::write(self.path(&name).join("ip"), ips[number].to_string()).unwrap();
+        fs::write(self.path(&name).join("node-id"), format!("id-{number}")).unwrap();
+        let (led, candidate) = (self.path("led"), self.path("candidate"));
+        serve(SocketAddr::new(ips[number], 8500), move |request| {
+            if number == 0 && candidate.exists() && !led.exists() {
+                return Some(candidate_with_old_leader(request, ips));
+            }
+            Some(agent(request, ips, number == 0, led.exists()))
+        });
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn touch(&self, name: &str) {
+        fs::write(self.path(name), "").unwrap();
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    fn convene(&self, arguments: &[&str]) -> Command {
+        let mut command = self.program(env!("CARGO_BIN_EXE_convene"));
+        command.args(arguments);
+        command
+    }
+
+    /// Prepares a program on the person's machine.
+    fn program(&self, program: &str) -> Command {
+        let path = format!(
+            "{}:{}",
+            self.directory.path().display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .env("PATH", path)
+            .env("KUBECONFIG", self.path("kubeconfig"))
+            .env("STATE", self.directory.path())
+            .current_dir(self.directory.path())
+            .process_group(0);
+        command
+    }
+
+    #[track_caller]
+    pub fn rescue(&self, arguments: &[&str], code: i32) -> String {
+        ended(self.convene(&["rescue"]).args(arguments), code)
+    }
+
+    /// Returns the report of `convene doctor`.
+    fn doctor(&self) -> Value {
+        let output = self.convene(&["doctor", "-o", "json"]).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    /// Asserts that no command has changed or saved anything, and that the annotation is this one.
+    #[track_caller]
+    fn assert_untouched(&self, annotation: &Value) {
+        assert_eq!(self.read("calls"), "");
+        assert_eq!(self.annotation(), *annotation);
+    }
+
+    pub fn annotation(&self) -> Value {
+        let note = &self.kubernetes.get("statefulsets/consul")["metadata"]["annotations"]["convene.dev/rescue"];
+        serde_json::from_str(note.as_str().unwrap_or("null")).unwrap()
+    }
+
+    /// Returns the files in the directory of the rescue, which only their owner may read.
+    fn saved(&self) -> Option<Vec<String>> {
+        let mut entries = fs::read_dir(self.directory.path()).unwrap().flatten();
+        let directory = entries.find(|it| {
+            it.file_name()
+                .to_string_lossy()
+                .starts_with("consul-rescue-")
+        })?;
+        let files = fs::read_dir(directory.path())
+            .unwrap()
+            .flatten()
+            .map(|file| {
+                assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+                file.file_name().into_string().unwrap()
+            });
+        Some(files.collect())
+    }
+}
+
+fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, is_led: bool) -> (u16, Value) {
+    let peers = ips.map(|ip| format!("{ip}:8300"));
+    match request.path.as_str() {
+        "/v1/status/leader" => (200, json!(if is_led { &peers[0] } else { "" })),
+        "/v1/status/peers" => (
+            200,
+            json!(if has_data || is_led { &peers[..] } else { &[] }),
+        ),
+        _ if request.method == "DELETE" => (200, json!(true)),
+        _ => (403, json!("Permission denied")),
+    }
+}
+
+/// Answers as the first server, to which the second one was transferring leadership when it failed.
+fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value) {
+    match request.path.as_str() {
+        "/v1/status/leader" => (200, json!(format!("{}:8300", ips[1]))),
+        "/v1/agent/self" => {
+            let config = json!({"NodeName": "consul-0", "NodeID": "id-0", "Server": true});
+            let stats = json!({"raft": {"state": "Candidate"}});
+            (200, json!({"Config": config, "Stats": stats}))
+        }
+        _ if request.method == "DELETE" => (500, json!("rpc error: connection refused")),
+        _ => agent(request, ips, true, false),
+    }
+}
+
+#[track_caller]
+fn ended(command: &mut Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn without_yes_nothing_happens() {
+    let cluster = Cluster::without_majority();
+    cluster.rescue(&[], 1);
+    cluster.assert_untouched(&Value::Null);
+    assert_eq!(cluster.saved(), None);
+}
+
+#[test]
+fn the_directory_of_a_removed_convene_does_not_lead_to_convene_recover() {
+    let cluster = Cluster::without_majority();
+    fs::create_dir(cluster.path("consul-0/convene")).unwrap();
+    let plan = cluster.rescue(&[], 1);
+    assert!(
+        plan.contains("raft/peers.json") && !plan.contains("convene recover"),
+        "{plan}"
+    );
+    cluster.touch("has-convene");
+    let plan = cluster.rescue(&[], 1);
+    assert!(plan.contains("convene recover"), "{plan}");
+}
+
+#[test]
+fn what_runs_was_shown_and_the_data_is_saved_first() {
+    let cluster = Cluster::without_majority();
+    let shown = cluster.rescue(&["--yes"], 0);
+    let calls = cluster.read("calls");
+    let at = |text: &str| calls.find(text).expect(text);
+    assert!(at("tar c ") < at("raft/peers.json"), "{calls}");
+    let bare = |text: &str| text.replace(['\'', '\\', ' ', '\n'], "");
+    for call in calls.lines() {
+        assert!(bare(&shown).contains(&bare(call)), "{call}\n{shown}");
+    }
+    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar"]);
+    assert_eq!(cluster.annotation(), Value::Null);
+}
+
+/// The servers' files have the bytes of users' data, which may look like another cluster's log.
+#[test]
+fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
+    let cluster = Cluster::without_majority();
+    let seen = || {
+        let plan = cluster.rescue(&[], 1);
+        // The name of the directory for the saved data has the time.
+        let plan = Vec::from_iter(plan.lines().filter(|line| !line.contains("consul-rescue-")));
+        (cluster.doctor(), plan.join("\n"))
+    };
+    let (before, mut random) = (seen(), fastrand::Rng::with_seed(1));
+    let other = include_bytes!("../fixtures/format-1/volume/raft/raft.db");
+    let id = br#"{"ClusterID": "0b7e2a52-7c1e-4f0e-9d43-5a1f6c3e8b21"}"#;
+    for value in [&other[..], id] {
+        let mut noise = vec![0; 64];
+        random.fill(&mut noise);
+        fs::write(
+            cluster.path("consul-0/raft/raft.db"),
+            [&noise, value].concat(),
+        )
+        .unwrap();
+        assert_eq!(seen(), before);
+    }
+}
+
+#[test]
+fn a_slow_line_loses_no_end_of_the_data() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("slow");
+    cluster.rescue(&["--yes"], 0);
+    assert_eq!(cluster.read("calls").matches("tar c ").count(), 1);
+}
+
+#[test]
+fn no_flag_forces_a_leader_whose_copy_has_crashed() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("copy-crashes");
+    cluster.rescue(&["--yes", "--lose-writes"], 78);
+    assert!(!cluster.path("led").exists());
+}
+
+#[test]
+fn a_candidate_that_names_its_old_leader_is_rescued() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("candidate");
+    cluster.rescue(&["--yes"], 0);
+    assert!(cluster.path("led").exists());
+}
+
+#[test]
+fn if_the_data_cannot_be_saved_nothing_changes() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("full");
+    cluster.rescue(&["--yes"], 78);
+    assert!(
+        cluster.read("calls").contains("tar c ") && !cluster.read("calls").contains("peers.json")
+    );
+}
+
+#[test]
+fn after_a_failed_save_nobody_is_locked_out_and_the_printed_block_ends_at_a_failure() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("full");
+    let shown = cluster.rescue(&["--yes"], 78);
+    assert_eq!(cluster.annotation(), Value::Null);
+    let block = &shown[shown.rfind("   mkdir ").unwrap()..];
+    let block: Vec<_> = block.lines().take_while(|it| it.starts_with(' ')).collect();
+    let paste = || {
+        let elsewhere = tempfile::tempdir().unwrap();
+        let mut shell = cluster.program("sh");
+        shell.args(["-c", &block.join("\n")]);
+        shell.current_dir(elsewhere.path()).output().unwrap();
+        cluster.path("led").exists()
+    };
+    assert!(!paste(), "the save fails");
+    fs::remove_file(cluster.path("full")).unwrap();
+    fs::write(cluster.path("saved"), "\n").unwrap();
+    assert!(!paste(), "the archive is cut off");
+    cluster.touch("pasted");
+    assert!(paste());
+}
+
+#[test]
+fn data_that_does_not_fit_is_not_saved_and_the_commands_are_left_to_the_person() {
+    let cluster = Cluster::without_majority();
+    fs::write(cluster.path("size"), (1_u64 << 50).to_string()).unwrap();
+    assert!(cluster.rescue(&["--yes"], 78).contains("raft/peers.json"));
+    assert_eq!(cluster.read("calls"), "");
+}
+
+#[test]
+fn a_second_person_is_refused() {
+    let cluster = Cluster::without_majority();
+    let now = k8s_openapi::jiff::Timestamp::now();
+    let note = json!({"by": "somebody@else", "at": now, "done": [], "strategy": null});
+    let annotations = json!({"convene.dev/rescue": note.to_string()});
+    cluster.kubernetes.apply(
+        "statefulsets/consul",
+        json!({"metadata": {"annotations": annotations}}),
+    );
+    cluster.rescue(&["--yes"], 75);
+    cluster.assert_untouched(&note);
+}
+
+#[test]
+fn ctrl_c_ends_a_save_at_once_and_leaves_nothing_behind() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("interrupt");
+    cluster.rescue(&["--yes"], 75);
+    assert!(!cluster.read("calls").contains("peers.json"));
+    assert_eq!(cluster.saved().unwrap(), [""; 0]);
+    assert_eq!(cluster.annotation(), Value::Null);
+}
+
+#[test]
+fn ctrl_c_waits_for_the_end_of_a_change() {
+    let cluster = Cluster::without_majority();
+    cluster.touch("interrupt-change");
+    cluster.rescue(&["--yes"], 75);
+    assert!(cluster.path("led").exists());
+    assert_eq!(cluster.annotation()["done"], json!(["Lead"]));
+    assert_eq!(cluster.saved().unwrap(), ["consul-0.tar"]);
+}
+
+#[test]
+fn a_damaged_snapshot_or_a_misspelt_name_changes_nothing() {
+    let cluster = Cluster::without_majority();
+    fs::write(cluster.path("backup.snap"), b"\x1f\x8b\x08").unwrap();
+    cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
+    let mut tar = Command::new("tar");
+    tar.args(["czf", "saved.tar.gz", "-C", "consul-0", "raft"]);
+    run(tar.current_dir(cluster.path(""))).unwrap();
+    let refusal = cluster.rescue(&["--yes", "--restore=saved.tar.gz"], 78);
+    assert!(refusal.contains("#use-saved-data"));
+    cluster.rescue(&["--yes", "--lost=consul-7"], 64);
+    cluster.assert_untouched(&Value::Null);
+}
+
+#[test]
+fn claims_that_cannot_be_read_are_not_lost() {
+    for (status, code) in [(403, 78), (500, 69)] {
+        let cluster = Cluster::without_majority();
+        cluster
+            .kubernetes
+            .fail("GET", "persistentvolumeclaims", status);
+        cluster.rescue(&["--yes"], code);
+        assert_eq!(cluster.read("calls"), "");
+    }
+}
+
+#[test]
+fn consent_from_a_variable_is_named() {
+    let cluster = Cluster::healthy();
+    let mut rescue = cluster.convene(&["rescue"]);
+    assert!(ended(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
+    assert!(!cluster.rescue(&["--yes"], 0).contains("CONVENE_YES"));
+}
+
+#[test]
+fn a_token_is_never_an_argument() {
+    let cluster = Cluster::without_majority();
+    let mut rescue = cluster.convene(&["rescue", "--yes"]);
+    assert!(!ended(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
+    let calls = cluster.read("all-calls");
+    assert!(calls.contains(" exec ") && !calls.contains(TOKEN));
+}
+
+#[test]
+fn doctor_sees_the_voters_in_an_image_without_a_shell() {
+    let cluster = Cluster::healthy();
+    cluster.touch("no-shell");
+    let report = cluster.doctor();
+    assert_eq!(report["leader"], "consul-0");
+    let servers = report["look"]["servers"].as_array().unwrap();
+    let roles = Vec::from_iter(servers.iter().map(|server| &server["role"]));
+    assert_eq!(roles, ["Leader", "Voter", "Voter"]);
+}
+
+#[test]
+fn doctor_and_rescue_choose_the_same_cluster() {
+    let cluster = Cluster::healthy();
+    // Nothing listens at the API server of the current context.
+    let mut config: Value = serde_json::from_str(&cluster.kubernetes.kubeconfig()).unwrap();
+    let other =
+        json!({"name": "other", "cluster": {"server": format!("http://{}:6443", new_ip())}});
+    config["clusters"].as_array_mut().unwrap().push(other);
+    let context = json!({"name": "other", "context": {"cluster": "other", "user": "test"}});
+    config["contexts"].as_array_mut().unwrap().push(context);
+    config["current-context"] = json!("other");
+    fs::rename(cluster.path("kubeconfig"), cluster.path("right")).unwrap();
+    fs::write(cluster.path("kubeconfig"), config.to_string()).unwrap();
+    // `doctor` has findings for this manifest.
+    for (tool, code) in [("doctor", 1), ("rescue", 0)] {
+        ended(&mut cluster.convene(&[tool]), 69);
+        ended(
+            cluster.convene(&[tool]).env("CONVENE_CONTEXT", "test"),
+            code,
+        );
+        for flags in [
+            ["--context=test", "consul"],
+            ["--kubeconfig=right", "--stateful-set=consul"],
+        ] {
+            ended(cluster.convene(&[tool]).args(flags), code);
+        }
+    }
+    let calls = cluster.read("all-calls");
+    assert!(calls.lines().all(|call| !call.starts_with("--namespace")));
+    assert!(calls.contains("--kubeconfig=right --context=test "));
+}

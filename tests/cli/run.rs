@@ -1,0 +1,322 @@
+//! Tests `convene run` with a fake agent: signals, exit codes and child processes.
+
+mod causes;
+mod configuration;
+mod failover;
+pub mod kubernetes;
+mod manifests;
+mod stand_in;
+mod stateful_sets;
+
+use crate::common::fake_agent::{
+    ALONE, RUNS, agent, agent_with, fake, run_fake, run_unshared, trapping, until_printed, until_up,
+};
+use crate::common::mock_agent::healthy;
+use nix::sys::signal::{Signal, kill, killpg};
+use serde_json::{Value, json};
+use std::fs::{self, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use support::http::serve;
+use support::server::{Server, descendants, has_ended, new_ip};
+
+#[test]
+fn the_exit_code_is_the_agents_own() {
+    for (script, code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
+        let mut server = fake(script);
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{script}");
+    }
+}
+
+#[test]
+fn signals_reach_the_agent_and_sigterm_ends_with_0() {
+    let mut server = trapping("trap 'echo hup' HUP; trap 'echo term; exit 1' TERM");
+    run_fake(&mut server, &ALONE);
+    server.signal(Signal::SIGHUP);
+    until_printed(&server, "\nhup\n");
+    server.signal(Signal::SIGTERM);
+    until_printed(&server, "\nterm\n");
+    assert_eq!(server.end(), 0);
+}
+
+#[test]
+fn an_agent_that_ignores_sigterm_is_killed() {
+    let mut server = trapping("trap '' TERM");
+    run_fake(&mut server, &ALONE);
+    assert_eq!(server.stop(), 0);
+    server.until_logged("AgentKilled");
+}
+
+/// The entrypoint of Consul's image runs under `dumb-init`.
+#[test]
+#[ignore = "needs dumb-init"]
+fn an_agent_behind_dumb_init_is_killed_too() {
+    let mut server = fake("trap '' TERM; echo up; for _ in $(seq 600); do sleep 1; done");
+    server.run(
+        &ALONE,
+        &[vec!["dumb-init".to_owned()], agent(&server)].concat(),
+    );
+    until_up(&server);
+    let processes = descendants(server.pid());
+    assert!(processes.len() > 2, "{processes:?}");
+    assert_eq!(server.stop(), 0);
+    server.until("the end of all processes", || {
+        processes.iter().all(|pid| has_ended(*pid)).then_some(())
+    });
+}
+
+/// With a grace period like that of other agents, convene would kill this one after 3 s.
+#[test]
+fn an_agent_that_leaves_by_itself_gets_the_time_for_it() {
+    let mut server = trapping("trap 'sleep 4; echo left; exit 0' TERM");
+    let command = agent_with(&server, &["-hcl=leave_on_terminate = true"]);
+    server.run(&ALONE, &command);
+    until_up(&server);
+    assert_eq!(server.stop(), 0);
+    assert!(server.output().contains("left\n"));
+}
+
+/// Consul lets a client leave on SIGTERM, but not on SIGINT if `skip_leave_on_interrupt` is set.
+#[test]
+fn a_client_gets_the_signal_that_convene_gets() {
+    let mut client = trapping("trap 'echo interrupted; exit 0' INT");
+    let command = format!("-data-dir={}", client.data.display());
+    client.run(&[], &["consul", "agent", &command]);
+    until_up(&client);
+    client.signal(Signal::SIGINT);
+    assert_eq!(client.end(), 0);
+    assert!(client.output().contains("interrupted\n"));
+}
+
+/// Consul breaks off a leave that began with a signal as soon as another signal arrives, such as
+/// the SIGPIPE of a lost TLS connection.
+#[test]
+fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
+    for (status, settings, signal, expected) in [
+        (200, json!({"LeaveOnTerm": true}), Signal::SIGTERM, 1),
+        (403, json!({"LeaveOnTerm": true}), Signal::SIGTERM, 1),
+        (200, json!({"LeaveOnTerm": false}), Signal::SIGTERM, 0),
+        (200, json!({"SkipLeaveOnInt": false}), Signal::SIGINT, 1),
+        (200, json!({"SkipLeaveOnInt": true}), Signal::SIGINT, 0),
+    ] {
+        let mut client = trapping("trap 'echo signal; exit 0' TERM INT");
+        let left = Arc::new(AtomicUsize::new(0));
+        let mut answers = healthy(&client);
+        answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
+        answers["/v1/agent/self"]["DebugConfig"] = settings.clone();
+        let (count, output) = (Arc::clone(&left), client.file("stdout"));
+        serve(SocketAddr::new(client.ip, 8500), move |request| {
+            if request.path != "/v1/agent/leave" {
+                return Some((200, answers[&request.path].clone()));
+            }
+            let printed = fs::read_to_string(&output).unwrap();
+            assert!(request.method == "PUT" && !printed.contains("signal"));
+            count.fetch_add(1, Ordering::Relaxed);
+            Some((status, Value::Null))
+        });
+        let data = format!("-data-dir={}", client.data.display());
+        let api = format!("-client={}", client.ip);
+        client.run(&[], &["consul", "agent", &data, &api]);
+        until_up(&client);
+        client.signal(signal);
+        assert_eq!(client.end(), 0);
+        assert!(client.output().contains("signal\n"));
+        assert_eq!(left.load(Ordering::Relaxed), expected, "{settings}");
+    }
+}
+
+/// While an agent leaves by Consul's API, it has got no signal yet.
+#[test]
+fn a_second_sigint_ends_an_agent_that_leaves() {
+    // Consul begins to leave at the first signal, and ends at the second one.
+    let mut server = trapping("trap 'n=$((n + 1)); [ $n = 1 ] || exit 0' TERM INT");
+    let mut answers = healthy(&server);
+    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
+    answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
+    let (sender, leaves) = mpsc::channel();
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        if request.path == "/v1/agent/leave" {
+            sender.send(()).unwrap();
+            std::thread::park();
+        }
+        Some((200, answers[&request.path].clone()))
+    });
+    let client = format!("-client={}", server.ip);
+    let command = agent_with(&server, &["-hcl=leave_on_terminate = true", &client]);
+    server.set("CONVENE_GRACE_PERIOD", "600s");
+    server.run(&ALONE, &command);
+    until_up(&server);
+    server.signal(Signal::SIGTERM);
+    leaves.recv().unwrap();
+    server.signal(Signal::SIGINT);
+    assert_eq!(server.end(), 0);
+}
+
+/// The agent may run as another user, who can write to a directory such as /tmp.
+#[test]
+fn a_new_data_directory_has_the_permissions_of_the_one_above() {
+    let mut server = fake("exit 7");
+    let above = server.file("above");
+    fs::create_dir(&above).unwrap();
+    fs::set_permissions(&above, Permissions::from_mode(0o1777)).unwrap();
+    server.data = above.join("consul/data");
+    let command = [vec!["env".to_owned()], agent(&server)].concat();
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    for directory in [above.join("consul"), server.data.clone()] {
+        assert_eq!(
+            fs::metadata(&directory).unwrap().permissions().mode() & 0o7777,
+            0o1777
+        );
+    }
+}
+
+#[test]
+fn an_agent_ends_with_convene() {
+    let mut server = fake(RUNS);
+    run_fake(&mut server, &ALONE);
+    let agent = descendants(server.pid())[1];
+    server.signal(Signal::SIGKILL);
+    assert_eq!(server.end(), -9);
+    server.until("the agent's end", || has_ended(agent).then_some(()));
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn as_pid_1_it_reaps_orphans() {
+    // The subshell ends before `sleep`, so PID 1 becomes the parent of `sleep` and must reap it.
+    // Otherwise `/proc/$orphan` would stay, and the loop would never end.
+    let mut server = fake(
+        "orphan=$( (sleep 0.1 >/dev/null & echo $!) ); while [ -e /proc/$orphan ]; do sleep 0.05; done; exit $((9 + PPID))",
+    );
+    let command = agent(&server);
+    run_unshared(&mut server, &["-pf", "--mount-proc"], &ALONE, &command);
+    // The agent exits with 9 plus the ID of its parent process, which is PID 1.
+    assert_eq!(server.end(), 10);
+}
+
+#[test]
+fn a_command_that_cannot_start_is_told_before_anything_is_written() {
+    let mut server = fake("");
+    let data = format!("-data-dir={}", server.data.display());
+    assert_eq!(
+        server.run_to_end(
+            &ALONE,
+            &["no-such-wrapper", "consul", "agent", "-server", &data]
+        ),
+        127
+    );
+    server.until_logged("CommandNotFound");
+    let file = server.file("tuning.hcl").display().to_string();
+    assert_eq!(
+        server.run_to_end(&ALONE, &[&file, "consul", "agent", "-server", &data]),
+        126
+    );
+    server.until_logged("CommandNotExecutable");
+    assert_eq!(fs::read_dir(&server.data).unwrap().count(), 0);
+}
+
+#[test]
+fn a_server_without_a_number_joins_what_another_one_bootstraps() {
+    let mut server = fake("exit 7");
+    assert_eq!(
+        server.run_to_end(&["--discover=static:127.0.0.1"], &agent(&server)),
+        7
+    );
+    server.until_logged("ExpectUnknown");
+    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+}
+
+/// The kernel forgets to kill an agent whose file has capabilities. `setpriv` has the same effect.
+#[test]
+fn an_agent_does_not_outlive_a_killed_convene() {
+    let mut server = fake("echo up; while :; do sleep 0.05; done");
+    let command = [
+        vec!["setpriv".to_owned(), "--pdeathsig=clear".to_owned()],
+        agent(&server),
+    ]
+    .concat();
+    server.run(&ALONE, &command);
+    until_up(&server);
+    let all = descendants(server.pid());
+    assert!(all.len() > 1, "{all:?}");
+    kill(server.pid(), Signal::SIGKILL).unwrap();
+    server.until("the end of all processes", || {
+        all.iter().all(|pid| has_ended(*pid)).then_some(())
+    });
+}
+
+/// Ctrl-C and supervisord's `stopasgroup` send a signal to the whole process group.
+#[test]
+fn a_script_gets_the_signals_of_its_process_group() {
+    let mut server = Server::new("consul-server-0");
+    // The outer shell already waits for the inner one, so neither misses the signal.
+    let script = "sh -c 'echo up; exec sleep 1000'; true";
+    let mut command = server.convene(["run", "--", "sh", "-c", script]);
+    command.process_group(0);
+    server.spawn(command);
+    until_up(&server);
+    let group = server.pid();
+    killpg(group, Signal::SIGINT).unwrap();
+    server.end();
+    server.until("the end of the group", || {
+        killpg(group, None).is_err().then_some(())
+    });
+}
+
+/// A node of Kubernetes can have the search domains of a Pod.
+#[test]
+#[ignore = "needs root, unshare"]
+fn search_domains_do_not_make_a_machine_a_pod() {
+    for (variable, namespace) in [
+        ("OTHER", Value::Null),
+        ("KUBERNETES_SERVICE_HOST", json!("shop")),
+    ] {
+        let mut server = fake("exit 7");
+        let (resolv, hosts) = (server.file("resolv.conf"), server.file("hosts"));
+        fs::write(
+            &resolv,
+            "nameserver 127.0.0.1\nsearch shop.svc.cluster.local\n",
+        )
+        .unwrap();
+        fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
+        server.set(variable, "10.96.0.1");
+        let script = format!(
+            "mount --bind {} /etc/resolv.conf && mount --bind {} /etc/hosts && exec \"$@\"",
+            resolv.display(),
+            hosts.display()
+        );
+        let command = agent(&server);
+        run_unshared(
+            &mut server,
+            &["-m", "sh", "-c", &script, "sh"],
+            &ALONE,
+            &command,
+        );
+        assert_eq!(server.end(), 7, "{}", server.output());
+        assert_eq!(server.json("convene/state.json")["namespace"], namespace);
+    }
+}
+
+#[test]
+fn an_address_that_does_not_answer_holds_up_no_join() {
+    let mut server = fake("exec sleep 600");
+    let (silent, other) = (new_ip(), new_ip());
+    let _silence = failover::silence(silent, 8301);
+    let (sender, joins) = mpsc::channel();
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {
+            let _ = sender.send(address.to_owned());
+        }
+        // The agent knows no leader.
+        Some((200, json!("")))
+    });
+    let command = agent_with(&server, &[&format!("-client={}", server.ip)]);
+    server.run(&[&format!("--discover=static:{silent},{other}")], &command);
+    for _ in 0..2 {
+        let joined = server.until("a join", || joins.try_recv().ok());
+        assert_eq!(joined, format!("{other}:8301"));
+    }
+}

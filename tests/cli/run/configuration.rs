@@ -1,0 +1,181 @@
+//! Tests that convene keeps the user's settings, and starts the agent unchanged if it cannot read
+//! them.
+
+use crate::common::fake_agent::{
+    ALONE, agent, agent_with, fake, trapping, until_printed, until_up,
+};
+use std::fs;
+use support::server::Server;
+
+/// Runs an agent with this configuration file and these flags, and returns the exit code. In the
+/// file, `DIR` stands for the server's directory.
+fn run_with(server: &mut Server, file: &str, content: &[u8], flags: &[&str]) -> i32 {
+    let dir = server.file("").display().to_string();
+    let text: String = content.iter().map(|byte| *byte as char).collect();
+    let text: Vec<u8> = text
+        .replace("DIR", dir.trim_end_matches('/'))
+        .chars()
+        .map(|char| char as u8)
+        .collect();
+    fs::write(server.file(file), text).unwrap();
+    let file = format!("-config-file={}", server.file(file).display());
+    let command = [&["consul", "agent", &file], flags].concat();
+    server.run_to_end(&["--create-data-dir", ALONE[0], ALONE[1]], &command)
+}
+
+#[test]
+fn a_server_runs_on_its_own_data_however_its_file_is_written() {
+    for (file, content) in [
+        (
+            "server.hcl",
+            &b"{ \"data_dir\": \"DIR/mine\", \"bind_addr\": \"127.0.0.1\", }"[..],
+        ),
+        (
+            "server.json",
+            b"{\"Data_Dir\": \"DIR/mine\", \"SERVER\": true}",
+        ),
+        (
+            "server.json",
+            b"{\"node_meta\": {\"city\": \"K\xf6ln\"}, \"data_dir\": \"DIR/mine\"}",
+        ),
+        (
+            "server.json",
+            b"{\"node_meta\": {\"city\": \"\xb1\xb1\xbe\xa9\"}, \"data_dir\": [\"DIR/mine\"]}",
+        ),
+        (
+            "server.hcl",
+            b"Data_Dir = \"DIR/mine\"\r\nports { http = 8500, https = -1 }\r\n",
+        ),
+    ] {
+        let mut server = fake("exit 7");
+        assert_eq!(
+            run_with(&mut server, file, content, &["-server"]),
+            7,
+            "{}",
+            server.output()
+        );
+        assert!(
+            server.file("mine/convene/state.json").exists(),
+            "{}",
+            String::from_utf8_lossy(content)
+        );
+        assert_eq!(server.logged("ConfigurationUnclear"), None);
+    }
+}
+
+#[test]
+fn what_convene_cannot_read_starts_as_it_is() {
+    let known = b"{\"data_dir\": \"DIR/mine\"}";
+    for (file, content, flag) in [
+        (
+            "server.json",
+            &b"\xef\xbb\xbf{\"data_dir\": \"DIR/mine\"}"[..],
+            "-server",
+        ),
+        ("server.json", b"\xff\xfe{\0}\0", "-server"),
+        ("server.json", b"{\"data_dir\": \"DIR/mine\",}", "-server"),
+        (
+            "server.hcl",
+            b"data_dir = \"DIR/mine\"\n# K\xf6ln",
+            "-server",
+        ),
+        ("server.JSON", known, "-server"),
+        ("server.json", known, "-server=yes"),
+        ("server.json", known, "-config-dir=/no/such/directory"),
+        ("server.json", known, "-hcl=data_dir = 5"),
+    ] {
+        let mut server = fake("echo \"words: $*\"; exit 7");
+        assert_eq!(
+            run_with(&mut server, file, content, &[flag]),
+            7,
+            "{}",
+            server.output()
+        );
+        let words = format!(
+            "words: agent -config-file={} {flag}\n",
+            server.file(file).display()
+        );
+        assert!(server.output().contains(&words), "{}", server.output());
+        assert_eq!(server.log().len(), 1, "{flag}: one line says why");
+        assert!(server.logged("ConfigurationUnclear").is_some() && !server.file("mine").exists());
+    }
+    // convene has become the command, so its parent sees which signal ended the command.
+    for (script, code) in [("kill -9 $$", -9), ("exit 137", 137)] {
+        let mut server = fake("");
+        assert_eq!(server.run_to_end(&[], &["sh", "-c", script]), code);
+        server.until_logged("ConfigurationUnclear");
+    }
+}
+
+#[test]
+fn a_command_that_convene_does_not_prepare_gets_all_signals() {
+    use nix::sys::signal::Signal;
+    let mut server = trapping("trap 'echo hup' HUP; trap 'exit 9' TERM");
+    server.run(&[], &["consul", "agent", "-dev"]);
+    until_up(&server);
+    server.signal(Signal::SIGHUP);
+    until_printed(&server, "hup\n");
+    assert_eq!(server.stop(), 9);
+}
+
+#[test]
+fn attempts_and_intervals_of_the_users_are_kept() {
+    for (flags, interval) in [
+        (&[][..], "1s"),
+        (&["-retry-max=5"], ""),
+        (&["-retry-interval=7s"], ""),
+    ] {
+        let mut server = fake("exit 7");
+        let command = agent_with(&server, flags);
+        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(
+            server.rendered()["retry_interval"]
+                .as_str()
+                .unwrap_or_default(),
+            interval,
+            "{flags:?}"
+        );
+    }
+}
+
+#[test]
+fn consuls_guard_against_old_servers_stays_only_if_the_user_sets_it() {
+    for setting in [None, Some(r#"-hcl=server_rejoin_age_max = "24h""#)] {
+        let mut server = fake("exit 7");
+        let file = server.data.join("server_metadata.json");
+        fs::write(&file, r#"{"last_seen_unix": 1}"#).unwrap();
+        let mut command = agent(&server);
+        command.extend(setting.map(str::to_owned));
+        assert_eq!(server.run_to_end(&ALONE, &command), 7);
+        assert_eq!(file.exists(), setting.is_some());
+    }
+}
+
+#[test]
+fn a_server_whose_cluster_only_consul_can_find_joins_it() {
+    for (flags, expect) in [(&[][..], 0), (&["-bootstrap-expect=3"], 3)] {
+        let mut server = fake("exit 7");
+        let join = [
+            "-retry-join=provider=aws tag_key=consul",
+            "-retry-join=127.0.0.250",
+        ];
+        let command = agent_with(&server, &[&join, flags].concat());
+        assert_eq!(server.run_to_end(&[], &command), 7);
+        assert_eq!(server.rendered()["bootstrap_expect"], expect);
+    }
+}
+
+#[test]
+fn a_configured_node_id_is_that_of_the_volume() {
+    let mut server = fake("exit 7");
+    let id = "68AF913C-e0bd-dbaf-b45e-1706f3382a69";
+    for (flag, written) in [
+        (format!("-node-id={id}"), true),
+        ("-node-id=none".to_owned(), false),
+    ] {
+        let _ = fs::remove_file(server.data.join("node-id"));
+        assert_eq!(server.run_to_end(&ALONE, &agent_with(&server, &[&flag])), 7);
+        let found = fs::read_to_string(server.data.join("node-id")).ok();
+        assert_eq!(found, written.then(|| id.to_lowercase()));
+    }
+}

@@ -1,0 +1,133 @@
+//! Tests that the leader's `convene run` marks a silent server as not ready. The decision has its
+//! table of cases beside it.
+
+use crate::common::fake_agent::{fake, run_fake};
+use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::api;
+use serde_json::{Value, json};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::time::Duration;
+use support::kubernetes::{Kubernetes, NAMESPACE};
+use support::server::{Server, new_ip};
+
+const SERVER_PORT: u16 = 8300;
+
+/// Returns the first of three ready servers, whose agent runs and sees `leader` as the leader.
+/// The addresses of the other two refuse connections.
+fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
+    let mut server = fake("echo up; exec sleep 600");
+    let ips = [server.ip, new_ip(), new_ip()];
+    kubernetes.stateful_set("consul-server", &ips);
+    let status = json!({"status": {"replicas": 3}});
+    kubernetes.apply("statefulsets/consul-server", status);
+    for number in 0..ips.len() {
+        let status = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        kubernetes.apply(&format!("pods/consul-server-{number}"), status);
+    }
+    // A server with data starts without waiting for the others.
+    std::fs::create_dir(server.data.join("raft")).unwrap();
+    let volume = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/fixtures/format-3/volume"
+    );
+    for file in ["node-id", "raft/raft.db"] {
+        std::fs::copy(format!("{volume}/{file}"), server.data.join(file)).unwrap();
+    }
+    let mut answers = healthy(&server);
+    answers["/v1/status/leader"] = json!(SocketAddr::new(ips[leader], SERVER_PORT));
+    let api = SocketAddr::new(server.ip, 8500);
+    serve_agent(api, answers);
+    server
+        .in_kubernetes(kubernetes)
+        .set("CONSUL_HTTP_ADDR", &api.to_string());
+    run_fake(&mut server, &[]);
+    (server, ips)
+}
+
+/// Makes a port silent until the result is dropped. Linux ignores new
+/// connections while the queue of a listener is full.
+pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
+    let address = SocketAddr::new(ip, port);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .unwrap();
+    let _entered = runtime.enter();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(address).unwrap();
+    let listener = socket.listen(0).unwrap().into_std().unwrap();
+    // If this fails, a connection of convene has filled the queue.
+    let filler = TcpStream::connect_timeout(&address, Duration::from_secs(1));
+    (listener, filler)
+}
+
+fn readiness(kubernetes: &Kubernetes, number: usize) -> Value {
+    let pod = kubernetes.get(&format!("pods/consul-server-{number}"));
+    pod["status"]["conditions"][0]["status"].clone()
+}
+
+fn marks(kubernetes: &Kubernetes) -> usize {
+    let events = kubernetes.events();
+    events
+        .iter()
+        .filter(|event| *event == "ServerSilent")
+        .count()
+}
+
+/// Returns the reason of each warning in the log that names the last server.
+fn warnings(server: &Server) -> Vec<Value> {
+    let log = server.log().into_iter();
+    log.filter(|line| line["level"] == "WARN" || line["level"] == "ERROR")
+        .filter(|line| line.to_string().contains("consul-server-2"))
+        .map(|line| line["reason"].clone())
+        .collect()
+}
+
+/// Each cluster has a silent server. The one that marks it falls silent last, and twice. So the
+/// others have had more than enough time.
+#[test]
+fn only_a_leader_with_the_right_marks_a_silent_server() {
+    let [allowed, following, not_allowed, forbidden] = [api(), api(), api(), api()];
+    let right = json!({
+        "verb": "patch",
+        "resource": "pods",
+        "subresource": "status",
+        "namespace": NAMESPACE,
+        "name": "consul-server-0",
+    });
+    for kubernetes in [&allowed, &following, &forbidden] {
+        kubernetes.allow(&right);
+    }
+    forbidden.fail("PATCH", "pods/consul-server-2/status", 403);
+    let (leader, ips) = running(&allowed, 0);
+    let others =
+        [(&following, 1), (&not_allowed, 0), (&forbidden, 0)].map(|(kubernetes, leader)| {
+            let (server, ips) = running(kubernetes, leader);
+            (kubernetes, server, silence(ips[2], SERVER_PORT))
+        });
+
+    let silent = silence(ips[2], SERVER_PORT);
+    leader.until("an Event", || (marks(&allowed) == 1).then_some(()));
+    let all = [0, 1, 2].map(|number| readiness(&allowed, number));
+    assert_eq!(all, ["True", "True", "False"]);
+
+    // The node returns, and another one dies.
+    drop(silent);
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    allowed.apply("pods/consul-server-2", ready);
+    let _silent = silence(ips[1], SERVER_PORT);
+    leader.until("an Event", || (marks(&allowed) == 2).then_some(()));
+    let all = [0, 1, 2].map(|number| readiness(&allowed, number));
+    assert_eq!(all, ["True", "False", "True"]);
+
+    assert_eq!(warnings(&leader), ["ServerSilent"]);
+
+    leader.until("a refusal", || (forbidden.failed() > 0).then_some(()));
+    for (kubernetes, server, _silent) in &others {
+        assert!(kubernetes.access_reviews() > 0);
+        assert_eq!(readiness(kubernetes, 2), "True");
+        assert_eq!(marks(kubernetes), 0);
+        assert_eq!(warnings(server), Vec::<Value>::new());
+    }
+}

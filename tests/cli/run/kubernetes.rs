@@ -1,0 +1,392 @@
+//! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
+//! finds out why it stops.
+
+use crate::common::fake_agent::{ALONE, RUNS, agent, fake, run_fake, write_file};
+use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::{LOCK, MARKER, SET, delete_all, installed, one};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::new_ip;
+
+/// Returns the type of the first Event with this reason, which must exist.
+pub fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
+    let (_, list) = request(kubernetes.address, "GET", "/api/v1/events", "").unwrap();
+    let list: Value = serde_json::from_str(&list).unwrap();
+    let mut events = list["items"].as_array().unwrap().iter();
+    events.find(|event| event["reason"] == reason).unwrap()["type"].clone()
+}
+
+#[test]
+fn kubernetes_tells_why_a_server_stops() {
+    const POD: &str = "pods/consul-server-0";
+    let deleted = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    for (object, change, cause, plan) in [
+        (POD, json!({}), "ContainerRestarted", "Stop"),
+        (POD, deleted(), "PodDeleted", "Restart"),
+        (
+            POD,
+            json!({"metadata": {"annotations": {"convene.dev/leave": "always"}}}),
+            "PodDeleted",
+            "Leave",
+        ),
+        (
+            SET,
+            json!({"spec": {"ordinals": {"start": 1}}}),
+            "ScaledDown",
+            "Leave",
+        ),
+        (SET, json!({"spec": {"replicas": 0}}), "TornDown", "Stop"),
+        (SET, deleted(), "TornDown", "Stop"),
+        (SET, json!({}), "Unknown", "Restart"),
+        (SET, json!({}), "NoAccess", "Restart"),
+        (POD, json!({}), "TornDown", "Stop"),
+    ] {
+        let (kubernetes, mut server) = one();
+        server.set("FAKE_AGENT", RUNS);
+        run_fake(&mut server, &[]);
+        if cause != "ContainerRestarted" {
+            kubernetes.terminate(&server.name);
+        }
+        match cause {
+            "Unknown" => kubernetes.fail("GET", "pods", 500),
+            // Every read fails, as if the Role had been deleted.
+            "NoAccess" => kubernetes.fail("GET", "", 403),
+            // The ServiceAccount is gone, as after `kubectl delete -k`.
+            "TornDown" if object == POD => kubernetes.fail("GET", "", 401),
+            _ => {}
+        }
+        kubernetes.apply(object, change);
+        assert_eq!(server.stop(), 0);
+        let line = server
+            .log()
+            .into_iter()
+            .find(|line| line["cause"].is_string())
+            .unwrap();
+        assert_eq!(
+            (&line["cause"], &line["plan"]),
+            (&json!(cause), &json!(plan))
+        );
+    }
+}
+
+#[test]
+fn the_marker_is_read_and_written_before_the_agent_starts() {
+    for method in ["GET", "POST"] {
+        let (kubernetes, mut server) = one();
+        kubernetes.fail(method, "configmaps", 500);
+        server.run(&[], &agent(&server));
+        server.until_logged("ClusterMarkerUnreadable");
+        kubernetes.recover();
+        assert_eq!(server.end(), 7, "{method}");
+        let marker = kubernetes.get(MARKER);
+        let node_id = fs::read_to_string(server.data.join("node-id")).unwrap();
+        assert_eq!(
+            marker["data"]["node_ids"],
+            format!("consul-server-0={node_id}"),
+            "{method}"
+        );
+    }
+}
+
+#[test]
+fn an_empty_volume_waits_while_the_marker_says_that_a_cluster_exists() {
+    let (kubernetes, mut server) = one();
+    kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
+    server.run(&[], &agent(&server));
+    server.until("an Event", || {
+        kubernetes
+            .events()
+            .contains(&"ClusterMarkerExists".to_owned())
+            .then_some(())
+    });
+    kubernetes.delete(MARKER);
+    assert_eq!(server.end(), 7);
+}
+
+#[test]
+fn the_label_of_its_service_is_set_as_soon_as_the_api_answers() {
+    let (kubernetes, mut server) = one();
+    kubernetes.fail("PATCH", "pods", 500);
+    server.set("FAKE_AGENT", RUNS);
+    run_fake(&mut server, &[]);
+    kubernetes.recover();
+    let label = || {
+        kubernetes.get("pods/consul-server-0")["metadata"]["labels"]["convene.dev/reachable"]
+            == "true"
+    };
+    server.until("the label", || label().then_some(()));
+}
+
+#[test]
+fn a_server_keeps_its_load_balancers_address_while_the_api_fails() {
+    let (kubernetes, mut server) = one();
+    let state = json!({"node_name": server.name, "advertise": "192.0.2.7", "outlives_pod": true});
+    write_file(&server, "convene/state.json", state.to_string());
+    kubernetes.fail("GET", "services", 500);
+    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.json("convene/state.json")["advertise"], "192.0.2.7");
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_silent_api() {
+    let (kubernetes, mut server) = one();
+    server.set("FAKE_AGENT", RUNS);
+    run_fake(&mut server, &[]);
+    kubernetes.terminate(&server.name);
+    kubernetes.fail("GET", "", 500);
+    assert_eq!(server.stop(), 0);
+    let log = server.log();
+    let stopped = log.iter().find(|line| line["took_ms"].is_u64()).unwrap();
+    assert!(stopped["took_ms"].as_u64().unwrap() < 15_000, "{stopped}");
+}
+
+#[test]
+fn a_volume_whose_log_was_deleted_counts_as_empty() {
+    let (kubernetes, mut server) = one();
+    fs::create_dir_all(server.data.join("raft/snapshots/2-9-1")).unwrap();
+    kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
+    server.run(&[], &agent(&server));
+    server.until_logged("ClusterMarkerExists");
+    kubernetes.delete(MARKER);
+    assert_eq!(server.end(), 7);
+    assert!(
+        !server.data.join("raft").exists(),
+        "Consul would start with the snapshot"
+    );
+    server.until_logged("DataArchived");
+}
+
+#[test]
+fn a_damaged_state_file_keeps_a_server_with_data_from_starting() {
+    for text in [
+        "{",
+        "",
+        r#"{"node_name": "consul-server-1", "outlives_pod": "yes"}"#,
+    ] {
+        let mut server = fake("exit 7");
+        server.in_namespace("demo");
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "convene/state.json", text);
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 78, "{text}");
+        server.until_logged("StateFileDamaged");
+        // The repair that the message names.
+        fs::remove_file(server.data.join("convene/state.json")).unwrap();
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7, "{text}");
+        assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
+    }
+}
+
+#[test]
+fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
+    for (damaged, pod, code) in [
+        (&b""[..], "consul-server-0", 7),
+        (b"\0\xff\xfe", "consul-server-0", 7),
+        (b"", "other-0", 78),
+    ] {
+        let mut server = fake("exit 7");
+        server.in_namespace("demo");
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "convene/state.json", damaged);
+        server.set("POD_NAME", pod);
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{pod}");
+        server.until_logged("StateFileDamaged");
+        assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
+        let kept = fs::read(server.data.join("convene/state.json.damaged")).ok();
+        let name = server.json("convene/state.json")["node_name"].clone();
+        if code == 7 {
+            assert_eq!((kept.as_deref(), name), (Some(damaged), json!(pod)));
+        } else {
+            assert_eq!((kept, name), (None, Value::Null));
+        }
+    }
+}
+
+/// `convene recover` on another server changes neither the node IDs nor the claims in the marker.
+#[test]
+fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_server() {
+    // After a stop of all servers, Consul knows no name for a server that does not run.
+    for (listed, name, recorded, code) in [
+        ("own", "consul-server-0", "other", 7),
+        ("other", "consul-server-0", "own", 78),
+        ("own", "(unknown)", "own", 7),
+        ("own", "(unknown)", "other", 78),
+        ("other", "(unknown)", "own", 78),
+    ] {
+        let (kubernetes, mut server) = one();
+        write_file(&server, "raft/raft.db", "data");
+        write_file(&server, "node-id", recorded);
+        assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+        write_file(&server, "node-id", "own");
+        write_file(&server, "convene/state.json", "");
+        let peer = new_ip();
+        let leader = format!("{peer}:8300");
+        let this =
+            json!({"ID": listed, "Node": name, "Address": leader, "Leader": false, "Voter": true});
+        serve_peer(
+            peer,
+            json!({
+                "/v1/status/leader": leader,
+                "/v1/status/peers": [leader],
+                "Operator.RaftGetConfiguration": {"Servers": [this]},
+            }),
+        );
+        assert!(!kubernetes.get(MARKER).is_null());
+        let discover = format!("--discover=static:{peer}");
+        assert_eq!(
+            server.run_to_end(&[&discover], &agent(&server)),
+            code,
+            "{listed} {name} {recorded}"
+        );
+        server.until_logged("StateFileDamaged");
+    }
+}
+
+/// Three servers stop at the same time. The restart lock belongs to a fourth server, which does not
+/// exist any more. Only one of the three may take over the lock.
+#[test]
+fn one_server_takes_the_lock_of_one_that_is_gone() {
+    // A server can take over the lock after half of the grace period, and until 5 s before its end.
+    let (kubernetes, mut servers) = installed::<3>("30s");
+    for server in &mut servers {
+        let address = format!("{}:8500", server.ip);
+        server.fake_agent(RUNS).set("CONSUL_HTTP_ADDR", &address);
+        run_fake(server, &[]);
+    }
+    let peers: Vec<String> = servers
+        .iter()
+        .map(|server| format!("{}:8300", server.ip))
+        .collect();
+    for server in &servers {
+        let mut answers = healthy(server);
+        answers["/v1/status/peers"] = json!(peers);
+        serve_agent(SocketAddr::new(server.ip, 8500), answers);
+    }
+    kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-3"}}));
+    delete_all(&kubernetes, &mut servers);
+    assert_eq!(
+        kubernetes.get(LOCK)["spec"]["leaseTransitions"],
+        1,
+        "one took it"
+    );
+}
+
+/// `kubectl delete -k` first deletes the Role, and then the ServiceAccount, whose token stays valid
+/// for some seconds.
+#[test]
+fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
+    let (kubernetes, mut server) = one();
+    let address = SocketAddr::new(server.ip, 8500);
+    server
+        .fake_agent(RUNS)
+        .set("CONSUL_HTTP_ADDR", &address.to_string());
+    server.set("CONVENE_GRACE_PERIOD", "1h");
+    run_fake(&mut server, &ALONE);
+    // The other two servers have already stopped. This one still sees a leader.
+    let mut answers = healthy(&server);
+    let gone = [new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
+    answers["/v1/status/peers"] = json!([format!("{}:8300", server.ip), gone[0], gone[1]]);
+    serve_agent(address, answers);
+    kubernetes.fail("GET", "", 403);
+    kubernetes.fail("PUT", "", 403);
+    kubernetes.terminate(&server.name);
+    server.signal(Signal::SIGTERM);
+    server.until("its cause", || {
+        server
+            .log()
+            .iter()
+            .any(|line| line["cause"].is_string())
+            .then_some(())
+    });
+    kubernetes.recover();
+    kubernetes.fail("GET", "", 401);
+    assert_eq!(server.end(), 0);
+}
+
+#[test]
+fn a_server_without_a_volume_starts_as_with_consul_alone() {
+    let (_kubernetes, mut server) = one();
+    fs::remove_dir(&server.data).unwrap();
+    assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+}
+
+#[test]
+fn without_its_role_it_goes_on_without_the_api() {
+    // Test two cases: convene has no rights at all, or can only read Pods. Consul's own
+    // `provider=k8s` needs a Role with only that right.
+    for refused in [&[""][..], &["configmaps", "services", "statefulsets"]] {
+        let (kubernetes, mut server) = one();
+        refused
+            .iter()
+            .for_each(|resource| kubernetes.fail("GET", resource, 403));
+        ["POST", "PATCH"]
+            .into_iter()
+            .for_each(|method| kubernetes.fail(method, "", 403));
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        server.until_logged("KubernetesForbidden");
+    }
+}
+
+/// Turns the server's own Service into a load balancer with the addresses in `ingress`. The
+/// Service's ClusterIP does not work.
+fn balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
+    let spec = json!({"type": "LoadBalancer", "clusterIPs": [new_ip()]});
+    let status = json!({"loadBalancer": {"ingress": ingress}});
+    let service = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": status});
+    kubernetes.apply("services/consul-server-0", service);
+}
+
+#[test]
+fn a_load_balancers_address_is_advertised_as_soon_as_there_is_one() {
+    let (kubernetes, mut server) = one();
+    balancer(&kubernetes, &json!(null), json!({}));
+    server.run(&[], &agent(&server));
+    server.until_logged("LoadBalancerPending");
+    balancer(&kubernetes, &json!([{"ip": server.ip}]), json!({}));
+    assert_eq!(server.end(), 7);
+    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+    // Remove the load balancer's address. The server must keep advertising that address.
+    balancer(&kubernetes, &json!(null), json!({}));
+    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+}
+
+#[test]
+fn a_load_balancer_without_an_address_is_78() {
+    let (kubernetes, mut server) = one();
+    balancer(
+        &kubernetes,
+        &json!([{"hostname": "balancer.example"}]),
+        json!({}),
+    );
+    assert_eq!(server.run_to_end(&[], &agent(&server)), 78);
+    server.until_logged("LoadBalancerNamed");
+    // With this annotation, the server advertises the ClusterIP of its Service instead.
+    kubernetes.apply("services/consul-server-0", json!({"metadata": {"annotations": {"convene.dev/advertise": "cluster-ip"}}, "spec": {"clusterIPs": [server.ip]}}));
+    assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
+    assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
+}
+
+#[test]
+fn a_person_ends_a_wait_for_one_start() {
+    let (kubernetes, mut server) = one();
+    kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
+    let told = server.data.join("convene/start-now");
+    server.run(&[], &agent(&server));
+    server.until_logged("ClusterMarkerExists");
+    fs::write(&told, "").unwrap();
+    assert_eq!(server.end(), 7);
+    assert!(!told.exists());
+    // The server only joins a cluster.
+    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");
+    server.run(&[], &agent(&server));
+    server.until("the next wait", || {
+        (server.count("ClusterMarkerExists") == 2).then_some(())
+    });
+}

@@ -1,0 +1,216 @@
+//! Tests `convene run` with command lines and environment variables from users' manifests.
+
+use crate::common::fake_agent::{ALONE, agent, agent_with, fake, run_unshared, write_file};
+use crate::common::mock_agent::healthy;
+use crate::common::setup::api;
+use nix::unistd::{Gid, Uid, chown};
+use serde_json::{Value, json};
+use std::fs::{self, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use support::http::{accept, serve};
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+#[test]
+#[ignore = "needs root"]
+fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
+    let mut server =
+        fake("cat \"$DATA\"/convene/*.json >/dev/null && touch \"$DATA/ok\" && exit 7");
+    // A volume gets this owner and mode if the Pod has `fsGroup: 1000`.
+    chown(
+        &server.data,
+        Some(Uid::from_raw(0)),
+        Some(Gid::from_raw(1000)),
+    )
+    .unwrap();
+    fs::set_permissions(&server.data, Permissions::from_mode(0o2775)).unwrap();
+    server.set("DATA", &server.data.display().to_string());
+    let command = [
+        vec!["su-exec".to_owned(), "100:1000".to_owned()],
+        agent(&server),
+    ]
+    .concat();
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    // Give the volume to the user `consul`, as the image's entrypoint does. convene must give its
+    // own files to that user too, since a later convene may run as `consul`.
+    chown(&server.data, Some(Uid::from_raw(100)), None).unwrap();
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(
+        fs::metadata(server.data.join("convene")).unwrap().uid(),
+        100
+    );
+}
+
+#[test]
+fn the_command_may_begin_with_the_subcommand() {
+    let mut server = fake("test \"$1\" = agent && exit 7");
+    let command = agent(&server);
+    assert_eq!(server.run_to_end(&ALONE, &command[1..]), 7);
+}
+
+#[test]
+fn a_deployments_server_keeps_its_name() {
+    let kubernetes = api();
+    let mut server = fake("exit 7");
+    server.in_kubernetes(&kubernetes);
+    for pod in ["consul-5d8f9c7b6d-x2k9p", "consul-5d8f9c7b6d-q7w4z"] {
+        server.set("POD_NAME", pod);
+        assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
+        assert_eq!(server.rendered()["node_name"], "consul-5d8f9c7b6d-x2k9p");
+        // If this server lost its volume, it would return under another name. Then autopilot must
+        // remove the old name, so convene does not turn that off.
+        assert_eq!(server.rendered()["autopilot"], Value::Null);
+    }
+}
+
+#[test]
+fn a_service_mesh_that_answers_for_a_server_is_named() {
+    let peer = new_ip();
+    accept(SocketAddr::new(peer, 8300), drop);
+    serve(SocketAddr::new(peer, 8500), |_| Some((503, Value::Null)));
+    let mut server = fake("exit 7");
+    server.run(
+        &["--expect=2", &format!("--discover=static:{peer}")],
+        &agent(&server),
+    );
+    let line = server.until_logged("PeerUnknown");
+    assert!(
+        line["message"]
+            .as_str()
+            .unwrap()
+            .contains("traffic.sidecar.istio.io/excludeInboundPorts"),
+        "{line}"
+    );
+    assert_eq!(server.stop(), 143);
+}
+
+#[test]
+fn addresses_may_stand_in_brackets() {
+    for (pod_ip, discover, more) in [
+        ("::1", "static:::1", ["-bind=[::]", "-client=[::]"]),
+        ("[::1]", "static:[::1]", ["-advertise=[::1]", "-client=::"]),
+        ("::1", "static:[::1]:8301", ["-bind=[::1]", "-client=[::1]"]),
+    ] {
+        let mut server = fake("exit 7");
+        server
+            .set("POD_IP", pod_ip)
+            .set("CONSUL_HTTP_ADDR", "[::1]:8500");
+        let command = agent_with(&server, &more);
+        let options = [
+            "--expect=1",
+            &format!("--discover={discover}"),
+            "--nameserver=[::1]:53",
+        ];
+        assert_eq!(
+            server.run_to_end(&options, &command),
+            7,
+            "{more:?}: {}",
+            server.output()
+        );
+        assert_eq!(server.rendered()["advertise_addr"], "::1", "{more:?}");
+    }
+}
+
+#[test]
+fn a_server_advertises_the_interface_that_it_binds() {
+    let mut server = fake("exit 7");
+    let command = agent_with(&server, &[r#"-bind={{ GetInterfaceIP "lo" }}"#]);
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
+
+    let mut server = fake("exit 7");
+    let data = server.data.display().to_string();
+    server
+        .set("CONSUL_BIND_INTERFACE", "lo")
+        .set("CONSUL_DATA_DIR", &data)
+        .set("CONSUL_CONFIG_DIR", &data);
+    assert_eq!(server.run_to_end(&ALONE, &["agent", "-server"]), 7);
+    assert_eq!(server.rendered()["advertise_addr"], "127.0.0.1");
+
+    let mut server = fake("exit 7");
+    let bind = r#"-bind={{ GetAllInterfaces | include "flags" "loopback" | attr "address" }}"#;
+    let command = agent_with(&server, &[bind]);
+    assert_eq!(server.run_to_end(&ALONE, &command), 7);
+    assert!(
+        server.until_logged("ConfigurationUnclear")["message"]
+            .as_str()
+            .unwrap()
+            .contains("-advertise=")
+    );
+}
+
+#[test]
+fn what_the_images_entrypoint_does_with_its_variables_counts() {
+    let peer = Server::new("consul-server-1");
+    let mut answers = healthy(&peer);
+    answers["/v1/catalog/datacenters"] = json!(["eu1"]);
+    serve_peer(peer.ip, answers);
+    // The entrypoint writes the variable into local.json only when it starts the agent. Consul
+    // reads the files of a directory in the order of their names.
+    for (variable, later_file, has_named_file) in [("eu1", "us1", true), ("us1", "eu1", false)] {
+        let mut server = fake("exit 7");
+        let directory = server.file("config").display().to_string();
+        fs::create_dir(&directory).unwrap();
+        let later_file = json!({"datacenter": later_file}).to_string();
+        fs::write(format!("{directory}/z.json"), later_file).unwrap();
+        let variable = json!({"datacenter": variable}).to_string();
+        server
+            .set("CONSUL_LOCAL_CONFIG", &variable)
+            .set("CONSUL_CONFIG_DIR", &directory);
+        let mut command = [vec!["docker-entrypoint.sh".to_owned()], agent(&server)].concat();
+        command.push(format!("-config-dir={directory}"));
+        if has_named_file {
+            command.push(format!("-config-file={directory}/local.json"));
+        }
+        // If convene used the wrong datacenter, it would wait for the other server and never start
+        // the agent.
+        let options = ["--expect=2", &format!("--discover=static:{}", peer.ip)];
+        assert_eq!(server.run_to_end(&options, &command), 7);
+        assert_eq!(server.rendered()["bootstrap_expect"], 0);
+    }
+}
+
+#[test]
+fn a_server_is_asked_at_the_address_that_the_cluster_lists() {
+    let peer = Server::new("consul-server-1");
+    let advertised = SocketAddr::new(new_ip(), 8300);
+    let mut answers = healthy(&peer);
+    answers["/v1/status/leader"] = json!(advertised);
+    answers["/v1/status/peers"] = json!([advertised]);
+    serve_peer(peer.ip, answers.clone());
+    serve_peer(advertised.ip(), answers);
+    let mut server = fake("exit 7");
+    assert_eq!(
+        server.run_to_end(
+            &["--expect=2", &format!("--discover=static:{}", peer.ip)],
+            &agent(&server)
+        ),
+        7
+    );
+    assert_eq!(server.rendered()["bootstrap_expect"], 0);
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn a_read_only_volume_keeps_no_server_with_data_from_starting() {
+    for (has_data, code, script) in [
+        (true, 7, "case \"$*\" in *-hcl=*) exit 7; esac"),
+        (false, 73, "exit 7"),
+    ] {
+        let mut server = fake(script);
+        if has_data {
+            write_file(&server, "raft/raft.db", "");
+        }
+        let mount = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
+        let (data, command) = (server.data.display().to_string(), agent(&server));
+        run_unshared(
+            &mut server,
+            &["-m", "sh", "-c", mount, &data],
+            &ALONE,
+            &command,
+        );
+        assert_eq!(server.end(), code, "{}", server.output());
+        server.until_logged("VolumeNotWritable");
+    }
+}

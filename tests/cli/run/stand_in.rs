@@ -1,0 +1,36 @@
+//! Tests that a server keeps the entries which it applies before its HTTP API is up.
+
+use crate::common::fake_agent::{ALONE, agent, fake};
+
+#[test]
+fn no_program_of_the_user_inherits_the_address_of_the_stand_in() {
+    const USERS: &str = "http://127.0.0.1:1";
+    for (wrapper, flag, keeps_variable) in [
+        (None, None, false),
+        (Some("docker-entrypoint.sh"), None, false),
+        (Some("env"), None, true),
+        (None, Some("-enable-script-checks"), true),
+        (None, Some("-enable-local-script-checks"), true),
+        (None, Some("-hcl=disable_remote_exec = false"), true),
+        (
+            None,
+            Some(r#"-hcl=watches = [{type = "nodes", args = ["true"]}]"#),
+            true,
+        ),
+        (None, Some("-config-file=/missing.hcl"), true),
+    ] {
+        let mut server = fake(r#"echo "API $CONSUL_HTTP_ADDR""#);
+        server.set("CONSUL_HTTP_ADDR", USERS);
+        let mut command = agent(&server);
+        command.splice(..0, wrapper.map(str::to_owned));
+        command.extend(flag.map(str::to_owned));
+        assert_eq!(server.run_to_end(&ALONE, &command), 0);
+        let output = server.output();
+        let api = output.lines().find_map(|line| line.strip_prefix("API "));
+        assert_eq!(
+            api.unwrap() == USERS,
+            keeps_variable,
+            "{wrapper:?} {flag:?}"
+        );
+    }
+}

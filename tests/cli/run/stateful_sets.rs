@@ -1,0 +1,57 @@
+//! Tests servers whose cluster is not exactly one StatefulSet with all of its Pods.
+
+use crate::common::fake_agent::{RUNS, fake, run_fake, write_file};
+use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::{LOCK, api, delete};
+use serde_json::json;
+use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+/// Returns a server with a fake agent, which is one of three voters. Another server holds the
+/// restart lock. The other two answer at the addresses of their Pods, but not at those of their
+/// Services.
+fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
+    let kubernetes = api();
+    let mut server = fake(RUNS);
+    // A server with data starts at once.
+    write_file(&server, "raft/raft.db", "");
+    let pods = [server.ip, new_ip(), new_ip()];
+    kubernetes.stateful_set("consul-server", &pods);
+    kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-1"}}));
+    let services = [server.ip, new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
+    let leader = json!(if leader { &services[1] } else { "" });
+    let voter = |address| json!({"ID": address, "Node": "", "Address": address, "Leader": false, "Voter": true});
+    let mut answers = healthy(&server);
+    answers["/v1/status/leader"] = leader;
+    answers["/v1/status/peers"] = json!(services);
+    answers["/v1/operator/raft/configuration"] = json!({"Servers": services.each_ref().map(voter)});
+    pods[1..]
+        .iter()
+        .for_each(|pod| serve_peer(*pod, answers.clone()));
+    let address = SocketAddr::new(server.ip, 8500);
+    serve_agent(address, answers);
+    server
+        .in_kubernetes(&kubernetes)
+        .set("CONSUL_HTTP_ADDR", &address.to_string())
+        .set("CONVENE_GRACE_PERIOD", "1h");
+    run_fake(&mut server, &[]);
+    (kubernetes, server)
+}
+
+#[test]
+fn servers_whose_services_are_all_new_restart_at_once() {
+    let (kubernetes, server) = behind_the_lock(true);
+    kubernetes.apply(
+        "services/consul-server-0",
+        json!({"spec": {"clusterIPs": [new_ip()]}}),
+    );
+    server.until_logged("Restarting");
+}
+
+#[test]
+fn without_a_leader_no_server_waits_for_the_restart_lock() {
+    let (kubernetes, mut server) = behind_the_lock(false);
+    delete(&kubernetes, &mut server);
+}

@@ -1,0 +1,170 @@
+//! Tests what `convene secrets` makes of what it finds: the Secrets of the script that did this work
+//! before, Secrets that somebody has created, and Consul's configuration.
+
+use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use convene_controllers::secrets::authority::is_accepted;
+use serde_json::{Map, Value};
+use std::fs;
+use std::time::{Duration, SystemTime};
+use support::wait::until;
+
+/// The Secrets of a cluster that the script, `secure.sh`, has made.
+pub const OF_SCRIPT: &str = include_str!("../../fixtures/secrets-of-script.json");
+
+/// The names in a certificate without any settings of Consul.
+pub const NAMES: [&str; 5] = [
+    "server.dc1.consul",
+    "consul",
+    "consul.demo",
+    "consul.demo.svc",
+    "consul.demo.svc.cluster.local",
+];
+
+/// Whether clients that trust the ConfigMap `consul-ca` accept the servers' certificate for these
+/// names after some days.
+pub fn is_valid(cluster: &Cluster, names: &[&str], days: u64) -> bool {
+    let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+    let time = SystemTime::now() + Duration::from_secs(days * 86400);
+    let certificate = cluster.value(CERTIFICATE, "tls.crt");
+    is_accepted(
+        &certificate,
+        &cluster.value(TRUSTED, "ca.pem"),
+        &names,
+        time,
+    )
+}
+
+#[test]
+fn a_key_that_cannot_be_read_is_never_replaced() {
+    for key in [
+        "",
+        "no key",
+        "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n",
+    ] {
+        let mut cluster = Cluster::new();
+        let objects: Map<String, Value> = serde_json::from_str(OF_SCRIPT).unwrap();
+        for name in [AUTHORITY, TRUSTED] {
+            cluster.kubernetes.apply(name, objects[name].clone());
+        }
+        cluster.write(AUTHORITY, "tls.key", key);
+        let before = [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name));
+        cluster.secure();
+        assert_eq!(cluster.secrets.end(), 78, "{key}");
+        assert!(cluster.secrets.logged("SecretUnusable").is_some());
+        assert_eq!(
+            [AUTHORITY, TRUSTED].map(|name| cluster.kubernetes.get(name)),
+            before
+        );
+        assert_eq!(cluster.kubernetes.get(CERTIFICATE), Value::Null);
+    }
+}
+
+#[test]
+fn the_first_certificate_has_the_names_of_the_configuration() {
+    for (file, text, name) in [
+        (
+            "server.hcl",
+            "# datacenter = \"dc-old\"\nserver = true",
+            "server.dc1.consul",
+        ),
+        (
+            "server.hcl",
+            "datacenter = \"a\"\n// domain = \"c\"\ndomain = \"b.example.\" # domain = \"d\"",
+            "server.a.b.example",
+        ),
+        (
+            "server.hcl",
+            "server = true, datacenter = \"a_1\", domain = \"b\", ports { http = -1 }",
+            "server.a_1.b",
+        ),
+        (
+            "server.hcl",
+            "{\"datacenter\":\"a\",\"domain\":\"b\"}",
+            "server.a.b",
+        ),
+        (
+            "server.json",
+            "{\"Datacenter\": \"A\", \"service\": {\"datacenter\": \"c\"}}",
+            "server.a.consul",
+        ),
+        (
+            "server.hcl",
+            "/* datacenter = \"c\" */ service { meta { datacenter = \"d\" } }",
+            "server.dc1.consul",
+        ),
+        (
+            "server.hcl",
+            "datacenter = \"a\"\ndatacenter = \"b\"",
+            "server.b.consul",
+        ),
+    ] {
+        let mut cluster = Cluster::new();
+        fs::write(cluster.path("config").join(file), text).unwrap();
+        cluster.secure();
+        cluster.until_value(CERTIFICATE, "tls.crt");
+        assert!(is_valid(&cluster, &[name, "localhost"], 0), "{text}");
+        assert!(!is_valid(&cluster, &["server.c.consul"], 0));
+        // The Helm chart has more settings in a variable.
+        cluster
+            .secrets
+            .set("EXTRA_CONFIG", "{\"datacenter\":\"helm\",\"domain\":\"x\"}");
+        cluster.secure();
+        until("the chart's names", || {
+            is_valid(&cluster, &["server.helm.x"], 0).then_some(())
+        });
+    }
+    let mut cluster = Cluster::new();
+    fs::write(cluster.path("config/server.hcl"), "datacenter = {").unwrap();
+    cluster.secure();
+    assert_eq!(cluster.secrets.end(), 64);
+}
+
+#[test]
+fn a_gossip_secret_without_a_key_stops_only_a_new_cluster() {
+    let mut cluster = Cluster::new();
+    cluster.write("secrets/consul-gossip", "key", "a2V5");
+    cluster.secure();
+    assert_eq!(cluster.secrets.end(), 78);
+    assert_eq!(cluster.kubernetes.get(SERVER), Value::Null);
+
+    cluster.write(SERVER, "token.hcl", "");
+    cluster.secure();
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    assert!(cluster.secrets.logged("SecretUnusable").is_some());
+}
+
+#[test]
+fn a_certificate_has_the_names_of_all_services_and_pods() {
+    let mut cluster = Cluster::new();
+    cluster.secure();
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    let names = [
+        "consul-server.demo.svc",
+        "consul-server-4.demo",
+        "consul-server-0.consul-server",
+        "consul-server-0.consul-server.demo.svc.cluster.local",
+        "consul.service.consul",
+        "consul.service.dc1.consul",
+    ];
+    assert!(is_valid(&cluster, &names, 0));
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn an_authority_for_only_some_names_still_signs() {
+    let mut cluster = Cluster::new();
+    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 999 \
+        -keyout tls.key -out tls.crt -subj /CN=own -addext 'nameConstraints=excluded;DNS:service.consul'";
+    let mut shell = std::process::Command::new("sh");
+    support::command::run(shell.args(["-c", script]).current_dir(cluster.path(""))).unwrap();
+    for file in ["tls.crt", "tls.key"] {
+        cluster.write(
+            AUTHORITY,
+            file,
+            &fs::read_to_string(cluster.path(file)).unwrap(),
+        );
+    }
+    cluster.secure();
+    cluster.until_value(CERTIFICATE, "tls.crt");
+    assert!(is_valid(&cluster, &NAMES, 0));
+}

@@ -1,0 +1,96 @@
+//! Tests that convene takes nothing for a fact that it does not know: where the agent listens, who
+//! this server is, and whether there is a leader.
+
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake};
+use serde_json::json;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use support::http::{accept, request};
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+/// Returns how often convene logged that the agent demands a certificate.
+pub fn missed_certificates(server: &Server) -> usize {
+    server.count_naming("AgentUnavailable", "CONSUL_CLIENT_CERT")
+}
+
+pub fn until_certificate_missed(server: &Server) {
+    server.until("a demand for a certificate", || {
+        (missed_certificates(server) > 0).then_some(())
+    });
+}
+
+#[test]
+fn an_agent_that_opens_its_api_late_can_still_demand_a_certificate() {
+    let mut server = fake("sleep 1000");
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    server.run(&ALONE, &command);
+    server.until_logged("AgentUnavailable");
+    assert_eq!(missed_certificates(&server), 0);
+    accept(SocketAddr::new(server.ip, 8500), drop);
+    until_certificate_missed(&server);
+}
+
+#[test]
+fn an_agent_that_is_slow_at_first_can_still_demand_a_certificate() {
+    static IS_SLOW: AtomicBool = AtomicBool::new(true);
+    let mut server = fake("sleep 1000");
+    accept(SocketAddr::new(server.ip, 8500), |_connection| {
+        while IS_SLOW.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+    let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+    server.run(&ALONE, &command);
+    server.until_logged("AgentUnavailable");
+    assert_eq!(missed_certificates(&server), 0);
+    IS_SLOW.store(false, Ordering::Relaxed);
+    until_certificate_missed(&server);
+}
+
+#[test]
+fn discover_looks_where_the_agent_looks() {
+    let (mut server, other) = (fake(""), new_ip());
+    let leader = format!("{other}:8300");
+    serve_peer(
+        other,
+        json!({"/v1/status/leader": leader, "/v1/status/peers": [leader]}),
+    );
+    let command = [agent(&server), vec![format!("-retry-join={other}")]].concat();
+    assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
+    // The agent joins the server by the user's own setting.
+    assert_eq!(server.rendered()["retry_join"], json!([]));
+    let answer = server.convene(["discover"]).output().unwrap();
+    let text = String::from_utf8_lossy(&answer.stdout);
+    assert!(
+        answer.status.success() && text.contains(&other.to_string()),
+        "{answer:?}"
+    );
+}
+
+#[test]
+fn an_agent_without_protection_is_reported() {
+    let mut server = fake("sleep 60");
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.stateful_set("consul-server", &[server.ip]);
+    server.in_kubernetes(&kubernetes);
+    let probes = SocketAddr::new(server.ip, 8510);
+    server.set("CONVENE_PROBE_PORT", &probes.to_string());
+    let unclear = vec![
+        "-config-file=/dev/null".to_owned(),
+        "-config-format=hcl".to_owned(),
+    ];
+    server.run(&ALONE, &[agent(&server), unclear].concat());
+    server.until_logged("ConfigurationUnclear");
+    server.until("the Event", || {
+        let events = kubernetes.events();
+        events
+            .contains(&"ConfigurationUnclear".to_owned())
+            .then_some(())
+    });
+    let (_, metrics) = server.until("the metrics", || request(probes, "GET", "/metrics", ""));
+    assert!(metrics.contains("convene_unprotected 1\n"), "{metrics}");
+}

@@ -1,0 +1,197 @@
+//! Tests `convene sync` with a simulated agent and a simulated Kubernetes API that refuse calls.
+
+use crate::common::sync::{NODE, Node};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use support::http::{Request, serve};
+use support::server::{Server, new_ip};
+
+/// Creates a node with a simulated agent. `answer` returns a status code and a body. For `None`, the
+/// agent answers as if it had no services.
+fn node(answer: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
+    let address = SocketAddr::new(new_ip(), 8500);
+    serve(address, move |request| {
+        answer(request).or_else(|| Some((200, healthy(&request.path))))
+    });
+    Node::beside(Server::new("agent"), address)
+}
+
+fn healthy(path: &str) -> Value {
+    match path {
+        "/v1/agent/services" => json!({}),
+        "/v1/agent/self" => json!({"Config": {"NodeName": NODE, "NodeID": "", "Server": false}}),
+        path if path.starts_with("/v1/health/node/") => {
+            json!([{"CheckID": "serfHealth", "Name": "", "ServiceID": "", "Status": "passing"}])
+        }
+        _ => Value::Null,
+    }
+}
+
+/// Creates a Pod that waits only for its readiness gate, since its check need not pass.
+fn pod_at_its_gate(node: &Node, name: &str) {
+    let annotations =
+        json!({"convene.dev/service-names": "web", "convene.dev/service-health": "warning"});
+    node.pod(name, true, annotations);
+}
+
+#[test]
+fn a_refused_service_stops_no_other_and_is_sent_more_rarely() {
+    const GONE: &str = "convene_web_demo_gone";
+    let requests: Arc<Mutex<Vec<String>>> = Arc::default();
+    let seen = Arc::clone(&requests);
+    let mut node = node(move |request| {
+        let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
+        let name = body["Name"].as_str().unwrap_or_default();
+        seen.lock().unwrap().push(request.path.clone() + name);
+        match request.path.strip_prefix("/v1/agent/service")? {
+            "s" => {
+                let stale = json!({"Meta": {"external-sync-source": "convene"}});
+                Some((200, json!({GONE: stale})))
+            }
+            "/register" if name == "wrong" => Some((400, json!("Invalid Service Meta"))),
+            path if path.ends_with(GONE) => Some((403, json!("Permission denied"))),
+            _ => None,
+        }
+    });
+    let count = |end: &str| {
+        let requests = requests.lock().unwrap();
+        requests.iter().filter(|path| path.ends_with(end)).count()
+    };
+    let wrong = json!({"convene.dev/service-names": "wrong"});
+    node.pod("wrong-1", true, wrong);
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_event("ServiceRefused");
+    node.sync.until("rounds without the refused calls", || {
+        let rounds = count("/services");
+        (count("/registerwrong") + 1 < rounds && count(GONE) + 1 < rounds).then_some(())
+    });
+    assert!(count("/registerweb") > 0);
+    let is_logged = |id: &str| node.sync.log().iter().any(|line| line["service"] == id);
+    assert!(is_logged("convene_web_demo_web-1") && !is_logged(GONE));
+}
+
+#[test]
+fn a_gate_that_waits_for_the_catalog_says_why() {
+    let own = json!([{"Name": NODE, "Addr": "10.0.0.1", "Status": 1}]);
+    for (status, members, reason) in [
+        (403, json!([]), "ServiceRefused"),
+        // Without node:read, all lists are empty.
+        (200, json!([]), "ServiceRefused"),
+        (200, own, "NotAMember"),
+    ] {
+        let mut node = node(move |request| match request.path.as_str() {
+            "/v1/agent/self" if status != 200 => Some((status, json!("Permission denied"))),
+            "/v1/agent/members" => Some((200, members.clone())),
+            path if path.starts_with("/v1/health/node/") => Some((200, json!([]))),
+            _ => None,
+        });
+        node.web("web-1", true);
+        node.start_sync();
+        node.until_event(reason);
+        assert!(!node.gate_is_open("web-1"));
+    }
+}
+
+#[test]
+fn an_error_with_another_local_port_is_no_new_event() {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let port = Arc::clone(&calls);
+    let mut node = node(move |_| {
+        let port = port.fetch_add(1, Ordering::Relaxed);
+        let error = format!("rpc error: read tcp 10.0.0.1:{port}->10.0.0.2:8300: i/o timeout");
+        Some((500, json!(error)))
+    });
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_event("AgentUnavailable");
+    node.sync.until("more errors", || {
+        (calls.load(Ordering::Relaxed) > 3).then_some(())
+    });
+    assert_eq!(node.kubernetes.events(), ["AgentUnavailable"]);
+}
+
+#[test]
+fn missing_rights_are_logged_once_for_all_pods() {
+    let mut node = node(|_| None);
+    pod_at_its_gate(&node, "web-1");
+    pod_at_its_gate(&node, "web-2");
+    node.kubernetes.fail("GET", "pods/", 403);
+    node.start_sync();
+    node.sync.until_logged("KubernetesForbidden");
+    node.kubernetes.recover();
+    node.kubernetes.fail("PATCH", "pods/", 403);
+    let before = node.kubernetes.failed();
+    node.sync.until("three rounds", || {
+        (node.kubernetes.failed() >= before + 6).then_some(())
+    });
+    let lines = node.sync.count("KubernetesForbidden");
+    assert!(lines <= 3, "{lines}");
+    node.kubernetes.recover();
+    node.until_gate_is_open("web-1");
+    node.until_gate_is_open("web-2");
+}
+
+#[test]
+fn a_failed_watch_is_logged_with_its_reason() {
+    let mut node = node(|_| None);
+    pod_at_its_gate(&node, "web-1");
+    node.start_sync();
+    node.until_gate_is_open("web-1");
+    for (status, reason) in [(403, "KubernetesForbidden"), (503, "KubernetesUnavailable")] {
+        node.kubernetes.fail("GET", "pods", status);
+        node.sync.until_logged(reason);
+        node.kubernetes.recover();
+    }
+    // The client library adds no lines of its own.
+    let log = node.sync.log();
+    let is_ours = |line: &Value| !line["reason"].is_null() || !line["service"].is_null();
+    assert!(log.iter().all(is_ours));
+}
+
+/// The client gives up a watch a few seconds after the time for which it asks.
+#[test]
+fn a_watch_is_renewed_within_a_minute() {
+    let mut node = node(|_| None);
+    let watches: Arc<Mutex<Vec<String>>> = Arc::default();
+    let (seen, address) = (Arc::clone(&watches), SocketAddr::new(new_ip(), 6443));
+    let proxy = node.kubernetes.at(address, move |api, request| {
+        if request.query.contains("watch=true") {
+            seen.lock().unwrap().push(request.query.clone());
+        }
+        Some(api.answer(request))
+    });
+    node.sync.in_kubernetes(&proxy);
+    node.start_sync();
+    let query = node
+        .sync
+        .until("a watch", || watches.lock().unwrap().first().cloned());
+    let (_, seconds) = query.split_once("timeoutSeconds=").unwrap();
+    let seconds: u32 = seconds.split('&').next().unwrap().parse().unwrap();
+    assert!((30..=60).contains(&seconds), "{seconds}");
+}
+
+#[test]
+fn https_to_another_host_without_an_authority_is_warned_of() {
+    for (variable, value, warnings) in [
+        ("CONSUL_CACERT", "", 1),
+        ("CONSUL_CACERT", "ca.pem", 0),
+        ("CONSUL_HTTP_SSL_VERIFY", "false", 0),
+    ] {
+        let mut node = node(|_| None);
+        // Without its Pod, `sync` ends before it looks for the agent.
+        node.kubernetes.delete("pods/consul-client-1");
+        node.sync
+            .set("CONSUL_HTTP_ADDR", "https://agent.invalid")
+            .set(variable, value);
+        node.start_sync();
+        assert_eq!(node.sync.end(), 64);
+        assert_eq!(
+            node.sync
+                .count_naming("ConfigurationUnclear", "CONSUL_CACERT"),
+            warnings
+        );
+    }
+}

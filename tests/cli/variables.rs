@@ -1,0 +1,91 @@
+//! Tests the warnings about variables that only the entrypoint of Consul's image reads.
+
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake};
+use serde_json::json;
+use std::fs;
+use std::net::SocketAddr;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+const LOCAL: &str = "CONSUL_LOCAL_CONFIG";
+
+const BIND: &str = "CONSUL_BIND_INTERFACE";
+
+const SETTINGS: &str = r#"{"datacenter": "s3cret"}"#;
+
+fn with_variables() -> Server {
+    let mut server = fake("exit 0");
+    server.set(LOCAL, SETTINGS).set(BIND, "lo");
+    server
+}
+
+fn warned_of(server: &Server) -> Vec<String> {
+    assert!(!server.output().contains("s3cret"));
+    let lines = server.log().into_iter();
+    lines
+        .filter(|line| line["reason"] == "VariableIgnored")
+        .map(|line| line["variable"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn run_warns_of_each_variable_and_applies_none() {
+    for options in [&ALONE[..], &[ALONE[0], ALONE[1], "--exec"]] {
+        let mut server = with_variables();
+        assert_eq!(server.run_to_end(options, &agent(&server)), 0);
+        assert_eq!(warned_of(&server), [LOCAL, BIND]);
+        let written = [server.rendered(), server.json("convene/state.json")];
+        assert!(!json!(written).to_string().contains("s3cret"));
+    }
+}
+
+#[test]
+fn run_is_silent_about_a_variable_that_has_its_effect() {
+    let mut server = with_variables();
+    let directory = server.file("config");
+    fs::create_dir(&directory).unwrap();
+    let mut command = agent(&server);
+    // A script has written the file before it started convene.
+    fs::write(directory.join("local.json"), format!("{SETTINGS}\n")).unwrap();
+    command.push(format!("-config-dir={}", directory.display()));
+    assert_eq!(server.run_to_end(&ALONE, &command), 0);
+    assert_eq!(warned_of(&server), [BIND]);
+
+    let mut server = with_variables();
+    server.set("CONSUL_CONFIG_DIR", directory.to_str().unwrap());
+    server.run_to_end(&ALONE, &agent(&server)[1..]);
+    assert_eq!(warned_of(&server), [""; 0]);
+}
+
+#[test]
+fn init_warns_of_its_own_variables_unless_the_command_is_for_the_entrypoint() {
+    for (first_word, expected) in [(0, &[LOCAL, BIND][..]), (1, &[])] {
+        let mut server = with_variables();
+        // convene's own image has no entrypoint script.
+        server.set("PATH", "/usr/bin:/bin");
+        let command = agent(&server);
+        assert_eq!(init(&mut server, &ALONE, &command[first_word..]), 0);
+        assert_eq!(warned_of(&server), expected);
+    }
+}
+
+#[test]
+fn init_warns_of_the_variables_of_the_agents_container() {
+    for (key, expected) in [("command", &[LOCAL][..]), ("args", &[])] {
+        let mut server = fake("");
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        kubernetes.pod(&server.name, server.ip);
+        let container = json!({
+            "name": "consul",
+            key: ["consul", "agent", "-config-dir=/consul/config"],
+            "env": [{"name": LOCAL, "value": SETTINGS}],
+        });
+        let spec = json!({"spec": {"containers": [container]}});
+        kubernetes.apply(&format!("pods/{}", server.name), spec);
+        server.in_kubernetes(&kubernetes);
+        let command = agent(&server);
+        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        assert_eq!(warned_of(&server), expected, "{key}");
+    }
+}

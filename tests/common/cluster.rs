@@ -1,0 +1,107 @@
+//! Helpers that start Consul servers and wait for them to form a cluster.
+
+use std::path::Path;
+use std::process::Command;
+use support::server::Server;
+
+/// Returns three servers that do not run yet, and the flags by which they find each other.
+pub fn three() -> ([Server; 3], [String; 2]) {
+    let servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
+    let ips: Vec<String> = servers.iter().map(|server| server.ip.to_string()).collect();
+    (
+        servers,
+        [
+            "--expect=3".to_owned(),
+            format!("--discover=static:{}", ips.join(",")),
+        ],
+    )
+}
+
+/// Starts a server with a real agent.
+pub fn start(server: &mut Server, consul: &Path, options: &[String]) {
+    start_with(server, consul, options, &[]);
+}
+
+/// Starts a server with a real agent that has these flags too.
+pub fn start_with(server: &mut Server, consul: &Path, options: &[String], flags: &[&str]) {
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let command = server.consul(consul, &[&["-server"], flags].concat());
+    server.run(&options, &command);
+}
+
+/// Starts one of three servers without convene.
+pub fn start_plain(server: &mut Server, consul: &Path, flags: &[String]) {
+    let node = format!("-node={}", server.name);
+    let words = server.consul(consul, &["-server", "-bootstrap-expect=3", &node]);
+    let mut command = Command::new(consul);
+    command.args(&words[1..]).args(flags);
+    server.spawn(command);
+}
+
+/// Returns the flags with which an agent joins these servers.
+pub fn retry_joins(servers: &[Server]) -> Vec<String> {
+    let flags = servers.iter().map(|it| format!("-retry-join={}", it.ip));
+    flags.collect()
+}
+
+/// Changes the order of the servers, so that the first one is the leader.
+pub fn sort_leader_first(servers: &mut [Server]) {
+    let leader = servers[0].until("a leader", || servers[0].leader());
+    let at = servers.iter().position(|server| server.ip == leader);
+    servers.rotate_left(at.unwrap());
+}
+
+/// Waits until each server has logged that it is ready.
+pub fn until_all_ready(servers: &[Server]) {
+    for server in servers {
+        server.until_logged("Ready");
+    }
+}
+
+/// Waits until a server is ready for the second time.
+pub fn until_returned(server: &Server) {
+    server.until("its return", || (server.count("Ready") == 2).then_some(()));
+}
+
+/// Forms a cluster of three servers with real agents. Returns the servers, and the flags by which
+/// they find each other.
+pub fn three_formed(consul: &Path) -> ([Server; 3], [String; 2]) {
+    let (mut servers, options) = three();
+    servers
+        .iter_mut()
+        .for_each(|server| start(server, consul, &options));
+    until_all_ready(&servers);
+    (servers, options)
+}
+
+/// Waits until a server knows a leader and this number of voters.
+pub fn until_voters(server: &Server, voters: usize) {
+    server.until(&format!("{voters} voters"), || {
+        (server.leader().is_some() && server.voters().len() == voters).then_some(())
+    });
+}
+
+/// Waits until `convene check ready` succeeds.
+pub fn until_ready(server: &Server) {
+    until_probe(server, "ready");
+}
+
+pub fn until_probe(server: &Server, probe: &str) {
+    server.until(probe, || {
+        let output = server.convene(["check", probe]).output().unwrap();
+        output.status.success().then_some(())
+    });
+}
+
+/// Creates a certificate authority in `directory`, and a certificate for servers.
+pub fn certificates(consul: &Path, directory: &Path) {
+    for words in [&["ca", "create"][..], &["cert", "create", "-server"]] {
+        let created = Command::new(consul)
+            .arg("tls")
+            .args(words)
+            .current_dir(directory)
+            .output()
+            .unwrap();
+        assert!(created.status.success(), "{created:?}");
+    }
+}

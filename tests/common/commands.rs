@@ -1,0 +1,60 @@
+//! Helpers that run `convene init` and `convene recover`.
+
+use std::process::Command;
+use support::server::Server;
+
+/// Starts `convene init OPTIONS -- AGENT`.
+pub fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {
+    server.spawn(
+        server.convene(
+            ["init"]
+                .iter()
+                .chain(options)
+                .copied()
+                .chain(["--"])
+                .chain(agent.iter().map(String::as_str)),
+        ),
+    );
+}
+
+/// Runs `convene init OPTIONS -- AGENT` until the command ends, and returns the exit code.
+pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
+    begin_init(server, options, agent);
+    server.end()
+}
+
+/// Starts an agent with the file that `convene init` wrote, as its own container does.
+pub fn start_agent(server: &mut Server, agent: &[String]) {
+    let rendered = server.data.join("convene/agent.json");
+    let mut command = Command::new(&agent[0]);
+    command
+        .args(&agent[1..])
+        .arg(format!("-config-file={}", rendered.display()));
+    server.spawn(command);
+}
+
+/// Runs `convene recover`. Returns the exit code, and the names of the preconditions that do not
+/// hold.
+pub fn recover(server: &Server, arguments: &[&str]) -> (i32, Vec<String>) {
+    let output = server
+        .convene(["recover"].iter().chain(arguments))
+        .output()
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    println!(
+        "{} {arguments:?}\n{text}{}",
+        server.name,
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let refused = text
+        .lines()
+        .filter_map(|line| line.split_once(": NO, ")?.0.split_once(". "));
+    (
+        output.status.code().unwrap(),
+        refused.map(|(_, name)| name.to_owned()).collect(),
+    )
+}
+
+pub fn refused(names: &[&str]) -> (i32, Vec<String>) {
+    (1, names.iter().map(|name| (*name).to_owned()).collect())
+}

@@ -1,0 +1,78 @@
+//! Helpers that run `convene run` with a shell script in place of the Consul agent.
+
+use std::fs;
+use std::process::Command;
+use support::server::Server;
+
+/// With these flags a server bootstraps alone, so its agent starts at once.
+pub const ALONE: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];
+
+/// Returns a server whose agent is this shell script.
+pub fn fake(script: &str) -> Server {
+    let mut server = Server::new("consul-server-0");
+    server.fake_agent(script);
+    server
+}
+
+/// Returns the command that starts a server's agent.
+pub fn agent(server: &Server) -> Vec<String> {
+    vec![
+        "consul".to_owned(),
+        "agent".to_owned(),
+        "-server".to_owned(),
+        format!("-data-dir={}", server.data.display()),
+    ]
+}
+
+/// A fake agent that runs until it gets SIGTERM.
+pub const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
+
+/// Returns a server whose fake agent sets these `traps`, prints `up`, and keeps running.
+pub fn trapping(traps: &str) -> Server {
+    fake(&format!("{traps}; echo up; while :; do sleep 0.05; done"))
+}
+
+/// Returns the command that starts a server's agent, with these flags too.
+pub fn agent_with(server: &Server, flags: &[&str]) -> Vec<String> {
+    let mut command = agent(server);
+    command.extend(flags.iter().map(ToString::to_string));
+    command
+}
+
+/// Starts a server with a fake agent, and waits until that agent has printed `up`.
+pub fn run_fake(server: &mut Server, options: &[&str]) {
+    server.run(options, &agent(server));
+    until_up(server);
+}
+
+pub fn until_up(server: &Server) {
+    until_printed(server, "up\n");
+}
+
+pub fn until_printed(server: &Server, text: &str) {
+    server.until(text, || server.output().contains(text).then_some(()));
+}
+
+/// Starts `unshare WORDS convene run OPTIONS -- AGENT`.
+pub fn run_unshared(server: &mut Server, words: &[&str], options: &[&str], agent: &[String]) {
+    let run = server.convene([&["run"], options, &["--"]].concat());
+    let variables = run
+        .get_envs()
+        .filter_map(|(name, value)| Some((name, value?)));
+    let mut command = Command::new("unshare");
+    command
+        .args(words)
+        .arg(run.get_program())
+        .args(run.get_args())
+        .args(agent)
+        .env_clear()
+        .envs(variables);
+    server.spawn(command);
+}
+
+/// Writes a file onto a server's volume, and creates its directory.
+pub fn write_file(server: &Server, name: &str, content: impl AsRef<[u8]>) {
+    let path = server.data.join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}

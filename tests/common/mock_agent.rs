@@ -1,0 +1,32 @@
+//! A mock of the Consul HTTP API that returns fixed responses.
+
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use support::http::serve;
+use support::server::Server;
+
+/// Returns what a healthy server's agent answers: the JSON for each path of the HTTP API.
+pub fn healthy(server: &Server) -> Value {
+    let address = format!("{}:8300", server.ip);
+    let raft_server =
+        json!({"ID": "id", "Node": server.name, "Address": address, "Leader": true, "Voter": true});
+    json!({
+        "/v1/status/leader": address,
+        "/v1/status/peers": [address],
+        "/v1/agent/members": [{"Name": server.name, "Addr": server.ip, "Status": 1, "Tags": {"role": "consul"}}],
+        "/v1/agent/self": {
+            "Config": {"NodeName": server.name, "NodeID": "id", "Server": true},
+            "Stats": {"raft": {"commit_index": "9"}},
+        },
+        "/v1/operator/raft/configuration": {"Servers": [raft_server]},
+    })
+}
+
+/// Starts an HTTP server at `address` that answers like an agent. `answers` has the JSON for each
+/// path.
+pub fn serve_agent(address: SocketAddr, answers: Value) {
+    serve(address, move |request| match answers.get(&request.path) {
+        Some(answer) => Some((200, answer.clone())),
+        None => Some((404, Value::Null)),
+    });
+}

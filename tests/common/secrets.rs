@@ -1,0 +1,168 @@
+//! Harness for `convene secrets`.
+
+use k8s_openapi::ByteString;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+use support::wait::until;
+
+const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+
+pub const MANAGEMENT: &str = "secrets/consul-management-acl";
+
+pub const CERTIFICATE: &str = "secrets/consul-server-tls";
+
+pub const AUTHORITY: &str = "secrets/consul-ca-key";
+
+pub const TRUSTED: &str = "configmaps/consul-ca";
+
+pub const SERVER: &str = "secrets/consul-server-acl";
+
+/// `convene secrets` as it runs in its Pod, and a server that mounts the Secrets.
+pub struct Cluster {
+    pub kubernetes: Kubernetes,
+    pub secrets: Server,
+    pub server: Server,
+    /// Whether the server's API demands a certificate of its callers.
+    pub verifies_callers: bool,
+}
+
+impl Cluster {
+    pub fn new() -> Self {
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 80));
+        let (mut secrets, server) = (Server::new("secrets"), Server::new("server"));
+        for name in ["config", "tmp"] {
+            fs::create_dir(secrets.file(name)).unwrap();
+        }
+        secrets
+            .in_kubernetes(&kubernetes)
+            .set("CONSUL_HTTP_ADDR", &format!("https://{}:8501", server.ip));
+        Self {
+            kubernetes,
+            secrets,
+            server,
+            verifies_callers: false,
+        }
+    }
+
+    /// Starts convene, and then the server with the Secrets that convene has created.
+    pub fn start(&mut self, consul: &Path) {
+        self.secure();
+        self.restart(consul);
+    }
+
+    /// Returns the path of a file that convene reads or writes.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.secrets.file(name)
+    }
+
+    /// Starts convene with an empty log. If it runs, restarts it.
+    pub fn secure(&mut self) {
+        self.secrets.kill();
+        fs::write(self.path("stderr"), "").unwrap();
+        let option = |name: &str, path: &Path| format!("--{name}={}", path.display());
+        self.secrets.spawn(self.secrets.convene([
+            "secrets",
+            "--interval=200ms",
+            &option("config-dir", &self.path("config")),
+            &option("policies", &Path::new(DEPLOY).join("policies")),
+            &option("files", &self.path("tmp")),
+        ]));
+    }
+
+    /// Waits until a whole round has begun and ended.
+    pub fn round(&self) {
+        for _ in 0..2 {
+            let _ = fs::remove_file(self.path("tmp/complete"));
+            until("a round", || {
+                self.path("tmp/complete").exists().then_some(())
+            });
+        }
+    }
+
+    /// Returns a value of a Secret or ConfigMap, or an empty text.
+    pub fn value(&self, name: &str, key: &str) -> String {
+        let object = self.kubernetes.get(name);
+        let value = object["data"][key].clone();
+        if value.is_null() || name.starts_with("configmaps/") {
+            return value.as_str().unwrap_or_default().to_owned();
+        }
+        let ByteString(bytes) = serde_json::from_value(value).unwrap();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    /// Waits until a Secret or ConfigMap has a value, and returns that value.
+    pub fn until_value(&self, name: &str, key: &str) -> String {
+        until(key, || {
+            Some(self.value(name, key)).filter(|text| !text.is_empty())
+        })
+    }
+
+    /// Creates or changes a Secret, as a person would.
+    pub fn write(&self, name: &str, key: &str, text: &str) {
+        let value = ByteString(text.into());
+        self.kubernetes.apply(name, json!({"data": {key: value}}));
+    }
+
+    /// Starts the server with the present Secrets. If it runs, restarts it.
+    pub fn restart(&mut self, consul: &Path) {
+        self.server.kill();
+        let mounted = self.server.file("config");
+        fs::create_dir_all(&mounted).unwrap();
+        for (name, key) in [
+            (TRUSTED, "ca.pem"),
+            (CERTIFICATE, "tls.crt"),
+            (CERTIFICATE, "tls.key"),
+            (SERVER, "token.hcl"),
+        ] {
+            fs::write(mounted.join(key), self.until_value(name, key)).unwrap();
+        }
+        let file = |key: &str| mounted.join(key).display().to_string();
+        let settings = format!(
+            "ports {{ https = 8501 }} acl {{ enabled = true, default_policy = \"deny\" }} \
+             tls {{ defaults {{ ca_file = {:?}, cert_file = {:?}, key_file = {:?} }} \
+             https {{ verify_incoming = {} }} }}",
+            file("ca.pem"),
+            file("tls.crt"),
+            file("tls.key"),
+            self.verifies_callers,
+        );
+        fs::write(mounted.join("settings.hcl"), settings).unwrap();
+        let directory = format!("-config-dir={}", mounted.display());
+        let more = ["-server", "-node=server", "-bootstrap", &directory];
+        self.server.run_plain(consul, &more);
+    }
+
+    /// Sends a request to Consul with a token, until Consul has a leader. Returns the answer, or
+    /// `None` if Consul refuses the token.
+    pub fn ask(&self, method: &str, path: &str, token: &str) -> Option<Value> {
+        let url = format!("/v1/acl/token/{path}?token={token}");
+        let address = SocketAddr::new(self.server.ip, 8500);
+        until("an answer", || match request(address, method, &url, "")? {
+            (200, body) => Some(serde_json::from_str(&body).ok()),
+            (403, _) => Some(None),
+            _ => None,
+        })
+    }
+
+    /// Returns the accessor ID of a token, or `None` if Consul does not know the token.
+    pub fn id(&self, token: &str) -> Option<String> {
+        let own = self.ask("GET", "self", token)?;
+        Some(own["AccessorID"].as_str().unwrap().to_owned())
+    }
+
+    /// Waits until Consul knows a new management token, and the servers' Secret has it too.
+    /// Returns the new token.
+    pub fn replaced(&self, old: &str) -> String {
+        until("a new management token", || {
+            let token = self.value(MANAGEMENT, "token").trim().to_owned();
+            let is_everywhere = self.value(SERVER, "token.hcl").contains(&token);
+            (token.len() == 36 && token != old && is_everywhere && self.id(&token).is_some())
+                .then_some(token)
+        })
+    }
+}

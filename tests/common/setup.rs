@@ -1,0 +1,112 @@
+//! Servers of a StatefulSet in the simulated Kubernetes API.
+
+use super::cluster::{start_with, until_all_ready};
+use super::fake_agent::fake;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::path::Path;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+pub const SET: &str = "statefulsets/consul-server";
+
+pub const MARKER: &str = "configmaps/consul-server-cluster";
+
+pub const LOCK: &str = "leases/consul-server-restart";
+
+pub fn api() -> Kubernetes {
+    Kubernetes::start(SocketAddr::new(new_ip(), 6443))
+}
+
+/// Creates a StatefulSet with a PersistentVolumeClaim for each server. No server runs yet.
+pub fn stateful_set<const N: usize>(
+    kubernetes: &Kubernetes,
+    name: &str,
+    grace_period: &str,
+) -> [Server; N] {
+    let mut servers = std::array::from_fn(|number| Server::new(&format!("{name}-{number}")));
+    kubernetes.stateful_set(name, &servers.each_ref().map(|server| server.ip));
+    for server in &mut servers {
+        kubernetes.claim(&server.name, &server.data);
+        server
+            .in_kubernetes(kubernetes)
+            .set("CONVENE_GRACE_PERIOD", grace_period);
+    }
+    servers
+}
+
+/// Returns a new API with the StatefulSet `consul-server`, and its servers, which do not run yet.
+pub fn installed<const N: usize>(grace_period: &str) -> (Kubernetes, [Server; N]) {
+    let kubernetes = api();
+    let servers = stateful_set(&kubernetes, "consul-server", grace_period);
+    (kubernetes, servers)
+}
+
+/// Returns a StatefulSet of one server whose fake agent exits with 7.
+pub fn one() -> (Kubernetes, Server) {
+    let (kubernetes, mut server) = (api(), fake("exit 7"));
+    kubernetes.stateful_set("consul-server", &[server.ip]);
+    kubernetes.claim(&server.name, &server.data);
+    server.in_kubernetes(&kubernetes);
+    (kubernetes, server)
+}
+
+/// Returns a StatefulSet of three real servers, which are ready.
+pub fn formed(consul: &Path, grace_period: &str) -> (Kubernetes, [Server; 3]) {
+    let (kubernetes, mut servers) = installed(grace_period);
+    form(&mut servers, consul, &[]);
+    (kubernetes, servers)
+}
+
+/// Starts real agents with these flags, and waits until all are ready.
+pub fn form(servers: &mut [Server], consul: &Path, flags: &[&str]) {
+    for server in servers.iter_mut() {
+        start_with(server, consul, &[], flags);
+    }
+    until_all_ready(servers);
+}
+
+pub fn start(server: &mut Server, consul: &Path) {
+    start_with(server, consul, &[], &[]);
+}
+
+pub fn scale(kubernetes: &Kubernetes, replicas: u32) {
+    kubernetes.apply(SET, json!({"spec": {"replicas": replicas}}));
+}
+
+/// Deletes a server's Pod, and waits until the server has stopped.
+pub fn delete(kubernetes: &Kubernetes, server: &mut Server) {
+    kubernetes.terminate(&server.name);
+    assert_eq!(server.stop(), 0);
+}
+
+/// Deletes the Pods of these servers at once, and waits until the servers have stopped.
+pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [Server]) {
+    for server in servers.iter() {
+        kubernetes.terminate(&server.name);
+    }
+    stop_all(servers);
+}
+
+/// Stops servers at once, and waits until they have stopped.
+pub fn stop_all(servers: &mut [Server]) {
+    for server in servers.iter() {
+        server.signal(Signal::SIGTERM);
+    }
+    for server in servers {
+        assert_eq!(server.end(), 0);
+    }
+}
+
+/// Returns the names of the claims that keep the cluster marker, sorted.
+pub fn owners(kubernetes: &Kubernetes) -> Vec<String> {
+    let marker = kubernetes.get(MARKER);
+    let owners = marker["metadata"]["ownerReferences"].as_array().unwrap();
+    let mut names: Vec<String> = owners
+        .iter()
+        .map(|owner| owner["name"].as_str().unwrap().to_owned())
+        .collect();
+    names.sort();
+    names
+}

@@ -1,0 +1,359 @@
+//! Tests the scripts of `deploy/components/backup` with a real Consul and a real rclone. On
+//! Kubernetes, each script is a step of a Job.
+
+use serde_json::json;
+use std::fs::{self, Permissions};
+use std::net::TcpStream;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use support::command::{consul_binary, run};
+use support::server::{Server, new_ip};
+use support::wait::until;
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/components/backup");
+
+const BACKUP: [&str; 3] = ["save.sh backup.snap", "test.sh", "upload.sh"];
+
+const RESTORE: [&str; 4] = ["save.sh before.snap", "fetch.sh", "test.sh", "restore.sh"];
+
+/// A bucket, and a directory that the steps of a Job share.
+struct Job {
+    consul: PathBuf,
+    /// Runs `rclone serve`. Its volume is the shared directory.
+    bucket: Server,
+    /// Restores only keys that begin like this, unless it is empty.
+    keys: &'static str,
+    /// Restores this backup, or the newest if it is empty.
+    name: String,
+}
+
+impl Job {
+    fn new() -> Self {
+        let mut job = Self {
+            consul: consul_binary(),
+            bucket: Server::new("bucket"),
+            keys: "",
+            name: String::new(),
+        };
+        symlink(&job.consul, job.file("consul")).unwrap();
+        fs::create_dir_all(job.file("bucket/consul")).unwrap();
+        let mut serve = Command::new("rclone");
+        serve
+            .args(["serve", "s3", "--auth-key=consul-key,right-secret"])
+            .args(["--config=/dev/null", "--addr", &job.address()])
+            .arg(job.file("bucket"));
+        job.bucket.spawn(serve);
+        until("the bucket", || TcpStream::connect(job.address()).ok());
+        job.use_key("right-secret");
+        job
+    }
+
+    fn address(&self) -> String {
+        format!("{}:8333", self.bucket.ip)
+    }
+
+    /// Writes the configuration of rclone, with the type of the remote `backup`.
+    fn configure(&self, key: &str, backup: &str) {
+        let address = self.address();
+        let text = format!(
+            "[bucket]\ntype = s3\nprovider = Rclone\nendpoint = http://{address}\naccess_key_id = consul-key\nsecret_access_key = {key}\n\
+             [backup]\nremote = bucket:consul/dc1\ntype = {backup}\n"
+        );
+        fs::write(self.file("rclone.conf"), text).unwrap();
+    }
+
+    /// Uses the bucket with this key.
+    fn use_key(&self, key: &str) {
+        self.configure(key, "alias");
+    }
+
+    /// Encrypts the backups, as in `docs/backups.md`.
+    fn use_password(&self, password: &str) {
+        let obscured = self.rclone(&["obscure", password]);
+        self.configure("right-secret", &format!("crypt\npassword = {obscured}"));
+    }
+
+    /// Returns what rclone prints.
+    fn rclone(&self, words: &[&str]) -> String {
+        let config = self.file("rclone.conf");
+        run(Command::new("rclone")
+            .args(words)
+            .env("RCLONE_CONFIG", config))
+        .unwrap()
+    }
+
+    /// Replaces the command `consul` by a script, for which `$consul` is the real command.
+    fn replace_consul(&self, script: &str) {
+        fs::remove_file(self.file("consul")).unwrap();
+        let real = self.consul.display();
+        self.command("consul", &format!("consul={real}\n{script}"));
+    }
+
+    /// Creates a command that the steps find before the machine's own.
+    fn command(&self, name: &str, script: &str) {
+        let file = self.file(name);
+        fs::write(&file, format!("#!/bin/sh\n{script}")).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.bucket.data.join(name)
+    }
+
+    /// Starts a server without convene, with this flag more.
+    fn server(&self, name: &str, flag: &str) -> Server {
+        let mut server = Server::new(name);
+        server.run_plain(&self.consul, &["-server", &format!("-node={name}"), flag]);
+        server
+    }
+
+    /// Starts a server that is a cluster of its own, and writes a key.
+    fn cluster(&self, key: &str) -> Server {
+        let server = self.server("server", "-bootstrap");
+        server.put(key, "value");
+        server
+    }
+
+    /// Runs steps until one fails. Returns whether all of them succeeded.
+    fn run(&self, steps: &[&str], server: &Server) -> bool {
+        steps.iter().all(|step| self.succeeds(step, server))
+    }
+
+    fn succeeds(&self, step: &str, server: &Server) -> bool {
+        self.output(step, server).status.success()
+    }
+
+    fn output(&self, step: &str, server: &Server) -> Output {
+        let mut words = step.split(' ');
+        let path = std::env::var("PATH").unwrap();
+        let output = Command::new("sh")
+            .arg(Path::new(SCRIPTS).join(words.next().unwrap()))
+            .args(words)
+            .current_dir(&self.bucket.data)
+            .env("PATH", format!("{}:{path}", self.bucket.data.display()))
+            .env("CONSUL_HTTP_ADDR", format!("http://{}:8500", server.ip))
+            .env("RCLONE_CONFIG", self.file("rclone.conf"))
+            .env("TEST_ADDRESS", new_ip().to_string())
+            .env("KEEP", "2")
+            .env("KEYS", self.keys)
+            .env("BACKUP", &self.name)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        println!("{step}: {output:?}");
+        output
+    }
+
+    /// Returns the names of all backups, the newest last.
+    fn backups(&self) -> Vec<String> {
+        let files = fs::read_dir(self.file("bucket/consul/dc1")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<_> = names.filter(|name| name.ends_with(".snap")).collect();
+        names.sort();
+        names
+    }
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
+    let job = Job::new();
+    let mut old = job.cluster("a");
+    let state = old.store_whole_state();
+    assert!(job.run(&BACKUP, &old));
+    let backups = job.backups();
+    assert_eq!(backups.len(), 1);
+    fs::rename(job.file("backup.snap"), job.file("old.snap")).unwrap();
+    old.kill();
+
+    // The new server has the name of the old one.
+    let new = job.cluster("b");
+    assert!(!job.run(&BACKUP, &new));
+    assert_eq!(job.backups(), backups);
+
+    // Somebody restores the old data while a Job saves the new data.
+    job.replace_consul(
+        r#"$consul "$@" && if [ "$1 $2" = "snapshot save" ]; then $consul snapshot restore old.snap; fi"#,
+    );
+    assert!(job.succeeds("save.sh backup.snap", &new));
+    let id = fs::read_to_string(job.file("cluster")).unwrap();
+    assert!(!backups[0].contains(id.trim()), "{id}");
+    job.replace_consul(r#"exec $consul "$@""#);
+
+    new.put("b", "value");
+    assert!(job.run(&RESTORE, &new));
+    assert_eq!(new.get("/v1/kv/?keys&separator=/"), json!(["a", "whole/"]));
+    new.assert_has(&state);
+    until("the new server in the catalog", || {
+        let nodes = new.get("/v1/catalog/service/consul");
+        let own = new.get("/v1/agent/self");
+        let is_only = nodes[0]["ID"] == own["Config"]["NodeID"].as_str()? && nodes[1].is_null();
+        is_only.then_some(())
+    });
+
+    // KEEP is 2.
+    for key in ["c", "d"] {
+        new.put(key, "value");
+        assert!(job.run(&BACKUP, &new));
+    }
+    let kept = job.backups();
+    assert!(kept.len() == 2 && !kept.contains(&backups[0]), "{kept:?}");
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn some_keys_return_and_all_others_stay() {
+    let mut job = Job::new();
+    let server = job.cluster("app/a");
+    server.put("other", "old");
+    assert!(job.run(&BACKUP, &server));
+    for (key, value) in [("app/a", "wrong"), ("app/b", "new"), ("other", "new")] {
+        server.put(key, value);
+    }
+    job.keys = "missing/";
+    assert!(!job.run(&RESTORE, &server));
+    job.keys = "app/";
+    assert!(job.run(&RESTORE, &server));
+    // In Base64: "value" and twice "new".
+    let value = |key: &str| server.get(&format!("/v1/kv/{key}"))[0]["Value"].clone();
+    let values = ["app/a", "app/b", "other"].map(value);
+    assert_eq!(values, ["dmFsdWU=", "bmV3", "bmV3"]);
+
+    // A wrong name gets the right ones. The last of them undoes the restore.
+    job.name = "typo.snap".to_owned();
+    let refusal = job.output("fetch.sh", &server);
+    let names = String::from_utf8(refusal.stderr).unwrap();
+    assert!(!refusal.status.success() && names.contains(&job.backups()[0]));
+    let replaced = names
+        .lines()
+        .rfind(|name| name.starts_with("before-restore/"));
+    job.name = replaced.unwrap().to_owned();
+    assert!(job.run(&RESTORE, &server));
+    assert_eq!(value("app/a"), "d3Jvbmc=", "wrong, in Base64");
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn whatever_fails_the_backups_stay() {
+    let job = Job::new();
+    let server = job.cluster("a");
+    assert!(!job.run(&RESTORE, &server), "there is no backup yet");
+    assert!(job.run(&BACKUP, &server));
+    let backups = job.backups();
+
+    job.use_key("wrong-secret");
+    assert!(!job.run(&["upload.sh"], &server));
+    assert!(!job.run(&["fetch.sh"], &server));
+    job.use_key("right-secret");
+
+    let file = job.file("backup.snap");
+    let content = fs::read(&file).unwrap();
+    fs::write(&file, &content[..content.len() / 2]).unwrap();
+    assert!(!job.run(&["test.sh"], &server));
+
+    let alone = job.server("alone", "-bootstrap-expect=3");
+    until("its API", || {
+        alone.get("/v1/status/peers").is_array().then_some(())
+    });
+    assert!(!job.run(&["save.sh backup.snap"], &alone));
+    assert_eq!(job.backups(), backups);
+}
+
+/// An agent that still ends deletes files too. If `rm` then misses one, it fails, and the backup with it.
+#[test]
+#[ignore = "needs consul, rclone"]
+fn the_agent_of_the_test_has_ended_before_its_files_are_deleted() {
+    let job = Job::new();
+    let server = job.cluster("a");
+    job.replace_consul(r#"[ "$1" != agent ] || echo $$ >agent.pid; exec "$consul" "$@""#);
+    job.command(
+        "rm",
+        r#"! kill -0 "$(cat agent.pid)" 2>/dev/null && PATH=/bin:/usr/bin exec rm "$@""#,
+    );
+    assert!(job.run(&BACKUP, &server));
+}
+
+/// So a lower KEEP helps if a volume is full.
+#[test]
+#[ignore = "needs consul, rclone"]
+fn old_backups_are_deleted_before_a_new_one_needs_space() {
+    let job = Job::new();
+    let name = |number: u8| format!("{number:012}_2026-01-0{number}T00-00Z_1-keys_id.snap");
+    fs::create_dir(job.file("bucket/consul/dc1")).unwrap();
+    for number in 1..=4 {
+        fs::write(job.file("bucket/consul/dc1").join(name(number)), "").unwrap();
+    }
+    fs::write(job.file("name"), name(5)).unwrap();
+    // The copy fails, since there is no snapshot. KEEP is 2.
+    assert!(!job.succeeds("upload.sh", &Server::new("unused")));
+    assert_eq!(job.backups(), [name(3), name(4)]);
+}
+
+/// One name of 256 has no error if a wrong password decrypts it.
+#[test]
+#[ignore = "needs consul, rclone"]
+fn a_name_of_random_bytes_is_no_empty_bucket() {
+    let job = Job::new();
+    fs::write(
+        job.file("name"),
+        "000000000001_2026-01-01T00-00Z_1-keys_id.snap",
+    )
+    .unwrap();
+    fs::write(job.file("backup.snap"), "").unwrap();
+    let (random, other) = ("bucket:consul/dc1/\u{e9}k", "bucket:consul/dc1/README");
+    job.rclone(&["touch", random]);
+    assert!(!job.succeeds("upload.sh", &Server::new("unused")));
+    job.rclone(&["moveto", random, other]);
+    assert!(job.succeeds("upload.sh", &Server::new("unused")));
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn a_wrong_password_does_not_look_like_an_empty_bucket() {
+    let job = Job::new();
+    let server = job.cluster("a");
+    job.use_password("right");
+    assert!(job.run(&BACKUP, &server));
+    job.use_password("wrong");
+    assert!(!job.run(&["upload.sh"], &server));
+
+    // With the right password, other files in the same directory do no harm.
+    job.use_password("right");
+    job.rclone(&["touch", "bucket:consul/dc1/README"]);
+    assert!(job.run(&BACKUP, &server));
+    assert!(job.run(&RESTORE, &server));
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
+fn backups_at_the_same_time_do_not_disturb_each_other() {
+    let job = Job::new();
+    let server = job.cluster("a");
+    let files = ["backup.snap", "name"];
+    // The first Job has saved its snapshot. Then a second Job saves and uploads a newer one.
+    assert!(job.run(&BACKUP[..2], &server));
+    for file in files {
+        fs::rename(job.file(file), job.file(&format!("first-{file}"))).unwrap();
+    }
+    server.put("b", "value");
+    assert!(job.run(&BACKUP, &server));
+    let backups = job.backups();
+    for file in files {
+        fs::rename(job.file(&format!("first-{file}")), job.file(file)).unwrap();
+    }
+    assert!(job.succeeds("upload.sh", &server));
+    assert_eq!(job.backups(), backups);
+
+    // A later snapshot with a lower index is from a Consul that lost its data.
+    let (_, id) = backups[0].rsplit_once('_').unwrap();
+    let name = format!("000000000001_2999-01-01T00-00Z_1-keys_{id}");
+    fs::write(job.file("name"), name).unwrap();
+    assert!(!job.succeeds("upload.sh", &server));
+    assert_eq!(job.backups(), backups);
+
+    // Both Jobs delete the same old backup.
+    let delete = format!(". {SCRIPTS}/lib.sh; bucket deletefile backup:old.snap");
+    fs::write(job.file("delete.sh"), delete).unwrap();
+    assert!(job.succeeds(job.file("delete.sh").to_str().unwrap(), &server));
+}

@@ -1,0 +1,31 @@
+//! Tests `convene check` with a real agent.
+
+use std::process::Command;
+use support::command::consul_binary;
+use support::server::Server;
+
+/// `kubectl exec POD -- convene check live` has none of the agent's settings.
+#[test]
+#[ignore = "needs consul, root, unshare"]
+fn the_agent_of_this_container_is_found() {
+    let consul = consul_binary();
+    let convene = env!("CARGO_BIN_EXE_convene");
+    for start in ["", "$CONVENE run --expect=1 --discover=static:127.0.0.1 --"] {
+        let mut server = Server::new("consul-server-0");
+        let command = server.consul(
+            &consul,
+            &["-server", "-bootstrap-expect=1", "-http-port=9500"],
+        );
+        let script = format!(
+            "{start} {} >/dev/null 2>&1 & until $CONVENE check joined; do sleep 0.1; done",
+            command.join(" ")
+        );
+        let mut unshare = Command::new("unshare");
+        unshare
+            .args(["-pf", "--mount-proc", "--kill-child", "sh", "-c", &script])
+            .env("CONVENE", convene)
+            .env_remove("CONVENE_DATA_DIR");
+        server.spawn(unshare);
+        assert_eq!(server.end(), 0, "{start}");
+    }
+}

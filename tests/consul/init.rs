@@ -1,0 +1,53 @@
+//! Tests `convene init` with a real agent.
+
+use crate::common::cluster::{certificates, until_ready};
+use crate::common::commands::{init, start_agent};
+use crate::common::fake_agent::ALONE;
+use std::fs;
+use support::command::consul_binary;
+use support::server::Server;
+
+#[test]
+#[ignore = "needs consul"]
+fn files_that_only_the_agents_container_has_count_for_the_probe() {
+    let consul = consul_binary();
+    /// What the init container knows of the agent's directory of files.
+    #[derive(Debug, PartialEq)]
+    enum Directory {
+        Missing,
+        Empty,
+        NotInCommand,
+    }
+    for case in [
+        Directory::Missing,
+        Directory::Empty,
+        Directory::NotInCommand,
+    ] {
+        let mut server = Server::new("consul-server-0");
+        let directory = server.file("config");
+        let flag = format!("-config-dir={}", directory.display());
+        let command = server.consul(&consul, &["-server", &flag]);
+        if case == Directory::Empty {
+            fs::create_dir(&directory).unwrap();
+        }
+        let words = command.len() - usize::from(case == Directory::NotInCommand);
+        assert_eq!(init(&mut server, &ALONE, &command[..words]), 0);
+        let state = server.json("convene/state.json");
+        assert_eq!(
+            state["access"].is_null(),
+            case == Directory::Missing,
+            "{case:?}"
+        );
+
+        fs::create_dir_all(&directory).unwrap();
+        certificates(&consul, &directory);
+        let tls = format!(
+            r#"ports {{ http = -1, https = 8501 }} tls {{ defaults {{ verify_incoming = true, ca_file = "{0}/consul-agent-ca.pem",
+               cert_file = "{0}/dc1-server-consul-0.pem", key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,
+            directory.display()
+        );
+        fs::write(directory.join("tls.hcl"), tls).unwrap();
+        start_agent(&mut server, &command);
+        until_ready(&server);
+    }
+}

@@ -1,0 +1,48 @@
+//! Tests the readiness probe that joins servers started by `convene init`.
+
+use crate::cli::join::{PROVIDER, SELECTOR};
+use crate::common::cluster::until_voters;
+use crate::common::commands::init;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::process::Command;
+use support::command::consul_binary;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+/// No server knows another one at its start, so only the probe can bring them together. It also records
+/// that a server is ready, although it may not read its Pod.
+#[test]
+#[ignore = "needs consul"]
+fn the_probe_joins_servers_that_missed_each_other() {
+    let consul = consul_binary();
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.fail("GET", "pods/", 403);
+    let mut servers = ["a", "b"].map(Server::new);
+    for server in &mut servers {
+        server.in_kubernetes(&kubernetes);
+    }
+    // Both wait in vain for the address of the other one.
+    std::thread::scope(|scope| {
+        for server in &mut servers {
+            let command = server.consul(&consul, &["-server"]);
+            scope.spawn(move || assert_eq!(init(server, &[SELECTOR, "--expect=2"], &command), 0));
+        }
+    });
+    for server in &mut servers {
+        assert_eq!(server.rendered()["retry_join"], json!([PROVIDER]));
+        kubernetes.pod(&server.name, server.ip);
+        let rendered = format!("-config-file={}/convene/agent.json", server.data.display());
+        let mut agent = Command::new(&consul);
+        agent.args(&server.consul(&consul, &["-server", &rendered])[1..]);
+        // Consul's own search for Pods must not find a Kubernetes cluster.
+        agent.env_clear().env("HOME", &server.data);
+        server.spawn(agent);
+    }
+    let [first, _] = &servers;
+    first.until("a probe that records the cluster", || {
+        first.convene(["check", "ready"]).output().unwrap();
+        (first.json("convene/state.json")["in_cluster"] == true).then_some(())
+    });
+    until_voters(first, 2);
+}

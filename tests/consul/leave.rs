@@ -1,0 +1,188 @@
+//! Real servers at their Pods' addresses that stop at the same time, without the restart lock.
+
+use super::run::pods::{Pods, TOKEN, make_leader, status};
+use crate::common::cluster::{start, three, until_all_ready, until_ready, until_voters};
+use crate::common::commands::{init, start_agent};
+use crate::common::fake_agent::until_printed;
+use crate::common::setup::stop_all;
+use nix::sys::signal::{Signal, kill};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::{Output, Stdio};
+use support::command::consul_binary;
+use support::server::{Server, descendants};
+
+const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
+
+/// As by default, the agent first leaves the WAN, which takes 5 s.
+const WAN: &str = "-hcl=ports { serf_wan = 8302 }";
+
+fn raft_peers(server: &Server) -> Value {
+    server.get("/v1/status/peers")
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_scale_down_after_a_rollout_leaves_a_leader() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul, 3, &[]);
+    // After a rollout, the first server can be the last Raft peer, so Consul chooses another one.
+    make_leader(&pods.servers[1]);
+    let hook = pods.servers[0]
+        .convene(["leave", "--leave=always"])
+        .status();
+    assert!(hook.unwrap().success());
+    pods.servers[0].end();
+    pods.start(0);
+    pods.until_whole(&[]);
+    let [first, others @ ..] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    make_leader(&others[1]);
+    stop_all(others);
+    assert!(others.iter().all(|server| server.count("Left") == 1));
+    assert_eq!(raft_peers(first)[0], format!("{}:8300", first.ip));
+    until_voters(first, 1);
+    first.put("key", "value");
+}
+
+/// With `--leave=always`, the first ordinal is nothing special.
+#[test]
+#[ignore = "needs consul"]
+fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    for server in &mut servers {
+        server
+            .in_namespace("demo")
+            .set("CONVENE_GRACE_PERIOD", "120s")
+            .set("CONVENE_LEAVE", "always");
+        start(server, &consul, &options);
+    }
+    until_all_ready(&servers);
+    servers[0].put("key", "value");
+    make_leader(&servers[2]);
+    stop_all(&mut servers);
+    assert_eq!(
+        servers.each_ref().map(|server| server.count("Left")),
+        [0, 1, 1]
+    );
+    let [first, ..] = &mut servers;
+    start(first, &consul, &options);
+    until_voters(first, 1);
+    first.until_key("key");
+}
+
+/// With two servers, the agent needs longer for the WAN than convene waits for its removal.
+#[test]
+#[ignore = "needs consul"]
+fn a_leave_ends_only_when_gossip_knows_it() {
+    let consul = consul_binary();
+    const LEFT: u8 = 3;
+    let slow_wan = r#"-hcl=gossip_wan { gossip_interval = "2s" }"#;
+    let mut pods = Pods::formed(consul, 2, &[WAN, slow_wan]);
+    let [first, second] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    assert_eq!((second.stop(), second.count("Left")), (0, 1));
+    assert_eq!(status(first, &second.name), LEFT);
+}
+
+/// Consul gets SIGPIPE when a client gives up a request.
+#[test]
+#[ignore = "needs consul"]
+fn run_completes_a_leave_that_breaks_off() {
+    let consul = consul_binary();
+    let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
+    let mut pods = Pods::formed(consul, 3, &[ACLS, &token, WAN]);
+    let [stays, others @ ..] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    let key = format!("kept?token={TOKEN}");
+    stays.put(&key, "value");
+    make_leader(stays);
+    for server in others.iter() {
+        server.signal(Signal::SIGTERM);
+    }
+    let broken = &others[1];
+    until_printed(broken, "starting leave");
+    kill(descendants(broken.pid())[1], Signal::SIGPIPE).unwrap();
+    for server in others.iter_mut() {
+        assert_eq!((server.end(), server.count("Left")), (0, 1));
+    }
+    assert!(others[1].count("AgentRestarted") > 0);
+    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
+    assert_eq!(stays.get(&format!("/v1/kv/{key}"))[0]["Key"], "kept");
+    stays.put(&key, "another");
+}
+
+/// Starts three agents with ACLs after `convene init`, which has no token.
+fn three_without_token(consul: &Path, more: &[&str]) -> [Server; 3] {
+    let (mut servers, options) = three();
+    let options = options.each_ref().map(String::as_str);
+    let prepare = |server: &mut Server| {
+        server
+            .in_namespace("demo")
+            .set("CONVENE_GRACE_PERIOD", "120s");
+        let command = server.consul(consul, &[&["-server", ACLS], more].concat());
+        assert_eq!(init(server, &options, &command), 0);
+        assert_eq!(server.count_naming("TokenMissing", "minReadySeconds"), 1);
+        start_agent(server, &command);
+    };
+    std::thread::scope(|scope| {
+        for server in &mut servers {
+            scope.spawn(|| prepare(server));
+        }
+    });
+    servers.iter().for_each(until_ready);
+    servers
+}
+
+/// Runs the preStop hooks of servers at the same time.
+fn hooks(servers: &[Server]) -> Vec<Output> {
+    let hooks: Vec<_> = servers
+        .iter()
+        .map(|server| {
+            server
+                .convene(["leave"])
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap()
+        })
+        .collect();
+    hooks
+        .into_iter()
+        .map(|hook| hook.wait_with_output().unwrap())
+        .collect()
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn without_a_token_the_hooks_leave_by_a_signal_and_the_leader_last() {
+    let consul = consul_binary();
+    let servers = three_without_token(&consul, &[]);
+    let [stays, others @ ..] = &servers;
+    for hook in hooks(others) {
+        assert_eq!(hook.status.code(), Some(0), "{hook:?}");
+    }
+    // kubelet would end the agents now.
+    assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
+    stays.until("its leadership", || {
+        stays.leader().filter(|leader| *leader == stays.ip)
+    });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_agent_that_would_not_leave_gets_no_signal() {
+    let consul = consul_binary();
+    let mut servers = three_without_token(&consul, &["-hcl=skip_leave_on_interrupt = true"]);
+    let leader = servers[0].until("a leader", || servers[0].leader());
+    // The first ordinal would not leave anyway.
+    servers[1..].sort_by_key(|server| server.ip == leader);
+    let follower = &servers[1];
+    let warning = follower.logged("SettingOverridden").unwrap();
+    assert_eq!(warning["setting"], "skip_leave_on_interrupt");
+    assert_eq!(hooks(&servers[1..2])[0].status.code(), Some(75));
+    until_ready(follower);
+}

@@ -1,0 +1,16 @@
+//! Tests that run real Consul agents on loopback addresses. All of them are `#[ignore]`d, so run
+//! them with `make test` or `cargo test consul:: -- --ignored`.
+
+mod backup;
+mod check;
+mod doctor;
+mod init;
+mod join;
+mod leave;
+mod probes;
+mod recover;
+mod rescue;
+mod run;
+mod secrets;
+mod settings;
+mod sync;

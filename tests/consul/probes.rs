@@ -1,0 +1,66 @@
+//! Tests the HTTP probes of `convene run --probe-port` with real agents.
+
+use crate::cli::probes::{ask, start};
+use crate::common::cluster::three_formed;
+use crate::common::fake_agent::ALONE;
+use crate::common::mock_agent::healthy;
+use serde_json::json;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use support::command::consul_binary;
+use support::http::serve;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+/// Returns a server that was ready, and has lost its leader. `others` are its two Raft peers.
+fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
+    let (server, probes) = start(&ALONE, &[]);
+    let answers = Arc::new(Mutex::new(healthy(&server)));
+    let served = Arc::clone(&answers);
+    serve(SocketAddr::new(server.ip, 8500), move |request| {
+        Some((200, served.lock().unwrap()[&request.path].clone()))
+    });
+    server.until("that it serves", || {
+        (ask(probes, "/serving").0 == 200).then_some(())
+    });
+    let peers = [server.ip, others[0], others[1]].map(|ip| SocketAddr::new(ip, 8300));
+    answers.lock().unwrap()["/v1/status/peers"] = json!(peers);
+    answers.lock().unwrap()["/v1/status/leader"] = json!("");
+    server.until("that it is not ready", || {
+        (ask(probes, "/ready") == (503, "NoLeader".to_owned())).then_some(())
+    });
+    (server, probes)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_without_a_leader_serves_until_a_follower_hears_one() {
+    let consul = consul_binary();
+    let (cluster, _) = three_formed(&consul);
+    let in_election = [
+        ("the leader has died", true, "1.2s"),
+        ("the other server has voted", false, "12ms"),
+        ("the leader may not know yet that it is alone", true, "0"),
+    ]
+    .map(|(case, names_leader, contact)| {
+        let (other, silent) = (new_ip(), new_ip());
+        let leader = names_leader.then(|| format!("{silent}:8300"));
+        let answers = json!({
+            "/v1/status/leader": leader.unwrap_or_default(),
+            "Status.RaftStats": {"LastContact": contact},
+        });
+        serve_peer(other, answers);
+        (case, without_leader([other, silent]))
+    });
+    // At least one of two real servers is a follower.
+    let (cut_off, probes) = without_leader([cluster[0].ip, cluster[1].ip]);
+    let mut answers = 0;
+    cut_off.until("that it does not serve", || {
+        for (case, (_, probes)) in &in_election {
+            assert_eq!(ask(*probes, "/serving").0, 200, "{case}");
+        }
+        // The others get some more probes, and had their first one earlier.
+        answers += usize::from(ask(probes, "/serving") == (503, "NoLeader".to_owned()));
+        (answers == 3).then_some(())
+    });
+}

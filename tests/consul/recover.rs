@@ -1,0 +1,248 @@
+//! Tests `convene recover` with real Consul servers: after a permanent loss of the quorum, and on a
+//! restored volume.
+
+mod entries;
+mod large_value;
+
+use crate::common::cluster::{start, three, three_formed, until_voters};
+use crate::common::commands::{recover, refused};
+use serde_json::json;
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+use support::command::consul_binary;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+/// Follows HashiCorp's guide.
+fn write_peers_json(server: &Server) {
+    let id = fs::read_to_string(server.data.join("node-id")).unwrap();
+    let alone = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
+    fs::write(server.data.join("raft/peers.json"), alone.to_string()).unwrap();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    servers
+        .iter_mut()
+        .for_each(|server| start(server, &consul, &options));
+    until_voters(&servers[0], 3);
+    servers
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    let state = servers[0].store_whole_state();
+    servers[0].assert_has(&state);
+    for lost in &mut servers[1..] {
+        lost.kill();
+        lost.wipe();
+    }
+    // One of the lost servers runs again with an empty volume. Its address may have belonged to
+    // another server before, so convene cannot know whose data is lost, and must refuse.
+    start(&mut servers[1], &consul, &options);
+    servers[0].until_no_leader();
+    let stopped = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
+
+    assert_eq!(recover(&servers[0], &["--yes"]), refused(&["OthersKnown"]));
+    assert_eq!(recover(&servers[0], &[&stopped]), (0, vec![]));
+    assert!(
+        !servers[0].data.join("raft/peers.json").exists(),
+        "nothing was changed"
+    );
+    assert_eq!(
+        recover(&servers[1], &["--yes", &stopped]),
+        refused(&["ClusterData"])
+    );
+    assert_eq!(recover(&servers[0], &["--yes", &stopped]), (0, vec![]));
+    let snapshots = fs::read_dir(&servers[0].data).unwrap().flatten();
+    assert!(
+        snapshots
+            .into_iter()
+            .any(|file| file.path().extension().is_some_and(|end| end == "snap"))
+    );
+
+    // Restart the agent here, since `convene recover` can restart an agent only in a container.
+    servers[0].kill();
+    start(&mut servers[0], &consul, &options);
+    start(&mut servers[2], &consul, &options);
+    until_voters(&servers[0], 3);
+    servers.iter().for_each(|server| server.assert_has(&state));
+    assert_eq!(
+        recover(&servers[0], &["--yes", &stopped]),
+        (0, vec![]),
+        "it is done already"
+    );
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    let options = options.each_ref().map(String::as_str);
+    let id = |number: usize| format!("68af913c-e0bd-dbaf-b45e-1706f3382a6{number}");
+    let commands: Vec<_> = (0..3)
+        .map(|number| {
+            servers[number].consul(&consul, &["-server", &format!("-node-id={}", id(number))])
+        })
+        .collect();
+    servers
+        .iter_mut()
+        .zip(&commands)
+        .for_each(|(server, command)| server.run(&options, command));
+    servers
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    let [first, second, third] = &mut servers;
+    let stopped = format!("--stopped={},{}", second.ip, third.ip);
+    second.kill();
+    third.kill();
+    first.until_no_leader();
+    for _ in ["with", "without"] {
+        let _ = fs::remove_file(first.data.join("raft/peers.json"));
+        assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
+        assert_eq!(first.json("raft/peers.json")[0]["id"], id(0));
+        first.kill();
+    }
+    first.run(&options, &commands[0]);
+    until_voters(first, 1);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_recovery_is_void_once_another_server_leads() {
+    let consul = consul_binary();
+    let (mut servers, options) = three_formed(&consul);
+    let [first, second, _] = &mut servers;
+    first.kill();
+    second.until("another leader", || {
+        second.leader().filter(|leader| *leader != first.ip)
+    });
+    let (code, names) = recover(first, &["--yes"]);
+    assert!(
+        code == 1 && names.contains(&"NoLeader".to_owned()),
+        "{names:?}"
+    );
+    write_peers_json(first);
+    start(first, &consul, &options);
+    first.until("one leader for all", || {
+        first
+            .leader()
+            .filter(|leader| second.leader() == Some(*leader))
+    });
+    assert!(first.data.join("raft/peers.json.void").exists());
+    assert_eq!(second.voters().len(), 3);
+}
+
+/// Nobody restarts the agent after `convene recover --yes`, and then the lost servers return. The
+/// recovery must not count at a later start.
+#[test]
+#[ignore = "needs consul"]
+fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
+    let consul = consul_binary();
+    let (mut servers, options) = three_formed(&consul);
+    let [first, others @ ..] = &mut servers;
+    others.iter_mut().for_each(Server::kill);
+    first.until_no_leader();
+    let stopped = format!("--stopped={},{}", others[0].ip, others[1].ip);
+    assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
+    let prepared = fs::read(first.data.join("raft/peers.json")).unwrap();
+    // Without a leader, the recovery stays prepared.
+    let searches = || {
+        let log = first.log();
+        log.iter().filter(|line| line["waited_s"].is_u64()).count()
+    };
+    let before = searches();
+    first.until("a search for servers", || {
+        (searches() > before).then_some(())
+    });
+    assert!(first.data.join("raft/peers.json").exists());
+    others
+        .iter_mut()
+        .for_each(|server| start(server, &consul, &options));
+    first.until_logged("RecoveryVoid");
+    let cancelled = fs::read(first.data.join("raft/peers.json.void")).unwrap();
+    assert_eq!(cancelled, prepared);
+    assert!(!first.data.join("raft/peers.json").exists());
+    first.until("the end of the recovery", || {
+        first.json("convene/state.json")["recovery"]
+            .is_null()
+            .then_some(())
+    });
+    assert_eq!(first.voters().len(), 3);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
+    let consul = consul_binary();
+    let (mut original, options) = three();
+    let options = options.each_ref().map(String::as_str);
+    // With the setting of the other tests, a leader on a busy machine can lose its term by itself.
+    let slow_elections = "-hcl=performance { raft_multiplier = 10 }";
+    let start = |server: &mut Server| {
+        server.run(
+            &options,
+            &server.consul(&consul, &["-server", slow_elections]),
+        );
+    };
+    original.iter_mut().for_each(start);
+    original
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    let state = original[0].store_without_large_value();
+    original[0].assert_has(&state);
+    let mut copy = Server::new("drill-0");
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.stateful_set("drill", &[copy.ip]);
+    copy.in_kubernetes(&kubernetes);
+    original[0].kill();
+    let copied = Command::new("cp")
+        .arg("-r")
+        .arg(original[0].data.join("."))
+        .arg(&copy.data)
+        .status();
+    assert!(copied.unwrap().success());
+    start(&mut original[0]);
+    original[0].until("its return", || {
+        (original[0].count("Ready") == 2).then_some(())
+    });
+    let terms = || {
+        original
+            .each_ref()
+            .map(|server| server.get("/v1/agent/self")["Stats"]["raft"]["term"].clone())
+    };
+    let before = terms();
+
+    let command = copy.consul(&consul, &["-server"]);
+    assert_eq!(
+        copy.run_to_end(&["--expect=1"], &command),
+        78,
+        "another server's volume is refused"
+    );
+    assert_eq!(recover(&copy, &["--adopt"]), (0, vec![]));
+    assert!(copy.data.join("serf").exists(), "nothing was changed");
+    assert_eq!(recover(&copy, &["--adopt", "--yes"]), (0, vec![]));
+    assert_eq!(
+        recover(&copy, &["--adopt", "--yes"]),
+        (0, vec![]),
+        "it is done already"
+    );
+    copy.run(&["--expect=3"], &command);
+    until_voters(&copy, 1);
+    copy.assert_has(&state);
+    let members = |server: &Server| server.get("/v1/agent/members").as_array().unwrap().len();
+    assert_eq!(
+        (members(&copy), original.each_ref().map(members)),
+        (1, [3, 3, 3])
+    );
+    assert_eq!(terms(), before, "no vote disturbed the original");
+    assert!(
+        original
+            .iter()
+            .all(|server| !server.output().contains(&copy.ip.to_string())),
+        "a server saw the copy"
+    );
+}

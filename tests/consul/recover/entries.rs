@@ -1,0 +1,316 @@
+//! Tests that a recovery keeps every kind of data, however the server is started.
+
+use super::write_peers_json;
+use crate::common::cluster::{three, until_ready, until_voters};
+use crate::common::commands::{init, recover, start_agent};
+use crate::common::fake_agent::ALONE;
+use convene_consul::raft_files::Replay;
+use reqwest::Method;
+use serde_json::json;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use support::command::consul_binary;
+use support::server::{Server, descendants};
+use support::whole_state::WholeState;
+
+/// How convene starts an agent.
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Run,
+    Exec,
+    Init,
+}
+
+struct Cluster {
+    servers: [Server; 3],
+    options: [String; 2],
+    consul: PathBuf,
+    way: Way,
+    state: Option<WholeState>,
+}
+
+impl Cluster {
+    /// Three servers have stored the whole state, and then two have stopped.
+    fn without_quorum(consul: &Path, way: Way) -> Self {
+        let (servers, options) = three();
+        let consul = consul.to_owned();
+        let mut this = Self {
+            servers,
+            options,
+            consul,
+            way,
+            state: None,
+        };
+        (0..3).for_each(|number| this.start(number));
+        this.servers.iter().for_each(until_ready);
+        let [first, others @ ..] = &mut this.servers;
+        let state = first.store_without_large_value();
+        first.assert_has(&state);
+        this.state = Some(state);
+        others.iter_mut().for_each(Server::kill);
+        first.until_no_leader();
+        this
+    }
+
+    fn start(&mut self, number: usize) {
+        let server = &mut self.servers[number];
+        let command = server.consul(&self.consul, &["-server"]);
+        let [expect, discover] = self.options.each_ref().map(String::as_str);
+        match self.way {
+            Way::Run => server.run(&[expect, discover], &command),
+            Way::Exec => server.run(&[expect, discover, "--exec"], &command),
+            Way::Init => {
+                assert_eq!(init(server, &[expect, discover], &command), 0);
+                start_agent(server, &command);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn recover(&self) {
+        let [first, second, third] = &self.servers;
+        let lost = format!("--lost={},{}", second.ip, third.ip);
+        assert_eq!(recover(first, &["--yes", &lost]), (0, vec![]));
+    }
+
+    /// Starts the lost servers without data. Asserts that each server gets the whole state.
+    #[track_caller]
+    fn assert_whole(&mut self) {
+        until_voters(&self.servers[0], 1);
+        for number in 1..3 {
+            self.servers[number].wipe();
+            self.start(number);
+        }
+        until_voters(&self.servers[0], 3);
+        for server in &self.servers {
+            server.assert_has(self.state.as_ref().unwrap());
+        }
+    }
+
+    /// Returns the names in a directory of the first server's volume.
+    fn files(&self, directory: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.servers[0].data.join(directory));
+        let entries = entries.into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).collect()
+    }
+
+    /// Puts a program `consul` on the first server's PATH.
+    fn set_consul_on_path(&mut self, program: Option<&Path>) {
+        let directory = self.servers[0].file("bin");
+        fs::create_dir_all(&directory).unwrap();
+        if let Some(program) = program {
+            std::os::unix::fs::symlink(program, directory.join("consul")).unwrap();
+        }
+        self.servers[0].set("PATH", directory.to_str().unwrap());
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() {
+    let consul = consul_binary();
+    for way in [Way::Run, Way::Exec] {
+        let mut cluster = Cluster::without_quorum(&consul, way);
+        let notices = cluster.servers[0].count("StartCanDropEntries");
+        assert_eq!(notices, usize::from(matches!(way, Way::Exec)));
+        cluster.servers[0].kill();
+        cluster.recover();
+        // With this variable, Consul's own client fails before it sends a request.
+        cluster.servers[0].set("CONSUL_CAPATH", "/missing");
+        cluster.start(0);
+        cluster.assert_whole();
+        let environments: String = descendants(cluster.servers[0].pid())
+            .iter()
+            .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/environ")).ok())
+            .collect();
+        assert!(environments.contains("CONSUL_CAPATH"), "{way:?}");
+        assert!(!environments.contains("CONSUL_HTTP_ADDR"), "{way:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn after_init_a_restart_of_the_container_keeps_all_entries() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    // An agent that starts without a leader does not apply its log, so its own snapshot lacks it.
+    cluster.servers[0].kill();
+    cluster.start(0);
+    let first = &cluster.servers[0];
+    first.until("its API", || {
+        first.get("/v1/agent/self").as_object().map(drop)
+    });
+    cluster.recover();
+    assert!(!cluster.servers[0].data.join("convene/log-copy").exists());
+    // Kubernetes does not run the init container again.
+    let first = &mut cluster.servers[0];
+    first.kill();
+    start_agent(first, &first.consul(&consul, &["-server"]));
+    cluster.assert_whole();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn after_init_a_server_that_does_not_run_keeps_all_entries() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(Some(&consul));
+    // The probe saves the Raft peers only every five minutes. The log has those of today.
+    let first = &cluster.servers[0];
+    let mut state = first.json("convene/state.json");
+    let id = fs::read_to_string(first.data.join("node-id")).unwrap();
+    state["raft_peers"] =
+        json!([{"id": id, "address": format!("{}:8300", first.ip), "voter": true}]);
+    fs::write(first.data.join("convene/state.json"), state.to_string()).unwrap();
+    cluster.recover();
+    cluster.start(0);
+    cluster.assert_whole();
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn without_consul_beside_recover_init_warns_and_archives_the_log() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(None);
+    cluster.recover();
+    cluster.start(0);
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 1);
+    until_voters(&cluster.servers[0], 1);
+
+    // The archive has everything.
+    cluster.servers[0].kill();
+    let [archive] = cluster.files("convene/archive").try_into().unwrap();
+    let raft = cluster.servers[0].data.join("raft");
+    fs::remove_dir_all(&raft).unwrap();
+    fs::rename(archive.join("raft"), raft).unwrap();
+    cluster.way = Way::Run;
+    cluster.start(0);
+    cluster.assert_whole();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_snapshot_that_fails_changes_nothing() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(Some(Path::new("/bin/false")));
+    let [first, second, third] = &cluster.servers;
+    let before = (cluster.files("raft"), first.json("convene/state.json"));
+    let lost = format!("--lost={},{}", second.ip, third.ip);
+    assert_eq!(recover(first, &["--yes", &lost]), (78, vec![]));
+    let after = (cluster.files("raft"), first.json("convene/state.json"));
+    assert_eq!(after, before);
+    assert!(!first.data.join("convene/log-copy").exists());
+}
+
+/// That snapshot can have entries which the next leader replaces.
+#[test]
+#[ignore = "needs consul"]
+fn a_cancelled_recovery_takes_its_snapshot_with_it() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    cluster.recover();
+    let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
+    // The agent's own snapshot would be newer, and can lack entries.
+    let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
+    assert!(is_marked(&snapshot));
+    cluster.servers[0].kill();
+    (1..3).for_each(|number| cluster.start(number));
+    until_voters(&cluster.servers[1], 3);
+    // Only `convene run` keeps an agent that joins a leader from dropping entries.
+    cluster.way = Way::Run;
+    cluster.start(0);
+    cluster.servers[0].until_logged("RecoveryVoid");
+    assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
+    cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
+}
+
+#[test]
+#[ignore = "needs consul, root, unshare"]
+fn in_a_small_container_the_agent_makes_the_snapshot_itself() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let [first, second, third] = &cluster.servers;
+    assert_eq!(first.count("StartCanDropEntries"), 1);
+    let lost = format!("--lost={},{}", second.ip, third.ip);
+    let recover = first.convene(["recover", "--yes", &lost]);
+    let in_small_container = r#"mount -t tmpfs none /sys/fs/cgroup && cd /sys/fs/cgroup &&
+        echo 209715200 >memory.max && echo anon 120000000 >memory.stat && exec "$0" "$@""#;
+    let recovered = Command::new("unshare")
+        .args(["--mount", "sh", "-c", in_small_container])
+        .arg(recover.get_program())
+        .args(recover.get_args())
+        .env_clear()
+        .envs(
+            recover
+                .get_envs()
+                .map(|(name, value)| (name, value.unwrap())),
+        )
+        .output()
+        .unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
+    assert!(!snapshot.join("for-recovery").exists());
+    assert_eq!(cluster.files("convene/archive").len(), 1);
+    cluster.servers[0].kill();
+    cluster.start(0);
+    cluster.servers[0].assert_has(cluster.state.as_ref().unwrap());
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_recovery_keeps_all_entries_behind_a_wrapper() {
+    let consul = consul_binary();
+    for (script, warnings) in [
+        (
+            r#"export CONSUL_HTTP_ADDR=$POD_IP:8501 CONSUL_HTTP_SSL=true; exec "$@""#,
+            0,
+        ),
+        (r#"[ "$2" = agent ] && exec "$@""#, 1),
+    ] {
+        let mut server = Server::new("consul-server-0");
+        let wrapper = ["sh", "-c", script, "sh"].map(str::to_owned).to_vec();
+        let command = [wrapper, server.consul(&consul, &["-server"])].concat();
+        server.run(&ALONE, &command);
+        let state = server.store_without_large_value();
+        assert_eq!(server.count("StartCanDropEntries"), 1);
+        server.kill();
+        write_peers_json(&server);
+        server.run(&ALONE, &command);
+        server.assert_has(&state);
+        assert_eq!(server.count("RecoveryDropsEntries"), warnings);
+    }
+}
+
+/// A leader's log often ends with a registration when it loses its quorum.
+#[test]
+#[ignore = "needs consul"]
+fn only_a_service_of_the_mesh_needs_a_copy_of_the_log() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-0");
+    server.run_plain(&consul, &["-server", "-bootstrap"]);
+    for (name, is_native) in [("plain", false), ("native", true)] {
+        let service = json!({"Service": name, "Port": 80, "Connect": {"Native": is_native}});
+        let body = json!({"Node": "outside", "Address": "192.0.2.1", "Service": service});
+        let index = server.until("a registration", || {
+            server
+                .agent()
+                .ask(Method::PUT, "/v1/catalog/register", &body.to_string())?;
+            server.get(&format!("/v1/catalog/service/{name}"))[0]["CreateIndex"].as_u64()
+        });
+        let last = Replay::read(&server.data).unwrap().last_droppable.unwrap();
+        // A new cluster deletes all intentions once, which can come later.
+        assert!(if is_native {
+            last >= index
+        } else {
+            last != index
+        });
+    }
+}

@@ -1,0 +1,95 @@
+//! Tests the ways on for a log with a split write, at which Consul's recovery crashes.
+
+use super::write_peers_json;
+use crate::common::cluster::until_voters;
+use crate::common::commands::recover;
+use crate::common::setup::{MARKER, form, formed, installed, start};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use support::command::{consul_binary, run};
+use support::server::{Server, new_ip};
+
+const RECOVER: [&str; 2] = ["--yes", "--lost=consul-server-1,consul-server-2"];
+
+#[test]
+#[ignore = "needs consul"]
+fn a_survivor_that_has_restarted_is_not_recovered_but_elected() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, "60s");
+    let state = servers[0].store_whole_state();
+    servers[0].assert_has(&state);
+    servers.iter_mut().for_each(Server::kill);
+    let [first, others @ ..] = &mut servers;
+    let id = kubernetes.get(MARKER)["data"]["id"].clone();
+    assert_eq!(recover(first, &RECOVER), (78, vec![]));
+    start(first, &consul);
+    first.until("its API", || {
+        first.get("/v1/agent/self").as_object().map(drop)
+    });
+    assert_eq!(recover(first, &RECOVER), (78, vec![]));
+    assert!(!first.data.join("raft/peers.json").exists());
+    assert_eq!(kubernetes.get(MARKER)["data"]["id"], id);
+
+    first.kill();
+    write_peers_json(first);
+    start(first, &consul);
+    first.until_logged("RecoveryWouldCrash");
+    fs::remove_file(first.data.join("raft/peers.json")).unwrap();
+    for server in others {
+        server.wipe();
+        kubernetes.claim(&server.name, &server.data);
+        start(server, &consul);
+    }
+    until_voters(first, 3);
+    servers.iter().for_each(|server| server.assert_has(&state));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_running_survivor_makes_its_own_snapshot_and_its_saved_log_stays_usable() {
+    let consul = consul_binary();
+    let (_kubernetes, mut servers) = installed::<3>("60s");
+    // The other tests have a WAL.
+    form(
+        &mut servers,
+        &consul,
+        &[r#"-hcl=raft_logstore { backend = "boltdb" }"#],
+    );
+    let [first, others @ ..] = &mut servers;
+    let state = first.store_whole_state();
+    first.assert_has(&state);
+    others.iter_mut().for_each(Server::kill);
+    first.until_no_leader();
+    assert_eq!(recover(first, &RECOVER), (0, vec![]));
+    first.kill();
+    start(first, &consul);
+    first.assert_has(&state);
+
+    first.put("later", "x");
+    restore_archive_by_manual(first, &consul);
+    first.assert_has(&state);
+    assert!(!first.agent().has("later"));
+}
+
+fn restore_archive_by_manual(server: &Server, consul: &Path) {
+    let block = include_str!("../../../docs/recovery.md")
+        .split("```")
+        .filter_map(|part| part.strip_prefix("sh example\n"))
+        .find(|block| block.contains("ARCHIVE"))
+        .unwrap()
+        .replace("127.0.0.1", &new_ip().to_string());
+    let script = format!(
+        "ln -s \"$0\" consul; PATH=$PWD:$PATH
+         tar cf old.tar -C data/convene/archive/* raft
+         {block}
+         consul snapshot restore -http-addr={}:8500 saved.snap",
+        server.ip
+    );
+    run(Command::new("bash")
+        .args(["-ec", &script])
+        .arg(consul)
+        .env("ARCHIVE", "old.tar")
+        .current_dir(server.file("")))
+    .unwrap();
+}

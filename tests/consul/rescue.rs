@@ -1,0 +1,31 @@
+//! Tests `convene rescue` on a data directory written by a real agent.
+
+use crate::cli::rescue::Cluster;
+use serde_json::Value;
+use std::fs;
+use support::command::consul_binary;
+use support::server::Server;
+
+/// The simulated agents refuse a snapshot, as with ACLs.
+#[test]
+#[ignore = "needs consul"]
+fn a_split_write_in_the_saved_log_stops_a_rescue_without_a_token() {
+    let consul = consul_binary();
+    for backend in ["wal", "boltdb"] {
+        let (cluster, mut server) = (Cluster::without_majority(), Server::new("consul-0"));
+        let store = format!(r#"-hcl=raft_logstore {{ backend = "{backend}" }}"#);
+        server.run_plain(&consul, &["-server", "-bootstrap", &store]);
+        server.store_whole_state();
+        server.kill();
+        fs::rename(server.data.join("raft"), cluster.path("consul-0/raft")).unwrap();
+        let shown = cluster.rescue(&["--yes", "--lose-writes"], 78);
+        assert!(shown.contains("CONSUL_HTTP_TOKEN") && shown.contains("#an-election-instead"));
+        assert!(
+            cluster
+                .read("calls")
+                .lines()
+                .all(|call| call.contains("tar c "))
+        );
+        assert_eq!(cluster.annotation(), Value::Null);
+    }
+}

@@ -1,0 +1,44 @@
+//! Tests `convene run` with real agents.
+
+mod causes;
+mod clients;
+mod cluster;
+mod configuration;
+mod disks;
+mod harm;
+mod kubernetes;
+mod lost_write;
+mod moved;
+mod old_data;
+pub mod pods;
+mod stand_in;
+mod stateful_sets;
+mod stuck;
+mod unchanged;
+mod unknown;
+
+use crate::common::fake_agent::ALONE;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::server::Server;
+
+/// systemd accepts this message only from the main process of a service. Consul sends it when it
+/// has joined a cluster.
+#[test]
+#[ignore = "needs consul"]
+fn systemd_is_told_when_the_agent_has_joined() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    let path = server.file("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .unwrap();
+    server.set("NOTIFY_SOCKET", &path.display().to_string());
+    let command = server.consul(&consul, &["-server", &format!("-retry-join={}", server.ip)]);
+    server.run(&ALONE, &command);
+    let mut message = [0; 16];
+    let length = socket.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1");
+}

@@ -1,0 +1,53 @@
+//! Tests that a start names the setting or the refusal that is in its way.
+
+use crate::common::cluster::{start_with, until_voters};
+use crate::common::fake_agent::{ALONE, agent_with, fake};
+use crate::common::setup::{MARKER, form, installed, start};
+use serde_json::json;
+use support::command::consul_binary;
+use support::server::Server;
+
+const ID: &str = "-node-id=68af913c-e0bd-dbaf-b45e-1706f3382a69";
+
+const OTHER_ID: &str = "-node-id=11111111-e0bd-dbaf-b45e-1706f3382a69";
+
+#[test]
+#[ignore = "needs consul"]
+fn data_returns_when_a_changed_node_id_is_removed() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<1>("30s");
+    form(&mut servers, &consul, &[ID]);
+    let [server] = &mut servers;
+    server.put("kept", "x");
+    server.kill();
+
+    start_with(server, &consul, &[], &[OTHER_ID]);
+    server.until_logged("NodeIdChanged");
+    assert_eq!(server.count("VolumeOutdated"), 0);
+    server.kill();
+    start(server, &consul);
+    server.until_key("kept");
+    server.kill();
+
+    // Data of an earlier cluster is old with any ID.
+    kubernetes.apply(MARKER, json!({"data": {"id": "another"}}));
+    start_with(server, &consul, &[], &[OTHER_ID]);
+    server.until_logged("VolumeOutdated");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_running_server_with_the_same_flag_is_no_predecessor() {
+    let consul = consul_binary();
+    let mut first = Server::new("first");
+    first.run(&ALONE, &first.consul(&consul, &["-server", "-node=a", ID]));
+    until_voters(&first, 1);
+    let discover = format!("--discover=static:{}", first.ip);
+    for (flag, reason) in [(ID, "SameNodeId"), ("-node=a", "SameNodeName")] {
+        let mut second = fake("exit 7");
+        second.run(&[&discover], &agent_with(&second, &[flag]));
+        second.until_logged(reason);
+        assert_eq!(second.count("PredecessorListed"), 0);
+    }
+    assert_eq!(first.voters(), ["a"]);
+}

@@ -1,0 +1,348 @@
+//! Tests `convene run` with real agents.
+
+use super::pods::KEEPS_VOTERS;
+use crate::cli::settings::until_certificate_missed;
+use crate::common::cluster::{
+    certificates, start, start_with, three, three_formed, until_all_ready, until_probe,
+    until_ready, until_returned, until_voters,
+};
+use crate::common::fake_agent::ALONE;
+use crate::common::setup::{api, stop_all};
+use serde_json::Value;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use support::command::consul_binary;
+use support::http::request;
+use support::server::{Server, new_ip};
+
+/// The reasons for which an empty server without a marker can wait.
+const WAITS: [&str; 5] = [
+    "PeerUnknown",
+    "DiscoveryFailed",
+    "NoLeader",
+    "LeadersDiffer",
+    "PredecessorListed",
+];
+
+#[test]
+#[ignore = "needs consul"]
+fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
+    let consul = consul_binary();
+    let (mut servers, options) = three_formed(&consul);
+    let [last, lost @ ..] = &mut servers;
+    let state = last.store_whole_state();
+    last.assert_has(&state);
+    let id = |server: &Server| fs::read(server.data.join("node-id")).unwrap();
+    let before: Vec<_> = lost.iter().map(id).collect();
+    lost.iter_mut().for_each(Server::kill);
+    for server in lost.iter_mut() {
+        server.wipe();
+        start(server, &consul, &options);
+    }
+    for server in lost.iter() {
+        until_returned(server);
+    }
+    until_voters(last, 3);
+    last.assert_has(&state);
+    lost.iter().for_each(|server| server.assert_has(&state));
+    // With a new ID beside its old Raft peer, a server would wait for a minute until Consul accepts
+    // it. convene removes that peer, or waits until Consul has done so itself.
+    for (server, before) in lost.iter().zip(&before) {
+        let knew_it =
+            ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
+        assert!(id(server) == *before || knew_it != [0, 0]);
+    }
+    // At its second start, each of them saw that the other one has no data either. Otherwise it
+    // would have waited for a minute.
+    for server in lost {
+        let log = server.log();
+        let second = log.iter().position(|line| line["reason"] == "Ready");
+        let log = &log[second.unwrap()..];
+        let decided = log.iter().position(|line| line["rule"].is_string());
+        let waits = log[..decided.unwrap()].iter().filter(|line| {
+            let reason = line["reason"].as_str().unwrap_or_default();
+            line["level"] == "WARN" && WAITS.contains(&reason)
+        });
+        for line in waits {
+            assert!(line["waited_s"].as_u64().unwrap() < 40, "{log:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_cluster_forms_and_keeps_its_voters_through_a_restart() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    for server in &mut servers {
+        // If a server waited for others that stop too, it would do so for the whole grace period,
+        // and the test would fail.
+        server.set("CONVENE_GRACE_PERIOD", "600s");
+        start(server, &consul, &options);
+    }
+    until_all_ready(&servers);
+    let [first, _, last] = &mut servers;
+    let node_id = fs::read(last.data.join("node-id")).unwrap();
+    assert_eq!(last.stop(), 0);
+    assert_eq!(first.voters().len(), 3);
+    start(last, &consul, &options);
+    until_returned(last);
+    assert_eq!(
+        (
+            first.voters().len(),
+            fs::read(last.data.join("node-id")).unwrap()
+        ),
+        (3, node_id)
+    );
+    // Stop all servers, as `docker compose stop` does. None of them starts again, so no server may
+    // wait until another one has restarted.
+    assert_eq!(first.stop(), 0);
+    stop_all(&mut servers[1..]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_whose_volume_is_lost_joins_the_living_cluster_again() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    // Otherwise autopilot could be faster than convene.
+    let start = |server: &mut Server| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
+    servers.iter_mut().for_each(start);
+    until_all_ready(&servers);
+    let [first, _, last] = &mut servers;
+    let lost = fs::read(last.data.join("node-id")).unwrap();
+    last.kill();
+    last.wipe();
+    start(last);
+    last.until_logged("PredecessorRemoved");
+    until_ready(last);
+    assert_ne!(fs::read(last.data.join("node-id")).unwrap(), lost);
+    assert_eq!(first.voters().len(), 3);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_that_left_returns_with_its_data() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    let exec = [&options[..], &["--exec".to_owned()]].concat();
+    servers
+        .iter_mut()
+        .for_each(|server| start(server, &consul, &exec));
+    servers.iter().for_each(until_ready);
+    let [first, second, last] = &mut servers;
+    // Run `convene leave` while the agent still runs, as Kubernetes runs a preStop hook.
+    let hook = last.convene(["leave", "--leave=always"]).output().unwrap();
+    assert_eq!((hook.status.code(), last.end()), (Some(0), 0), "{hook:?}");
+    until_voters(first, 2);
+    start(last, &consul, &exec);
+    until_voters(second, 3);
+    until_ready(last);
+    assert!(!last.data.join("convene/archive").exists());
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_client_finds_servers_at_new_addresses() {
+    let consul = consul_binary();
+    let kubernetes = api();
+    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    kubernetes.pod("consul-server-0", server.ip);
+    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    client.in_kubernetes(&kubernetes);
+    let command = client.consul(&consul, &[]);
+    client.run(&["--discover=k8s:app=consul"], &command);
+    client.until("a leader", || client.leader());
+    server.kill();
+    server.ip = new_ip();
+    kubernetes.pod("consul-server-0", server.ip);
+    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    client.until("the leader's new address", || {
+        client.leader().filter(|leader| *leader == server.ip)
+    });
+}
+
+/// A client's Pod is deleted by force, so it cannot leave the cluster. The next Pod on the node has
+/// the same name and address, but an empty volume.
+#[test]
+#[ignore = "needs consul"]
+fn the_next_client_on_a_node_replaces_one_that_failed() {
+    let consul = consul_binary();
+    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    start(&mut server, &consul, &ALONE.map(str::to_owned));
+    client.in_namespace("demo");
+    let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip)]);
+    let register = |client: &Server, name: &str| {
+        let (address, path) = (
+            SocketAddr::new(client.ip, 8500),
+            "/v1/agent/service/register",
+        );
+        let body = format!("{{\"Name\": \"{name}\"}}");
+        client.until("its API", || {
+            request(address, "PUT", path, &body).filter(|(status, _)| *status == 200)
+        });
+        server.until(name, || {
+            let found = server.get(&format!("/v1/catalog/service/{name}"));
+            found[0]["Node"].is_string().then_some(())
+        });
+    };
+    client.run(&[], &command);
+    register(&client, "first");
+    client.kill();
+    client.wipe();
+    client.run(&[], &command);
+    register(&client, "second");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_are_asked_whatever_their_http_api_is() {
+    let consul = consul_binary();
+    let directory = tempfile::tempdir().unwrap();
+    certificates(&consul, directory.path());
+    let file = |name: &str| directory.path().join(name).display().to_string();
+    let tls = format!(
+        r#"ports {{ http = -1, https = 8501 }} tls {{ defaults {{ verify_incoming = true, verify_outgoing = true, ca_file = "{}",
+           cert_file = "{}", key_file = "{}" }} internal_rpc {{ verify_server_hostname = true }} }}"#,
+        file("consul-agent-ca.pem"),
+        file("dc1-server-consul-0.pem"),
+        file("dc1-server-consul-0-key.pem"),
+    );
+    for setting in [
+        "",
+        &tls,
+        r#"acl { enabled = true, default_policy = "deny" }"#,
+    ] {
+        let (mut servers, options) = three();
+        for server in &mut servers {
+            // The other servers do not know the address of this server's HTTP API. So they can
+            // query the server only at the server port.
+            let (client, more) = (format!("-client={}", new_ip()), format!("-hcl={setting}"));
+            // If a server could not query the others, its restart would wait until the grace period
+            // ends, and the test would fail.
+            server.set("CONVENE_GRACE_PERIOD", "600s");
+            start_with(server, &consul, &options, &[&client, &more]);
+            // Wait until this server has started, so that the next one finds it running.
+            server.until("its start", || {
+                server
+                    .log()
+                    .iter()
+                    .any(|line| line["join"].is_string())
+                    .then_some(())
+            });
+        }
+        until_all_ready(&servers);
+        assert_eq!(servers[0].stop(), 0, "{setting}");
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_client_with_auto_encryption_is_joined() {
+    let consul = consul_binary();
+    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    certificates(&consul, &server.file(""));
+    let file = |name: &str| server.file(name).display().to_string();
+    let (authority, cert, key) = (
+        file("consul-agent-ca.pem"),
+        file("dc1-server-consul-0.pem"),
+        file("dc1-server-consul-0-key.pem"),
+    );
+    let servers = format!(
+        r#"-hcl=tls {{ defaults {{ verify_incoming = true, verify_outgoing = true, ca_file = "{authority}", cert_file = "{cert}",
+           key_file = "{key}" }} }} auto_encrypt {{ allow_tls = true }} ports {{ grpc_tls = 8503 }}"#
+    );
+    let clients = format!(
+        r#"-hcl=tls {{ defaults {{ verify_outgoing = true, ca_file = "{authority}" }} }} auto_encrypt {{ tls = true }}"#
+    );
+    let command = server.consul(&consul, &["-server", &servers]);
+    server.run(&ALONE, &command);
+    let join = format!("-retry-join={}", server.ip);
+    let command = client.consul(
+        &consul,
+        &[&join, &clients, "-http-port=-1", "-https-port=8501"],
+    );
+    client.run(&[], &command);
+    until_probe(&client, "joined");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_changed_gossip_key_is_named() {
+    let consul = consul_binary();
+    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    let [old, new] = ["b2xkb2xkb2xkb2xkb2xkMQ==", "bmV3bmV3bmV3bmV3bmV3MQ=="]
+        .map(|key| format!("-encrypt={key}"));
+    let command = server.consul(&consul, &["-server", &old]);
+    server.run(&ALONE, &command);
+    let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip), &new]);
+    client.run(&[], &command);
+    client.until_logged("GossipKeyDiffers");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_rotated_certificate_counts_at_the_next_call() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    let (ours, others) = (server.file("ours"), server.file("others"));
+    [&ours, &others].into_iter().for_each(|directory| {
+        fs::create_dir(directory).unwrap();
+        certificates(&consul, directory);
+    });
+    let tls = format!(
+        r#"-hcl=tls {{ defaults {{ verify_incoming = true, ca_file = "{0}/consul-agent-ca.pem", cert_file = "{0}/dc1-server-consul-0.pem",
+           key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,
+        ours.display()
+    );
+    const FILES: [&str; 2] = ["dc1-server-consul-0.pem", "dc1-server-consul-0-key.pem"];
+    let [cert, key] = FILES.map(|file| server.file(file));
+    let rotate = |from: &Path| {
+        FILES
+            .iter()
+            .zip([&cert, &key])
+            .for_each(|(file, to)| _ = fs::copy(from.join(file), to).unwrap())
+    };
+    rotate(&others);
+    let command = server.consul(
+        &consul,
+        &["-server", "-http-port=-1", "-https-port=8501", &tls],
+    );
+    server
+        .set("CONSUL_CLIENT_CERT", &cert.display().to_string())
+        .set("CONSUL_CLIENT_KEY", &key.display().to_string());
+    server.run(&ALONE, &command);
+    until_certificate_missed(&server);
+    rotate(&ours);
+    server.until_logged("Ready");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_token_that_does_not_exist_yet_is_no_mistake() {
+    let consul = consul_binary();
+    for (variable, value) in [
+        ("CONSUL_HTTP_TOKEN_FILE", "/not/yet"),
+        ("CONSUL_HTTP_TOKEN", "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11"),
+    ] {
+        let mut server = Server::new("consul-server-0");
+        let command = server.consul(
+            &consul,
+            &[
+                "-server",
+                "-hcl=acl { enabled = true, default_policy = \"deny\" }",
+            ],
+        );
+        server.set(variable, value);
+        server.run(&ALONE, &command);
+        server.until_logged("Ready");
+        // If Consul needs more than 5 s to open its API, convene rightly warns about that.
+        let is_about_start = |line: &Value| {
+            line["reason"] == "AgentUnavailable" && line.to_string().contains("refused")
+        };
+        let mut log = server.log();
+        log.retain(|line| line["level"] != "INFO" && !is_about_start(line));
+        assert!(log.is_empty(), "{variable}: {log:?}");
+    }
+}

@@ -1,0 +1,30 @@
+//! Tests that convene keeps the user's settings, and starts the agent unchanged if it cannot read
+//! them.
+
+use crate::common::cluster::until_voters;
+use crate::common::fake_agent::{ALONE, run_unshared};
+use std::fs;
+use support::command::consul_binary;
+use support::server::Server;
+
+#[test]
+#[ignore = "needs consul, root, unshare"]
+fn a_name_in_the_hosts_file_leads_to_its_cluster() {
+    let consul = consul_binary();
+    let (mut old, mut new) = (Server::new("old"), Server::new("new"));
+    old.run(&ALONE, &old.consul(&consul, &["-server"]));
+    until_voters(&old, 1);
+    fs::write(
+        new.file("hosts"),
+        format!("127.0.0.1 localhost\n{} old-consul\n", old.ip),
+    )
+    .unwrap();
+    let script = format!(
+        r#"mount --bind {} /etc/hosts && exec "$@""#,
+        new.file("hosts").display()
+    );
+    let flags = ["-server", "-bootstrap-expect=1", "-retry-join=old-consul"];
+    let command = new.consul(&consul, &flags);
+    run_unshared(&mut new, &["-m", "sh", "-c", &script, "sh"], &[], &command);
+    until_voters(&old, 2);
+}

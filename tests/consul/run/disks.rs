@@ -1,0 +1,436 @@
+//! Real servers whose disks hang or fill.
+
+use super::harm::{CALM, PROBE_PORT, probe, with_probes};
+use super::moved::STAYS_ALIVE;
+use super::pods::{KEEPS_VOTERS, Pods, TOKEN, make_leader};
+use nix::sys::signal::Signal;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::thread::{scope, sleep};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use support::command::consul_binary;
+use support::disk::Disk;
+use support::http::request;
+use support::server::{Server, has_ended};
+use support::wait::within;
+
+/// A few writes fill one of these files of the log.
+const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
+
+const LOGS_PIPELINES: &str = "-log-level=info";
+
+/// Less space than one of these files needs.
+const NO_ROOM: u64 = 600_000;
+
+/// Servers with their own disks. The first one leads. Consul has ACLs, and convene has no token.
+struct Cluster {
+    disks: Vec<Disk>,
+    pods: Pods,
+}
+
+impl Cluster {
+    fn formed(size: usize, disk_timeout: &str) -> Self {
+        Self::formed_with(size, ("CONVENE_DISK_TIMEOUT", disk_timeout))
+    }
+
+    /// Sets this variable for each server.
+    fn formed_with(size: usize, (name, value): (&str, &str)) -> Self {
+        let consul = consul_binary();
+        let acls = format!(
+            r#"-hcl=acl {{
+                enabled = true, default_policy = "deny"
+                tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}
+            }}"#
+        );
+        let flags = [
+            CALM,
+            SMALL_FILES,
+            KEEPS_VOTERS,
+            STAYS_ALIVE,
+            LOGS_PIPELINES,
+            &acls,
+        ];
+        let mut disks = Vec::new();
+        let pods = Pods::formed_with(consul, size, &flags, |server| {
+            disks.push(Disk::mount(&server.data, 200 << 20).unwrap());
+            with_probes(server);
+            server
+                .set(name, value)
+                .set("CONVENE_LEAVE", "never")
+                .set("CONVENE_GRACE_PERIOD", "1h");
+        });
+        let cluster = Self { disks, pods };
+        put(&cluster.pods.servers[0], "before", "value");
+        cluster.until_whole("before");
+        make_leader(&cluster.pods.servers[0]);
+        cluster
+    }
+
+    /// Waits until each server serves, accepts a write, and has `key` in its own data.
+    fn until_whole(&self, key: &str) {
+        for server in &self.pods.servers {
+            server.until("that it is ready", || {
+                (probe(server, "/ready")?.0 == 200 && probe(server, "/serving")?.0 == 200)
+                    .then_some(())
+            });
+            put(server, "accepted", "value");
+            until_key(server, key);
+        }
+    }
+
+    /// Fills the disks of these followers while many clients write, and gives them space again.
+    /// Returns whether the leader has stopped sending its log to one of them.
+    fn fill_under_load(&self, followers: &[usize]) -> bool {
+        let servers = &self.pods.servers;
+        for follower in followers {
+            self.disks[*follower].fill(NO_ROOM).unwrap();
+            servers[*follower].until_logged("VolumeNotWritable");
+        }
+        let api = SocketAddr::new(servers[0].ip, 8500);
+        let (path, value) = (format!("/v1/kv/load?token={TOKEN}"), "x".repeat(4_000));
+        let write = || request(api, "PUT", &path, &value).is_some_and(|(status, _)| status == 200);
+        // Together, these writes fill two files of the log.
+        scope(|scope| {
+            for _ in 0..16 {
+                scope.spawn(|| (0..32).all(|_| write()));
+            }
+        });
+        for follower in followers {
+            until_sealed(&servers[*follower], &servers[0]);
+        }
+        let is_stuck = self.is_replication_stuck(followers);
+        // If the agents restarted together, the leader would lose its majority, and resign.
+        for follower in followers {
+            self.disks[*follower].make_space().unwrap();
+            servers[*follower].until_logged("AgentRestarted");
+        }
+        is_stuck
+    }
+
+    /// Whether the leader has failed to end its pipeline to one of these followers, whose logs are
+    /// sealed. That is a race in Raft, which a test can only make likely.
+    fn is_replication_stuck(&self, followers: &[usize]) -> bool {
+        // The leader ends a pipeline at the first refusal, or never.
+        sleep(Duration::from_secs(2));
+        let log = self.pods.servers[0].output();
+        followers.iter().any(|follower| {
+            let peer = format!(" {}:8300}}", self.pods.servers[*follower].ip);
+            log.lines()
+                .rfind(|line| line.contains(&peer) && line.contains("pipelin"))
+                .is_some_and(|line| line.contains("pipelining replication"))
+        })
+    }
+
+    /// The leader may restart once if its replication `is_stuck`. Any other election helps too.
+    fn assert_restarts(&self, is_stuck: bool, followers: [usize; 2]) {
+        let restarts = self.restarts();
+        assert!(restarts[0] <= usize::from(is_stuck), "{restarts:?}");
+        assert_eq!(restarts[1..], followers);
+    }
+
+    fn restarts(&self) -> Vec<usize> {
+        let servers = self.pods.servers.iter();
+        servers.map(|it| it.count("AgentRestarted")).collect()
+    }
+}
+
+fn put(server: &Server, key: &str, value: &str) {
+    server.put(&format!("{key}?token={TOKEN}"), value);
+}
+
+/// Tries once to write a value, of which three fill a file of the log.
+fn try_large_write(server: &Server) -> bool {
+    let path = format!("/v1/kv/large?token={TOKEN}");
+    let api = SocketAddr::new(server.ip, 8500);
+    request(api, "PUT", &path, &"x".repeat(400_000)).is_some_and(|(status, _)| status == 200)
+}
+
+fn until_key(server: &Server, key: &str) {
+    server.until(key, || {
+        // An agent that has not heard from the leader yet passes a stale read on.
+        server.leader()?;
+        has_key(server, key).then_some(())
+    });
+}
+
+fn has_key(server: &Server, key: &str) -> bool {
+    server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
+}
+
+fn until_refused(server: &Server, path: &str, reason: &str) {
+    server.until(&format!("{path}: {reason}"), || {
+        (probe(server, path)? == (503, reason.to_owned())).then_some(())
+    });
+}
+
+fn until_metric(server: &Server, name: &str, least: u64) {
+    server.until(name, || {
+        let (_, text) = request(
+            SocketAddr::new(server.ip, PROBE_PORT),
+            "GET",
+            "/metrics",
+            "",
+        )?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+        (value.trim().parse::<u64>().unwrap() >= least).then_some(())
+    });
+}
+
+/// Waits until a server's log has failed to begin its next file.
+fn until_sealed(server: &Server, leader: &Server) {
+    server.until("a sealed log", || {
+        try_large_write(leader);
+        server.output().contains("segment is sealed").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
+    let cluster = Cluster::formed(3, "10s");
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    // A disk that takes a second for each write does not hang.
+    for _ in 0..12 {
+        let _frozen = cluster.disks[0].freeze().unwrap();
+        sleep(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+
+    make_leader(leader);
+    let frozen = cluster.disks[0].freeze().unwrap();
+    put(follower, "meanwhile", "value");
+    until_refused(leader, "/serving", "DiskHangs");
+    // The ports of the killed agent are still open, and a probe repeats its last answer at first.
+    for _ in 0..5 {
+        assert_eq!(probe(leader, "/live").unwrap().0, 200);
+        sleep(Duration::from_secs(1));
+    }
+    until_metric(leader, "convene_disk_wait_seconds", 10);
+    drop(frozen);
+    cluster.until_whole("meanwhile");
+    assert_eq!(cluster.restarts(), [1, 0, 0]);
+}
+
+/// Makes the files of a restore that Raft has `begun`, and is syncing.
+fn imitate_restore(server: &Server, megabytes: u64, begun: SystemTime) {
+    let term = server.until("its term", || {
+        let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
+        agent["Stats"]["raft"]["term"].as_str().map(str::to_owned)
+    });
+    let begun = begun.duration_since(UNIX_EPOCH).unwrap().as_millis();
+    let directory = server
+        .data
+        .join(format!("raft/snapshots/{term}-1000000-{begun}.tmp"));
+    fs::create_dir(&directory).unwrap();
+    File::create(directory.join("state.bin"))
+        .unwrap()
+        .set_len(megabytes * 1_000_000)
+        .unwrap();
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_restore_delays_the_kill_and_a_leftover_does_not() {
+    let before_start = SystemTime::now();
+    let cluster = Cluster::formed(3, "5s");
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    // If this one counted, the kill would come after the test has given up.
+    imitate_restore(leader, 900, before_start);
+    imitate_restore(leader, 25, SystemTime::now());
+    let frozen = cluster.disks[0].freeze().unwrap();
+    until_metric(leader, "convene_disk_wait_seconds", 18);
+    assert_eq!(
+        (leader.count("AgentRestarted"), leader.count("DiskSlow")),
+        (0, 0)
+    );
+    leader.until_logged("AgentRestarted");
+    put(follower, "meanwhile", "value");
+    drop(frozen);
+    cluster.until_whole("meanwhile");
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_leader_whose_disk_is_slow_transfers_leadership() {
+    let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
+    let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
+    leader.until("that its disk is slow", || {
+        let _frozen = cluster.disks[0].freeze().unwrap();
+        within(Duration::from_secs(9), Duration::from_millis(50), || {
+            leader.logged("DiskSlow")
+        })
+    });
+    follower.until("another leader", || {
+        follower.leader().filter(|ip| *ip != leader.ip)
+    });
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_follower_does_not_stop_beside_a_leader_whose_disk_hangs() {
+    let mut cluster = Cluster::formed(3, "0");
+    let frozen = cluster.disks[0].freeze().unwrap();
+    assert!(!try_large_write(&cluster.pods.servers[0]));
+    let stopping = &mut cluster.pods.servers[1];
+    stopping.signal(Signal::SIGTERM);
+    sleep(Duration::from_secs(8));
+    assert_eq!(stopping.count("Restarting"), 0);
+    drop(frozen);
+    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_follower_whose_disk_hangs_does_not_count() {
+    let mut cluster = Cluster::formed(3, "0");
+    let [leader, stopping, hung] = &mut cluster.pods.servers[..] else {
+        unreachable!()
+    };
+    let frozen = cluster.disks[2].freeze().unwrap();
+    put(leader, "meanwhile", "value");
+    stopping.signal(Signal::SIGTERM);
+    until_refused(hung, "/serving", "NotStoring");
+    until_refused(hung, "/ready", "NotStoring");
+    until_metric(hung, "convene_log_stalled_seconds", 30);
+    hung.until("an exec probe that fails", || {
+        let output = hung.convene(["check", "ready"]).output().unwrap();
+        output.stdout.starts_with(b"NotStoring").then_some(())
+    });
+    assert!(!has_ended(stopping.pid()));
+    put(leader, "later", "value");
+
+    drop(frozen);
+    assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
+    cluster.pods.start(1);
+    cluster.until_whole("later");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+/// The logs of all followers also stand still after `consul snapshot restore`.
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn servers_whose_disks_hang_together_stay_ready_and_are_not_ended() {
+    let cluster = Cluster::formed(3, "10s");
+    let servers = &cluster.pods.servers;
+    let followers = [1, 2].map(|number| cluster.disks[number].freeze().unwrap());
+    assert!(!try_large_write(&servers[0]));
+    let leader = cluster.disks[0].freeze().unwrap();
+    until_metric(&servers[0], "convene_disk_wait_seconds", 25);
+    for follower in &servers[1..] {
+        until_metric(follower, "convene_log_stalled_seconds", 33);
+    }
+    for server in servers {
+        assert_eq!(server.count("NotStoring"), 0);
+        assert_eq!(probe(server, "/serving").unwrap().0, 200);
+        server.until_logged("DiskHangs");
+        until_key(server, "before");
+    }
+    drop(leader);
+    drop(followers);
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_single_server_whose_disk_hangs_runs_until_sigterm() {
+    let mut cluster = Cluster::formed(1, "2s");
+    let server = &mut cluster.pods.servers[0];
+    let frozen = cluster.disks[0].freeze().unwrap();
+    until_metric(server, "convene_disk_wait_seconds", 8);
+    until_key(server, "before");
+    // The steps of a restart write to the volume.
+    server.signal(Signal::SIGTERM);
+    server.until("the end of its agent", || {
+        server.leader().is_none().then_some(())
+    });
+    drop(frozen);
+    assert_eq!((server.end(), server.count("AgentRestarted")), (0, 0));
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_follower_whose_disk_was_full_gets_all_writes() {
+    let cluster = Cluster::formed(3, "20s");
+    let (leader, full) = (&cluster.pods.servers[0], &cluster.pods.servers[2]);
+    cluster.disks[2].fill(NO_ROOM).unwrap();
+    full.until_logged("VolumeNotWritable");
+    until_sealed(full, leader);
+    put(leader, "meanwhile", "value");
+    assert_eq!(cluster.restarts(), [0, 0, 0]);
+    let is_stuck = cluster.is_replication_stuck(&[2]);
+    cluster.disks[2].make_space().unwrap();
+    cluster.until_whole("meanwhile");
+    cluster.assert_restarts(is_stuck, [0, 1]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_leader_that_starves_a_follower_transfers_leadership() {
+    let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
+    let leader = &cluster.pods.servers[0];
+    let is_stuck = cluster.fill_under_load(&[2]);
+    put(leader, "meanwhile", "value");
+    cluster.until_whole("meanwhile");
+    assert!(leader.count("ReplicationStuck") <= usize::from(is_stuck));
+    assert_eq!(cluster.restarts(), [0, 0, 1]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_leader_that_starves_the_majority_restarts() {
+    let cluster = Cluster::formed(3, "20s");
+    let is_stuck = cluster.fill_under_load(&[1, 2]);
+    put(&cluster.pods.servers[0], "after", "value");
+    cluster.until_whole("after");
+    cluster.assert_restarts(is_stuck, [1, 1]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn full_disks_that_get_space_one_after_the_other_all_heal() {
+    let cluster = Cluster::formed(3, "20s");
+    let servers = &cluster.pods.servers;
+    for (disk, server) in cluster.disks.iter().zip(servers) {
+        disk.fill(NO_ROOM).unwrap();
+        server.until_logged("VolumeNotWritable");
+    }
+    until_sealed(&servers[0], &servers[0]);
+    cluster.disks[0].make_space().unwrap();
+    // The others get space only when the first one leads again.
+    servers[0].until_logged("AgentRestarted");
+    for follower in &servers[1..] {
+        until_metric(follower, "convene_log_stalled_seconds", 1);
+    }
+    for disk in &cluster.disks[1..] {
+        disk.make_space().unwrap();
+    }
+    cluster.until_whole("before");
+    assert_eq!(cluster.restarts(), [1, 1, 1]);
+}
+
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
+    let mut cluster = Cluster::formed(3, "20s");
+    let [survivor, lost @ ..] = &mut cluster.pods.servers[..] else {
+        unreachable!()
+    };
+    cluster.disks[0].fill(30 << 20).unwrap();
+    survivor.until_logged("VolumeNotWritable");
+    cluster.disks[0].make_space().unwrap();
+    until_metric(survivor, "convene_volume_free_bytes", 64 << 20);
+    // convene must see the log grow, and checks it once a second.
+    for _ in 0..10 {
+        put(survivor, "after", "value");
+        sleep(Duration::from_secs(1));
+    }
+    lost.iter_mut().for_each(Server::kill);
+    until_refused(survivor, "/ready", "NoLeader");
+    // A sealed log would be restarted after 15 s.
+    sleep(Duration::from_secs(20));
+    survivor.until("the key", || has_key(survivor, "after").then_some(()));
+    assert_eq!(survivor.count("AgentRestarted"), 0);
+}

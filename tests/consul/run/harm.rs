@@ -1,0 +1,331 @@
+//! Real agents that work, while convene cannot ask them as usual. convene must do them no harm.
+
+use super::pods::{KEEPS_VOTERS, Pods, make_leader};
+use crate::cli::run::kubernetes::event_type;
+use crate::common::cluster::certificates;
+use crate::common::fake_agent::ALONE;
+use crate::common::setup::{LOCK, delete, form, installed, stop_all};
+use nix::sys::signal::{Signal, kill};
+use serde_json::json;
+use std::fs;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::http::request;
+use support::server::{Server, descendants};
+use support::wait::{in_parallel, repeat_during, runtime};
+
+pub const PROBE_PORT: u16 = 8510;
+
+/// With slow elections, leadership stays where it is, also on a busy machine.
+pub const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
+
+const FEW_CONNECTIONS: &str = "-hcl=limits { http_max_conns_per_client = 10 }";
+
+/// convene calls from the first address, and after a failure from the second.
+const SOURCES: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 85]];
+
+pub fn with_probes(server: &mut Server) {
+    let probes = SocketAddr::new(server.ip, PROBE_PORT);
+    server.set("CONVENE_PROBE_PORT", &probes.to_string());
+}
+
+/// Returns the status of a probe, and the first word of its answer.
+pub fn probe(server: &Server, path: &str) -> Option<(u16, String)> {
+    let (status, body) = request(SocketAddr::new(server.ip, PROBE_PORT), "GET", path, "")?;
+    Some((status, body.split(':').next()?.to_owned()))
+}
+
+fn until_passes(server: &Server, path: &str) {
+    server.until(path, || {
+        probe(server, path).filter(|(status, _)| *status == 200)
+    });
+}
+
+fn until_check_passes(server: &Server, what: &str) {
+    server.until(what, || {
+        let output = server.convene(["check", what]).output().unwrap();
+        output.status.success().then_some(())
+    });
+}
+
+/// Waits for a new warning that convene cannot ask the agent, with this cause.
+fn until_blind(server: &Server, cause: &str) {
+    let before = server.count_naming("AgentUnavailable", cause);
+    server.until(cause, || {
+        (server.count_naming("AgentUnavailable", cause) > before).then_some(())
+    });
+}
+
+/// Uses up the agent's connections from these addresses while `work` runs.
+fn without_connections<T>(ip: IpAddr, sources: &[[u8; 4]], work: impl FnOnce() -> T) -> T {
+    let mut held: Vec<TcpStream> = Vec::new();
+    let mut fill = || {
+        // Only a connection that Consul has refused has something to read.
+        held.retain(|stream| stream.peek(&mut [0]).is_err());
+        runtime().block_on(async {
+            for source in sources {
+                let socket = tokio::net::TcpSocket::new_v4().unwrap();
+                socket.bind((*source, 0).into()).unwrap();
+                let stream = socket.connect((ip, 8500).into()).await;
+                held.extend(stream.and_then(|stream| stream.into_std()));
+            }
+        });
+    };
+    (0..12).for_each(|_| fill());
+    repeat_during(Duration::from_millis(200), fill, work)
+}
+
+fn client_of(server: &Server, consul: &Path, flags: &[&str]) -> Server {
+    let mut client = Server::new("client");
+    with_probes(&mut client);
+    let join = format!("-retry-join={}", server.ip);
+    let command = client.consul(consul, &[&[&*join], flags].concat());
+    client.run(&[], &command);
+    until_passes(&client, "/joined");
+    client
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_stays_ready_if_its_certificate_files_become_unusable() {
+    let consul = consul_binary();
+    const FILES: [&str; 3] = [
+        "dc1-server-consul-0-key.pem",
+        "dc1-server-consul-0.pem",
+        "consul-agent-ca.pem",
+    ];
+    // The files that are deleted, those that come from another authority, and whether the API
+    // demands a certificate.
+    let cases = [(2, 0, false), (0, 1, true), (0, 3, true)];
+    in_parallel(cases, |(deleted, replaced, is_demanded)| {
+        let mut server = Server::new("consul-server-0");
+        let others = tempfile::tempdir().unwrap();
+        certificates(&consul, &server.file(""));
+        certificates(&consul, others.path());
+        let [key, cert, authority] = FILES.map(|name| server.file(name));
+        let tls = format!(
+            "-hcl=tls {{ defaults {{ ca_file = {authority:?}, cert_file = {cert:?}, key_file = {key:?}
+             verify_incoming = true, verify_outgoing = true }} https {{ verify_incoming = {is_demanded} }} }}"
+        );
+        with_probes(&mut server);
+        let command = server.consul(
+            &consul,
+            &["-server", "-http-port=-1", "-https-port=8501", &tls],
+        );
+        server.run(&ALONE, &command);
+        server.until_logged("Ready");
+        // This answer needs the server port.
+        until_passes(&server, "/disk");
+        for name in &FILES[..deleted] {
+            fs::remove_file(server.file(name)).unwrap();
+        }
+        for name in &FILES[..replaced] {
+            fs::copy(others.path().join(name), server.file(name)).unwrap();
+        }
+        server.until("a warning for the API, and one for the server port", || {
+            assert_eq!(probe(&server, "/serving")?.0, 200);
+            (server.count("CertificateUnusable") >= 2).then_some(())
+        });
+        until_passes(&server, "/ready");
+        if !is_demanded {
+            until_check_passes(&server, "ready");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_leader_without_free_connections_still_transfers_leadership_and_leaves() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, CALM]);
+    let [stays, leaves] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    make_leader(leaves);
+    without_connections(leaves.ip, &SOURCES[..1], || leaves.stop());
+    assert_eq!(leaves.count("Left"), 1);
+    stays.put("accepted", "value");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_without_its_api_stays_ready_and_its_stop_waits_for_the_others() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("1h");
+    servers.iter_mut().for_each(with_probes);
+    form(&mut servers, &consul, &[FEW_CONNECTIONS, CALM]);
+    let [leader, away, limited] = &mut servers;
+    make_leader(leader);
+    without_connections(limited.ip, &SOURCES, || {
+        until_blind(limited, "8500");
+        until_passes(limited, "/ready");
+        until_passes(limited, "/live");
+        until_check_passes(limited, "ready");
+
+        away.signal_all(Signal::SIGSTOP);
+        kubernetes.terminate(&limited.name);
+        limited.signal(Signal::SIGTERM);
+        limited.until("the lock", || {
+            assert!(limited.runs());
+            (kubernetes.get(LOCK)["spec"]["holderIdentity"] == limited.name).then_some(())
+        });
+        // A server that could not ask at all would give up after 10 s.
+        sleep(Duration::from_secs(12));
+        assert!(limited.runs());
+        leader.put("accepted", "value");
+        away.signal_all(Signal::SIGCONT);
+        assert_eq!(limited.end(), 0);
+    });
+    assert_eq!(limited.logged("Restarting").unwrap()["level"], "INFO");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_client_beyond_its_rate_limit_stays_joined() {
+    let consul = consul_binary();
+    let pods = Pods::formed(consul.clone(), 1, &[]);
+    let limit = "-hcl=limits { rpc_rate = 0.001, rpc_max_burst = 100 }";
+    let client = client_of(&pods.servers[0], &consul, &[limit]);
+    let searches = client.count("NoLeader");
+    client.until("the limit", || {
+        client.agent().status("/v1/kv/a").filter(|it| *it == 429)
+    });
+    assert_eq!(probe(&client, "/joined").unwrap().0, 200);
+    until_blind(&client, "429");
+    // A search would begin within 25 s, and only a search leads to a restart.
+    sleep(Duration::from_secs(25));
+    until_passes(&client, "/joined");
+    until_check_passes(&client, "joined");
+    assert_eq!(client.count("NoLeader"), searches);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_client_does_not_join_servers_that_have_no_leader() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul.clone(), 2, &[]);
+    let client = client_of(&pods.servers[0], &consul, &[]);
+    pods.servers[1].kill();
+    let searches = client.count("NoLeader");
+    client.until("three searches", || {
+        (client.count("NoLeader") >= searches + 3).then_some(())
+    });
+    // One join is right if a server was too slow to say that it has no leader.
+    let joins = client
+        .log()
+        .iter()
+        .filter(|line| line["address"].is_string())
+        .count();
+    assert!(joins <= 1, "{joins}");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_frozen_agent_leaves_the_service_before_its_30_s() {
+    let consul = consul_binary();
+    // Nobody works without the single server, so it has the 30 s.
+    let pods = in_parallel([1, 3], |size| {
+        Pods::formed_with(consul.clone(), size, &[KEEPS_VOTERS, CALM], with_probes)
+    });
+    make_leader(&pods[1].servers[1]);
+    for pods in &pods {
+        until_passes(&pods.servers[0], "/serving");
+        kill(descendants(pods.servers[0].pid())[1], Signal::SIGSTOP).unwrap();
+        sleep(Duration::from_secs(3));
+    }
+    let (single, one_of_three) = (&pods[0].servers[0], &pods[1].servers[0]);
+    one_of_three.until("that it is unready", || {
+        probe(one_of_three, "/serving").filter(|it| it.0 == 503)
+    });
+    assert_eq!(probe(single, "/serving").unwrap().0, 200);
+}
+
+/// As by default, an agent first leaves the WAN, which takes 5 s.
+#[test]
+#[ignore = "needs consul"]
+fn ten_seconds_are_enough_for_a_stop_of_all_servers_and_for_a_scale_down() {
+    let consul = consul_binary();
+    let flags = ["-hcl=ports { serf_wan = 8302 }", KEEPS_VOTERS, CALM];
+    let mut pods = Pods::formed_with(consul, 3, &flags, |server| {
+        server.set("CONVENE_GRACE_PERIOD", "10s");
+    });
+    pods.servers[0].put("kept", "value");
+    make_leader(&pods.servers[1]);
+    stop_all(&mut pods.servers);
+    for server in &pods.servers {
+        assert_eq!((server.count("Left"), server.count("NotLeft")), (0, 0));
+    }
+    (0..3).for_each(|number| pods.start(number));
+    pods.until_whole(&["kept"]);
+
+    let [first, others @ ..] = &mut pods.servers[..] else {
+        unreachable!()
+    };
+    make_leader(first);
+    stop_all(others);
+    assert_eq!(
+        first.get("/v1/status/peers"),
+        json!([format!("{}:8300", first.ip)])
+    );
+    first.put("alone", "value");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_stop_whose_wait_runs_out_is_a_warning() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("12s");
+    form(&mut servers, &consul, &[]);
+    servers[1].kill();
+    delete(&kubernetes, &mut servers[2]);
+    assert_eq!(servers[2].logged("Restarting").unwrap()["level"], "WARN");
+    assert_eq!(event_type(&kubernetes, "Restarting"), "Warning");
+}
+
+/// Somebody deletes the Pod to end an outage, so a wait for the grace period would prolong it.
+#[test]
+#[ignore = "needs consul"]
+fn the_stop_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("1h");
+    form(&mut servers, &consul, &[]);
+    let [_, _, frozen] = &mut servers;
+    kill(descendants(frozen.pid())[1], Signal::SIGSTOP).unwrap();
+    delete(&kubernetes, frozen);
+    assert_eq!(frozen.logged("Restarting").unwrap()["level"], "WARN");
+    assert_eq!(frozen.count("AgentKilled"), 1);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_log_that_cannot_be_written_ends_nothing() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    let mut convene = server.convene(["run"]);
+    convene
+        .args(ALONE)
+        .arg("--")
+        .args(server.consul(&consul, &["-server"]));
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", r#"exec "$@" 2>/dev/full"#, "sh"])
+        .arg(convene.get_program())
+        .args(convene.get_args())
+        .env_clear()
+        .envs(
+            convene
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+    server.spawn(shell);
+    server.until("that it is recorded as ready", || {
+        assert!(server.runs());
+        (server.json("convene/state.json")["in_cluster"] == true).then_some(())
+    });
+    server.put("accepted", "value");
+    assert_eq!(server.stop(), 0);
+}

@@ -1,0 +1,169 @@
+//! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
+//! finds out why it stops.
+
+use crate::cli::run::kubernetes::event_type;
+use crate::common::cluster::{until_returned, until_voters};
+use crate::common::setup::{LOCK, MARKER, delete, form, formed, installed, one, scale, start};
+use nix::sys::signal::{Signal, kill};
+use serde_json::{Value, json};
+use std::fs;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::kubernetes::Kubernetes;
+use support::server::{descendants, new_ip};
+
+/// Whether the cluster marker says that a cluster exists.
+fn has_formed(kubernetes: &Kubernetes) -> bool {
+    kubernetes.get(MARKER)["data"]["formed"] == "true"
+}
+
+/// Only the state file and the agent's command say that a server has the address of its Service.
+#[test]
+#[ignore = "needs consul"]
+fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, "30s");
+    let [first, others @ ..] = &mut servers;
+    for (server, content) in others.iter_mut().zip([Some("junk"), None]) {
+        let file = server.data.join("convene/state.json");
+        match content {
+            Some(junk) => fs::write(file, junk).unwrap(),
+            None => fs::remove_file(file).unwrap(),
+        }
+        delete(&kubernetes, server);
+        let plan = server
+            .log()
+            .into_iter()
+            .find(|line| line["plan"].is_string());
+        assert_eq!(plan.unwrap()["plan"], "Restart", "{content:?}");
+        let labels = &kubernetes.get(&format!("pods/{}", server.name))["metadata"]["labels"];
+        assert_eq!(labels["convene.dev/reachable"], "false", "{content:?}");
+        assert_eq!(first.voters().len(), 3);
+        kubernetes.pod(&server.name, server.ip);
+        start(server, &consul);
+        until_returned(server);
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
+    let consul = consul_binary();
+    // The grace period must be long enough for gossip to notice a dead server, even on a busy
+    // machine.
+    let (kubernetes, mut servers) = formed(&consul, "80s");
+    assert!(has_formed(&kubernetes));
+
+    let [first, second, last] = &mut servers;
+    let reachable = |name: &str| {
+        kubernetes.get(&format!("pods/{name}"))["metadata"]["labels"]["convene.dev/reachable"]
+            .clone()
+    };
+    let holder = || kubernetes.get(LOCK)["spec"]["holderIdentity"].clone();
+    delete(&kubernetes, second);
+    assert_eq!(
+        (holder(), reachable(&second.name)),
+        (json!(second.name), json!("false"))
+    );
+    assert_eq!(event_type(&kubernetes, "Restarting"), "Normal");
+    assert_eq!(first.voters().len(), 3);
+    kubernetes.pod(&second.name, second.ip);
+    start(second, &consul);
+    second.until("the lock's return", || {
+        (holder() == Value::Null).then_some(())
+    });
+    assert_eq!(reachable(&second.name), "true");
+
+    // Scale to one server while the second one does not run, and so cannot leave. If it stayed a
+    // voter, the remaining server would have no quorum.
+    second.kill();
+    scale(&kubernetes, 1);
+    delete(&kubernetes, last);
+    until_voters(first, 1);
+    assert_eq!(event_type(&kubernetes, "Left"), "Normal");
+    assert_eq!(holder(), Value::Null);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_whose_agent_is_slow_waits_for_the_lock() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("1h");
+    for server in &mut servers {
+        server.set("CONVENE_LEAVE", "never");
+    }
+    form(&mut servers, &consul, &[]);
+    let holder = |name: Value| json!({"spec": {"holderIdentity": name}});
+    kubernetes.apply(LOCK, holder(json!(servers[0].name)));
+    let slow = &mut servers[2];
+    let agent = descendants(slow.pid())[1];
+    kill(agent, Signal::SIGSTOP).unwrap();
+    kubernetes.terminate(&slow.name);
+    slow.signal(Signal::SIGTERM);
+    slow.until_logged("RestartLockHeld");
+    // After 10 s without a leader, a server would go on without the lock.
+    std::thread::sleep(Duration::from_secs(15));
+    kill(agent, Signal::SIGCONT).unwrap();
+    kubernetes.apply(LOCK, holder(Value::Null));
+    assert_eq!(slow.end(), 0);
+    assert_eq!(kubernetes.get(LOCK)["spec"]["holderIdentity"], slow.name);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
+    let consul = consul_binary();
+    let (kubernetes, [mut server]) = installed("30s");
+    scale(&kubernetes, 3);
+    start(&mut server, &consul);
+    server.until("its agent", || {
+        (server.get("/v1/status/peers") == json!([])).then_some(())
+    });
+    assert_eq!(server.rendered()["bootstrap_expect"], 3);
+    scale(&kubernetes, 1);
+    assert_eq!(server.end(), 75);
+    server.until_logged("ExpectChanged");
+    start(&mut server, &consul);
+    server.until_logged("Ready");
+    assert!(has_formed(&kubernetes));
+}
+
+/// A new Role counts only after some seconds. Without an owner, Kubernetes never deletes the
+/// marker.
+#[test]
+#[ignore = "needs consul"]
+fn a_right_that_comes_late_counts() {
+    let consul = consul_binary();
+    let (kubernetes, mut server) = one();
+    kubernetes.fail("GET", "persistentvolumeclaims", 403);
+    start(&mut server, &consul);
+    server.until("its agent", || {
+        (!server.get("/v1/status/peers").is_null()).then_some(())
+    });
+    kubernetes.recover();
+    server.until("the marker's owner", || {
+        let owners = &kubernetes.get(MARKER)["metadata"]["ownerReferences"];
+        (owners[0]["name"] == "data-consul-server-0").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_moves_to_the_new_address_of_its_service() {
+    let consul = consul_binary();
+    let (kubernetes, mut server) = one();
+    start(&mut server, &consul);
+    server.until_logged("Ready");
+    let (old, new) = (server.ip, new_ip());
+    kubernetes.apply(
+        "services/consul-server-0",
+        json!({"spec": {"clusterIPs": [new]}}),
+    );
+    server.until_logged("AddressChanged");
+    // This address leads nowhere in the test, so the server keeps that of its Pod.
+    until_returned(&server);
+    assert_eq!(
+        server.json("convene/state.json")["advertise"],
+        old.to_string()
+    );
+}

@@ -1,0 +1,95 @@
+//! A sequence of failures in which plain Consul loses an acknowledged write. With convene, the
+//! write is kept.
+//!
+//! 1. Servers A and B acknowledge the write X while C is down.
+//! 2. B loses its disk, and A stops.
+//! 3. C returns with its disk, and B returns at its old address with an empty disk.
+//!
+//! Plain Consul elects C with the vote of B. So the cluster has lost X, and A deletes X too when A
+//! returns. With convene, B does not start until A is back. So no server without X can become the
+//! leader.
+
+use crate::common::cluster::{
+    retry_joins, sort_leader_first, start, start_plain, three, until_voters,
+};
+use support::command::consul_binary;
+use support::server::Server;
+
+/// A function that starts a server, with convene or without it.
+type Start<'a> = &'a dyn Fn(&mut Server);
+
+/// Runs the failures up to the moment before B returns. Then A is down, C runs, and B has an empty
+/// disk.
+fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
+    servers.iter_mut().for_each(start);
+    servers.iter().for_each(|server| until_voters(server, 3));
+    sort_leader_first(&mut servers);
+    let [a, b, c] = &mut servers;
+    c.kill();
+    a.put("x", "acknowledged");
+    b.kill();
+    b.wipe();
+    a.kill();
+    start(c);
+    c.until("its data", || {
+        (c.get("/v1/status/peers").as_array()?.len() == 3).then_some(())
+    });
+    servers
+}
+
+/// Waits until A and C agree whether X exists, and returns their answer.
+fn keeps_x(a: &Server, c: &Server) -> bool {
+    let has_x = |server: &Server| {
+        let address = std::net::SocketAddr::new(server.ip, 8500);
+        match support::http::request(address, "GET", "/v1/kv/x?consistent", "")?.0 {
+            200 => Some(true),
+            404 => Some(false),
+            _ => None,
+        }
+    };
+    a.until("an agreement on X", || {
+        has_x(a).filter(|has| has_x(c) == Some(*has))
+    })
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn plain_consul_loses_an_acknowledged_write() {
+    let consul = consul_binary();
+    let (servers, _) = three();
+    let joins = retry_joins(&servers);
+    let plain = |server: &mut Server| {
+        let mut flags = joins.clone();
+        flags.retain(|flag| *flag != format!("-retry-join={}", server.ip));
+        // This keeps autopilot from removing a failed server.
+        flags.push("-hcl=autopilot { min_quorum = 3 }".to_owned());
+        start_plain(server, &consul, &flags);
+    };
+    let [mut a, mut b, c] = until_b_returns(servers, &plain);
+    let elections = || c.output().matches("election won").count();
+    let before = elections();
+    plain(&mut b);
+    c.until("its election", || (elections() > before).then_some(()));
+    plain(&mut a);
+    assert!(!keeps_x(&a, &c));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn with_convene_no_acknowledged_write_is_lost() {
+    let consul = consul_binary();
+    let (servers, options) = three();
+    let convene = |server: &mut Server| start(server, &consul, &options);
+    let [mut a, mut b, c] = until_b_returns(servers, &convene);
+    convene(&mut b);
+    b.until_logged("NoLeader");
+    let before = c.output().matches("pre-vote campaign failed").count();
+    c.until("two more campaigns", || {
+        (c.output().matches("pre-vote campaign failed").count() >= before + 2).then_some(())
+    });
+    assert!(c.leader().is_none() && b.get("/v1/agent/self").is_null());
+    convene(&mut a);
+    assert!(keeps_x(&a, &c));
+    // The leader removes B's old Raft peer. Then B joins and receives X.
+    b.until("X", || (!b.get("/v1/kv/x?stale").is_null()).then_some(()));
+}

@@ -1,0 +1,290 @@
+//! Tests, with real agents, what a server tells the others' gossip when it returns at a new
+//! address.
+
+use super::old_data;
+use super::pods::{KEEPS_VOTERS, status};
+use crate::common::cluster::{three, until_all_ready};
+use crate::common::commands::init;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::http::request;
+use support::server::{Server, new_ip};
+
+const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
+
+const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
+
+const KEYRING: &str = "serf/local.keyring";
+
+/// A silent member is soon suspect, and stays so.
+pub const STAYS_SUSPECT: &str = r#"-hcl=gossip_lan {
+    probe_interval = "300ms", probe_timeout = "150ms", suspicion_mult = 1000
+}"#;
+
+/// No member is suspect only because this machine is busy.
+pub const STAYS_ALIVE: &str = r#"-hcl=gossip_lan { probe_interval = "4s", probe_timeout = "3s" }"#;
+
+/// The statuses of a member in Consul's API. A suspect member counts as alive.
+const ALIVE: u8 = 1;
+
+const FAILED: u8 = 4;
+
+/// How the servers of one cluster start.
+struct Setup {
+    consul: PathBuf,
+    options: [String; 2],
+    flags: Vec<String>,
+}
+
+impl Setup {
+    /// Returns three servers too, which do not run yet.
+    fn new(consul: PathBuf, flags: &[&str]) -> (Self, [Server; 3]) {
+        let (servers, options) = three();
+        let flags = ["-server", KEEPS_VOTERS].iter().chain(flags);
+        let setup = Self {
+            consul,
+            options,
+            flags: flags.map(ToString::to_string).collect(),
+        };
+        (setup, servers)
+    }
+
+    fn command(&self, server: &Server) -> Vec<String> {
+        [server.consul(&self.consul, &[]), self.flags.clone()].concat()
+    }
+
+    fn options(&self) -> Vec<&str> {
+        self.options.iter().map(String::as_str).collect()
+    }
+
+    fn run(&self, server: &mut Server) {
+        server.run(&self.options(), &self.command(server));
+    }
+
+    /// The others hear this server, but its gossip address refuses connections.
+    fn run_hidden(&self, server: &mut Server) {
+        let hidden = new_ip();
+        forward_packets(server.ip, hidden);
+        let mut command = self.command(server);
+        command.push(format!("-serf-lan-bind={hidden}"));
+        server.run(&self.options(), &command);
+    }
+
+    fn form(&self, servers: &mut [Server; 3]) {
+        servers.iter_mut().for_each(|server| self.run(server));
+        until_all_ready(servers);
+    }
+
+    /// Runs `convene init`, and returns what it has logged about an old address.
+    fn init(&self, server: &mut Server) -> Vec<Value> {
+        assert_eq!(init(server, &self.options(), &self.command(server)), 0);
+        about_old_address(server)
+    }
+}
+
+fn about_old_address(server: &Server) -> Vec<Value> {
+    let reasons = server.log().into_iter().map(|line| line["reason"].clone());
+    reasons
+        .filter(|reason| reason == "OldAddressLeft" || reason == "OldAddressKept")
+        .collect()
+}
+
+/// Returns a server at another address, with the name of `original` and a copy of its volume.
+fn copy_of(original: &Server) -> Server {
+    let copy = Server::new(&original.name);
+    fs::create_dir(copy.data.join("convene")).unwrap();
+    for name in ["node-id", "raft", "convene/state.json"] {
+        old_data::copy(&original.data.join(name), &copy.data.join(name));
+    }
+    copy
+}
+
+fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
+    let api = SocketAddr::new(server.ip, 8500);
+    server.until(path, || {
+        let (status, answer) = request(api, method, path, &body.to_string())?;
+        (status == 200).then_some(answer)
+    })
+}
+
+/// Silences a server by `silence`, and waits until a peer suspects it. Only Consul's log tells
+/// that.
+fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Server)) {
+    let line = format!("Suspect {} has failed", server.name);
+    let count = || peers.map(|peer| peer.output().matches(&line).count());
+    let before = count();
+    silence(server);
+    server.until("a suspicion", || (count() != before).then_some(()));
+}
+
+/// Waits until `server` votes at its present address, which `peer` must never have refused.
+fn until_accepted(peer: &Server, server: &Server) {
+    let address = format!("{}:8300", server.ip);
+    server.until("its vote", || {
+        let configuration = peer.get("/v1/operator/raft/configuration");
+        assert!(!peer.output().contains("Conflicting address"));
+        let mut servers = configuration["Servers"].as_array()?.iter();
+        servers.find(|found| found["Address"] == address && found["Voter"] == true)?;
+        Some(())
+    });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_suspect_server_moves_with_a_gossip_key_and_while_the_key_changes() {
+    let consul = consul_binary();
+    let encrypt = format!("-encrypt={OLD_KEY}");
+    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT, &encrypt]);
+    setup.form(&mut servers);
+    let [first, second, moving] = &mut servers;
+    let keyring = moving.data.join(KEYRING);
+
+    // Without a keyring, the key is that of the flag.
+    until_suspect([first, second], moving, Server::kill);
+    fs::remove_file(&keyring).unwrap();
+    moving.ip = new_ip();
+    setup.run(moving);
+    until_accepted(first, moving);
+
+    // The server has the new key, but misses that the others begin to use it.
+    let key = json!({"Key": NEW_KEY});
+    call(first, "POST", "/v1/operator/keyring", &key);
+    call(first, "PUT", "/v1/operator/keyring", &key);
+    until_suspect([first, second], moving, Server::kill);
+    fs::write(&keyring, json!([OLD_KEY, NEW_KEY]).to_string()).unwrap();
+    moving.ip = new_ip();
+    setup.run(moving);
+    until_accepted(first, moving);
+
+    assert_eq!(about_old_address(moving), ["OldAddressLeft"; 2]);
+    let shown = moving.output() + &moving.json("convene/state.json").to_string();
+    assert!(!shown.contains(OLD_KEY) && !shown.contains(NEW_KEY));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn two_dead_servers_move_by_init_and_by_exec() {
+    let consul = consul_binary();
+    let (setup, mut servers) = Setup::new(consul, &[]);
+    setup.form(&mut servers);
+    let [staying, by_init, by_exec] = &mut servers;
+    staying.put("before", "value");
+    for server in [&mut *by_init, by_exec] {
+        server.kill();
+        server.ip = new_ip();
+    }
+    staying.until("two failures", || {
+        let statuses = [&by_init.name, &by_exec.name].map(|name| status(staying, name));
+        (statuses == [FAILED; 2]).then_some(())
+    });
+
+    assert_eq!(setup.init(by_init), ["OldAddressLeft"]);
+    let words = setup.command(by_init);
+    let mut agent = Command::new(&words[0]);
+    agent.args(&words[1..]).arg("-config-file");
+    agent.arg(by_init.data.join("convene/agent.json"));
+    by_init.spawn(agent);
+    let options = [setup.options(), vec!["--exec"]].concat();
+    by_exec.run(&options, &setup.command(by_exec));
+
+    for server in [&*by_init, by_exec] {
+        until_accepted(staying, server);
+        server.put("after", "value");
+        server.until_key("before");
+    }
+    assert_eq!(about_old_address(by_exec), ["OldAddressLeft"]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_suspect_server_stays_if_it_accepts_connections_or_has_another_node_id() {
+    let consul = consul_binary();
+    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
+    setup.form(&mut servers);
+    let [first, second, original] = &mut servers;
+    until_suspect([first, second], original, |server| {
+        server.signal_all(Signal::SIGSTOP);
+    });
+    assert_eq!(setup.init(&mut copy_of(original)), ["OldAddressKept"]);
+
+    original.kill();
+    let mut other = copy_of(original);
+    let id = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+    fs::write(other.data.join("node-id"), id).unwrap();
+    assert_eq!(setup.init(&mut other), ["OldAddressKept"]);
+    assert_eq!(status(first, &original.name), ALIVE);
+
+    assert_eq!(setup.init(&mut copy_of(original)), ["OldAddressLeft"]);
+    assert_eq!(status(first, &original.name), FAILED);
+}
+
+/// Passes on gossip's packets, but no connections.
+fn forward_packets(from: IpAddr, to: IpAddr) {
+    let socket = UdpSocket::bind((from, 8301)).unwrap();
+    std::thread::spawn(move || {
+        let mut packet = [0; 65536];
+        while let Ok(length) = socket.recv(&mut packet) {
+            let _ = socket.send_to(&packet[..length], (to, 8301));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn the_copy_of_a_volume_leaves_its_running_original_alone() {
+    let consul = consul_binary();
+    let (setup, mut servers) = Setup::new(consul, &[STAYS_ALIVE]);
+    let [peer, reachable, unreachable] = &mut servers;
+    setup.run(peer);
+    setup.run(reachable);
+    setup.run_hidden(unreachable);
+
+    let originals = [&*reachable, unreachable];
+    for original in originals {
+        original.until_logged("Ready");
+        call(original, "PUT", "/v1/session/create", &json!({}));
+    }
+    let sessions = || call(peer, "GET", "/v1/session/list?consistent", &Value::Null);
+    let before = sessions();
+    std::thread::scope(|scope| {
+        for original in originals {
+            let (setup, mut copy) = (&setup, copy_of(original));
+            scope.spawn(move || assert_eq!(setup.init(&mut copy), ["OldAddressKept"]));
+        }
+    });
+    assert_eq!(sessions(), before);
+    assert!(
+        originals
+            .iter()
+            .all(|original| before.contains(&original.name))
+    );
+}
+
+/// After two servers were killed, the third can need this long to suspect the second one.
+const LATE_SUSPICION: Duration = Duration::from_secs(4);
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_waits_for_a_late_suspicion() {
+    let consul = consul_binary();
+    let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
+    let [first, second, original] = &mut servers;
+    setup.run(first);
+    setup.run(second);
+    setup.run_hidden(original);
+    original.until_logged("Ready");
+    let mut copy = copy_of(original);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(LATE_SUSPICION);
+            original.kill();
+        });
+        assert_eq!(setup.init(&mut copy), ["OldAddressLeft"]);
+    });
+}

@@ -1,0 +1,707 @@
+//! Tests real servers that start empty or with old data while other servers are down.
+
+use super::pods::TOKEN;
+use crate::common::cluster::{
+    certificates, sort_leader_first, start_plain, start_with, three, until_returned, until_voters,
+};
+use crate::common::fake_agent::ALONE;
+use crate::common::setup::{
+    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale, start,
+};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use support::command::consul_binary;
+use support::http::request;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+const GRACE_PERIOD: &str = "60s";
+
+/// Deletes a server's Pod, waits until the server has stopped, and creates a new Pod.
+fn replace_pod(kubernetes: &Kubernetes, server: &mut Server) {
+    delete(kubernetes, server);
+    kubernetes.pod(&server.name, server.ip);
+}
+
+/// Returns the keys in a server's own data, even if the server is not the leader. Those of the
+/// whole state do not count.
+fn keys(server: &Server) -> Vec<String> {
+    let keys = server.get("/v1/kv/?keys&stale");
+    keys.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|key| key.as_str().map(str::to_owned))
+        .filter(|key| !key.starts_with("whole/"))
+        .collect()
+}
+
+/// Waits until a server's own data has exactly this key.
+fn until_only_key(server: &Server, key: &str) {
+    server.until(key, || (keys(server) == [key]).then_some(()));
+}
+
+/// Replaces a server's PersistentVolumeClaim, so that its data is lost.
+fn lose(kubernetes: &Kubernetes, server: &mut Server) {
+    server.kill();
+    server.wipe();
+    kubernetes.claim(&server.name, &server.data);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
+    let consul = consul_binary();
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    let state = first.store_whole_state();
+    first.put("kept", "x");
+    until_only_key(&first, "kept");
+    let all_vote = |servers: [&Server; 3]| {
+        for server in servers {
+            until_voters(server, 3);
+            until_only_key(server, "kept");
+            server.assert_has(&state);
+        }
+    };
+    // The first server keeps running.
+    for server in [&mut second, &mut last] {
+        lose(&kubernetes, server);
+        start(server, &consul);
+    }
+    all_vote([&first, &second, &last]);
+    assert!(kubernetes.events().contains(&"DataLost".to_owned()));
+
+    // All servers stop, and the agent of the second one fails at its first start.
+    first.kill();
+    [&mut second, &mut last]
+        .into_iter()
+        .for_each(|server| lose(&kubernetes, server));
+    let fails = ["sh", "-c", "exit 7", "sh"].map(str::to_owned).to_vec();
+    let command = [fails, second.consul(&consul, &["-server"])].concat();
+    second.run(&[], &command);
+    start(&mut last, &consul);
+    start(&mut first, &consul);
+    assert_eq!(second.end(), 7);
+    start(&mut second, &consul);
+    all_vote([&first, &second, &last]);
+
+    // The last server is scaled down, and never comes back.
+    [&mut first, &mut last].into_iter().for_each(Server::kill);
+    lose(&kubernetes, &mut second);
+    scale(&kubernetes, 2);
+    kubernetes.delete("pods/consul-server-2");
+    for server in [&mut first, &mut second] {
+        start(server, &consul);
+    }
+    second.until_logged("NoLeader");
+    assert!(
+        first.leader().is_none(),
+        "the data of the last server can return"
+    );
+    kubernetes.delete("persistentvolumeclaims/data-consul-server-2");
+    until_voters(&first, 2);
+    until_only_key(&second, "kept");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn after_start_now_a_server_without_its_disk_has_its_old_vote() {
+    let consul = consul_binary();
+    let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    let state = first.store_whole_state();
+    first.assert_has(&state);
+    let id = fs::read(second.data.join("node-id")).unwrap();
+    last.kill();
+    lose(&kubernetes, &mut second);
+    first.until_no_leader();
+    start(&mut second, &consul);
+    second.until("the offer", || {
+        (second.count_naming("NoLeader", "start-now") > 0).then_some(())
+    });
+    fs::write(second.data.join("convene/start-now"), "").unwrap();
+    until_returned(&second);
+    assert_eq!(fs::read(second.data.join("node-id")).unwrap(), id);
+    second.assert_has(&state);
+}
+
+/// The recovery begins a new cluster, also if the Kubernetes API fails while its server starts.
+/// Otherwise the other servers could return with their data, and elect a leader without it.
+#[test]
+#[ignore = "needs consul"]
+fn a_recovery_is_recorded_as_soon_as_the_api_answers() {
+    let consul = consul_binary();
+    let (kubernetes, [mut first, mut others @ ..]) = formed(&consul, GRACE_PERIOD);
+    let id = || kubernetes.get(MARKER)["data"]["id"].clone();
+    let before = id();
+    others.iter_mut().for_each(Server::kill);
+    first.until("the loss of the leader", || {
+        first.leader().is_none().then_some(())
+    });
+    let stopped = "--stopped=consul-server-1,consul-server-2";
+    let recovered = first.convene(["recover", "--yes", stopped]).status();
+    assert!(recovered.unwrap().success());
+    first.kill();
+    kubernetes.fail("PUT", "configmaps", 500);
+    start(&mut first, &consul);
+    until_voters(&first, 1);
+    assert_eq!(id(), before);
+    kubernetes.recover();
+    first.until("the new ID", || (id() != before).then_some(()));
+}
+
+/// All servers are uninstalled, and installed again with fewer volumes. So all Services have new
+/// addresses.
+#[test]
+#[ignore = "needs consul"]
+fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    let names = servers.each_ref().map(|server| server.name.clone());
+    servers[0].put("kept", "x");
+    until_only_key(&servers[0], "kept");
+    for lost in [1, 2] {
+        servers.iter_mut().for_each(Server::kill);
+        for server in &mut servers[3 - lost..] {
+            lose(&kubernetes, server);
+        }
+        for server in &mut servers {
+            server.ip = new_ip();
+            let service = format!("services/{}", server.name);
+            kubernetes.apply(&service, json!({"spec": {"clusterIPs": [server.ip]}}));
+            kubernetes.pod(&server.name, server.ip);
+            start(server, &consul);
+        }
+        for server in &servers {
+            server.until("its return", || {
+                (server.count("Ready") == 1 + lost && server.voters() == names).then_some(())
+            });
+            until_only_key(server, "kept");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn volumes_that_moved_to_new_claims_lead_again() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    let state = servers[0].store_whole_state();
+    servers[0].put("kept", "x");
+    // Each server must know the claims of the others.
+    for server in &servers {
+        until_only_key(server, "kept");
+        server.until("all claims", || {
+            let claims = server.json("convene/state.json")["claims"].clone();
+            (claims.as_object()?.len() == 3).then_some(())
+        });
+    }
+    servers.iter_mut().for_each(Server::kill);
+    // Two volumes move. They could also be older copies, so a person must decide.
+    for server in &servers[1..] {
+        kubernetes.claim(&server.name, &server.data);
+    }
+    servers.iter_mut().for_each(|server| start(server, &consul));
+    for server in &servers[1..] {
+        server.until_logged("VolumeOutdated");
+    }
+    servers[0].until("its agent", || {
+        (!servers[0].get("/v1/agent/self").is_null()).then_some(())
+    });
+    let recover = |server: &Server, arguments: &[&str]| {
+        let ended = server.convene([&["recover"], arguments].concat()).output();
+        let ended = ended.unwrap();
+        assert!(ended.status.success(), "{ended:?}");
+    };
+    let others = format!("--stopped={},{}", servers[1].name, servers[2].name);
+    recover(&servers[0], &[&others]);
+    for server in &servers[1..] {
+        recover(server, &["--moved", "--yes"]);
+    }
+    servers.iter().for_each(|server| until_voters(server, 3));
+    servers.iter_mut().for_each(Server::kill);
+
+    // The claim template gets another name. The old claims remain, but nobody uses them.
+    let mounts: Vec<Value> = servers
+        .iter()
+        .map(|server| json!({"name": "storage", "mountPath": server.data}))
+        .collect();
+    let pods = json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
+    let templates = json!([{"metadata": {"name": "storage"}}]);
+    let spec = json!({"template": pods, "volumeClaimTemplates": templates});
+    kubernetes.apply(SET, json!({"spec": spec}));
+    for server in &servers {
+        let claim = format!("persistentvolumeclaims/storage-{}", server.name);
+        kubernetes.apply(&claim, json!({"metadata": {"uid": claim}}));
+    }
+    servers.iter_mut().for_each(|server| start(server, &consul));
+    for server in &servers {
+        until_voters(server, 3);
+        until_only_key(server, "kept");
+        server.assert_has(&state);
+        assert!(!server.data.join("convene/archive").exists());
+    }
+}
+
+/// The first server has the latest write. Its volume is not mounted, so it looks empty too.
+#[test]
+#[ignore = "needs consul"]
+fn a_volume_that_is_mounted_late_keeps_its_writes() {
+    let consul = consul_binary();
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    last.kill();
+    first.put("latest", "x");
+    first.kill();
+    lose(&kubernetes, &mut second);
+    // As with a marker from a backup, only one of the claims owns the marker.
+    let owners = kubernetes.get(MARKER)["metadata"]["ownerReferences"].clone();
+    let own = json!({"metadata": {"ownerReferences": [owners[2]]}});
+    kubernetes.apply(MARKER, own);
+    fs::rename(&first.data, first.file("disk")).unwrap();
+    fs::create_dir(&first.data).unwrap();
+    for server in [&mut last, &mut second, &mut first] {
+        start(server, &consul);
+    }
+    for server in [&second, &first] {
+        server.until("two answers", || {
+            (server.count("NoLeader") >= 2).then_some(())
+        });
+    }
+    assert!(last.leader().is_none());
+    first.kill();
+    fs::remove_dir_all(&first.data).unwrap();
+    fs::rename(first.file("disk"), &first.data).unwrap();
+    start(&mut first, &consul);
+    until_voters(&first, 3);
+    until_only_key(&last, "latest");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_volume_of_an_earlier_cluster_is_archived() {
+    let consul = consul_binary();
+    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    (0..20).for_each(|number| first.put(&format!("old-{number}"), "x"));
+    scale(&kubernetes, 2);
+    replace_pod(&kubernetes, &mut last);
+    for server in [&mut first, &mut second] {
+        assert_eq!(
+            owners(&kubernetes),
+            ["data-consul-server-0", "data-consul-server-1"]
+        );
+        lose(&kubernetes, server);
+    }
+    kubernetes.delete(MARKER);
+    [&mut first, &mut second]
+        .into_iter()
+        .for_each(|server| start(server, &consul));
+    for server in [&first, &second] {
+        until_returned(server);
+    }
+    first.put("new", "x");
+    scale(&kubernetes, 3);
+    start(&mut last, &consul);
+    until_voters(&first, 3);
+    until_only_key(&last, "new");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_without_data_waits_while_the_api_server_starts() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    sort_leader_first(&mut servers);
+    let [a, b, c] = &mut servers;
+    c.kill();
+    a.put("acknowledged", "x");
+    [&mut *a, &mut *b].into_iter().for_each(Server::kill);
+    b.wipe();
+    kubernetes.starts();
+    start(b, &consul);
+    b.until("its first call", || (kubernetes.failed() > 0).then_some(()));
+    kubernetes.recover();
+    start(c, &consul);
+    b.until("its wait", || {
+        b.logged("ClusterMarkerExists")
+            .or_else(|| b.logged("NoLeader"))
+    });
+    assert!(b.get("/v1/status/peers").is_null(), "its agent runs");
+    start(a, &consul);
+    until_voters(a, 3);
+    until_only_key(c, "acknowledged");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
+    let consul = consul_binary();
+    let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
+    last.kill();
+    scale(&kubernetes, 1);
+    replace_pod(&kubernetes, &mut second);
+    until_voters(&first, 1);
+    (0..200).for_each(|number| first.put(&number.to_string(), "x"));
+    scale(&kubernetes, 3);
+    // convene decides that the second server joins, and then starts this wrapper. The wrapper
+    // starts the agent only when the file `open` exists.
+    let gate = "touch \"$0/waits\"; until [ -e \"$0/open\" ]; do sleep 0.05; done; exec \"$@\"";
+    let directory = second.file("");
+    let words = ["sh", "-c", gate, directory.to_str().unwrap()]
+        .map(str::to_owned)
+        .to_vec();
+    let command = [words, second.consul(&consul, &["-server"])].concat();
+    second.run(&[], &command);
+    second.until("its start", || second.file("waits").exists().then_some(()));
+    first.signal_all(Signal::SIGSTOP);
+    start(&mut last, &consul);
+    let log = || {
+        last.logged("VolumeOutdated").or_else(|| {
+            last.log()
+                .into_iter()
+                .find(|line| line["rule"] == "Data" && last.leader().is_none())
+        })
+    };
+    last.until("its decision", log);
+    fs::write(second.file("open"), "").unwrap();
+    // An election takes two seconds. If the second and the last server could elect a leader without
+    // the first one, they would do so now.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    first.signal_all(Signal::SIGCONT);
+    until_voters(&first, 3);
+    assert_eq!(keys(&first).len(), 200);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_that_never_found_each_other_form_a_cluster_behind_convene() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    for server in &mut servers {
+        start_plain(server, &consul, &[]);
+        server.until("its agent", || {
+            (server.get("/v1/status/peers") == json!([])).then_some(())
+        });
+        server.kill();
+    }
+    servers
+        .iter_mut()
+        .for_each(|server| crate::common::cluster::start(server, &consul, &options));
+    servers.iter().for_each(|server| until_voters(server, 3));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_old_or_damaged_server_metadata_file_keeps_no_server_from_starting() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    for (start, note) in [
+        (1, String::new()),
+        (2, json!({"last_seen_unix": 1}).to_string()),
+        (3, String::new()),
+    ] {
+        crate::common::cluster::start(&mut server, &consul, &ALONE.map(str::to_owned));
+        server.until("a leader", || {
+            (server.count("Ready") == start).then_some(())
+        });
+        server.kill();
+        fs::write(server.data.join("server_metadata.json"), note).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn ready_servers_turn_the_cleanup_off_and_remove_scaled_down_voters() {
+    let consul = consul_binary();
+    let (kubernetes, [first, second, mut last]) = formed(&consul, GRACE_PERIOD);
+    last.kill();
+    // Turn on `CleanupDeadServers`, as a restored snapshot can do.
+    let (path, address) = (
+        "/v1/operator/autopilot/configuration",
+        SocketAddr::new(first.ip, 8500),
+    );
+    let mut autopilot = first.until("a leader", || {
+        Some(first.get(path)).filter(|found| found["CleanupDeadServers"] == false)
+    });
+    autopilot["CleanupDeadServers"] = json!(true);
+    autopilot["MinQuorum"] = json!(3);
+    assert_eq!(
+        request(address, "PUT", path, &autopilot.to_string())
+            .unwrap()
+            .0,
+        200
+    );
+
+    // One of three servers is permanently lost, and a fourth one joins.
+    let mut fourth = Server::new("consul-server-3");
+    kubernetes.pod(&fourth.name, fourth.ip);
+    kubernetes.apply(
+        "services/consul-server-3",
+        json!({"spec": {"clusterIPs": [fourth.ip]}}),
+    );
+    kubernetes.claim(&fourth.name, &fourth.data);
+    scale(&kubernetes, 4);
+    start(fourth.in_kubernetes(&kubernetes), &consul);
+    fourth.until_logged("Ready");
+    first.until("the old setting", || {
+        (first.get(path)["CleanupDeadServers"] == false).then_some(())
+    });
+
+    // Autopilot may not have removed the lost server in time. Two dead voters of four are too many.
+    let path = "/v1/agent/force-leave/consul-server-2";
+    first.until("three voters", || {
+        request(address, "PUT", path, "")?;
+        (first.voters() == ["consul-server-0", "consul-server-1", "consul-server-3"]).then_some(())
+    });
+
+    // Scale down a server that does not run, and so cannot leave by itself.
+    fourth.kill();
+    scale(&kubernetes, 2);
+    second.until("the end of dead voters", || {
+        (second.voters() == ["consul-server-0", "consul-server-1"]).then_some(())
+    });
+}
+
+/// Returns the agent's setting that turns on ACLs. No token has rights but the management token.
+fn acls() -> String {
+    format!(
+        r#"-hcl=acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{TOKEN}" }} }}"#
+    )
+}
+
+/// Whether autopilot removes dead servers.
+fn cleans_up(server: &Server, consul: &Path) -> bool {
+    let read = Command::new(consul)
+        .args(["operator", "autopilot", "get-config"])
+        .env("CONSUL_HTTP_ADDR", format!("{}:8500", server.ip))
+        .env("CONSUL_HTTP_TOKEN", TOKEN)
+        .output()
+        .unwrap();
+    assert!(read.status.success(), "{read:?}");
+    String::from_utf8_lossy(&read.stdout).contains("CleanupDeadServers = true")
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn autopilot_removes_dead_servers_where_convene_cannot() {
+    let consul = consul_binary();
+    let users = "-hcl=autopilot { cleanup_dead_servers = true }";
+    for (has_acls, has_token, has_tls, more, expected) in [
+        (false, false, false, None, false),
+        (false, false, false, Some(users), true),
+        (true, false, false, None, true),
+        // convene sends its token to other servers only over TLS.
+        (true, true, false, None, true),
+        (true, true, true, None, false),
+    ] {
+        let (_kubernetes, [mut server]) = installed(GRACE_PERIOD);
+        let mut command = server.consul(&consul, &["-server"]);
+        command.extend(more.map(str::to_owned));
+        command.extend(has_acls.then(acls));
+        if has_token {
+            server.set("CONSUL_HTTP_TOKEN", TOKEN);
+        }
+        if has_tls {
+            certificates(&consul, &server.file(""));
+            command.push(format!(
+                r#"-hcl=tls {{ internal_rpc {{ verify_server_hostname = true, ca_file = "{0}/consul-agent-ca.pem", cert_file = "{0}/dc1-server-consul-0.pem", key_file = "{0}/dc1-server-consul-0-key.pem" }} }}"#,
+                server.file("").display()
+            ));
+        }
+        // Without `convene run`, the readiness probe changes the setting.
+        for options in [&[][..], &["--exec"]] {
+            server.run(options, &command);
+            server.until("its readiness", || {
+                let checked = server.convene(["check", "ready"]).output().unwrap();
+                let is_recorded = server.json("convene/state.json")["restarting"] == false;
+                (checked.status.success() && is_recorded).then_some(())
+            });
+            let case = (has_acls, has_token, has_tls, more, options);
+            assert_eq!(cleans_up(&server, &consul), expected, "{case:?}");
+            server.kill();
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn with_acls_and_no_token_a_server_that_lost_its_disk_votes_again() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
+    form(&mut servers, &consul, &[&acls()]);
+    let [.., last] = &mut servers;
+    lose(&kubernetes, last);
+    start_with(last, &consul, &[], &[&acls()]);
+    until_returned(last);
+}
+
+/// Copies a file, or a directory with all files.
+pub fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.unwrap().success());
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn restored_volumes_lead_again() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    let state = servers[0].store_whole_state();
+    servers[0].put("saved", "x");
+    servers
+        .iter()
+        .for_each(|server| until_only_key(server, "saved"));
+    servers.iter_mut().for_each(Server::kill);
+    for server in &servers {
+        copy(&server.data, &server.file("backup"));
+    }
+    for has_new_claims in [false, true] {
+        servers.iter_mut().for_each(|server| start(server, &consul));
+        servers[0].put("later", "x");
+        servers.iter_mut().for_each(Server::kill);
+        for server in &servers {
+            fs::remove_dir_all(&server.data).unwrap();
+            copy(&server.file("backup"), &server.data);
+            if has_new_claims {
+                kubernetes.claim(&server.name, &server.data);
+            }
+        }
+        servers.iter_mut().for_each(|server| start(server, &consul));
+        for server in &servers {
+            until_voters(server, 3);
+            until_only_key(server, "saved");
+            server.assert_has(&state);
+        }
+        servers.iter_mut().for_each(Server::kill);
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_session_without_a_node_check_survives_a_killed_server() {
+    let consul = consul_binary();
+    let (_kubernetes, [first, _second, mut last]) = formed(&consul, GRACE_PERIOD);
+    let create = |body: &str| {
+        let address = SocketAddr::new(last.ip, 8500);
+        let (status, answer) = request(address, "PUT", "/v1/session/create", body).unwrap();
+        assert_eq!(status, 200, "{answer}");
+        serde_json::from_str::<Value>(&answer).unwrap()["ID"].clone()
+    };
+    let (kept, lost) = (create(r#"{"NodeChecks": [], "TTL": "600s"}"#), create("{}"));
+    last.kill();
+    let sessions = || {
+        // Otherwise a new leader answers before it has applied its whole log.
+        let sessions = first.get("/v1/session/list?consistent");
+        let ids = sessions.as_array().into_iter().flatten();
+        ids.map(|session| session["ID"].clone()).collect::<Vec<_>>()
+    };
+    first.until("the end of the other session", || {
+        let sessions = sessions();
+        (!sessions.is_empty() && !sessions.contains(&lost)).then_some(())
+    });
+    assert_eq!(sessions(), [kept]);
+}
+
+/// convene must still read the files of its earlier versions. Each directory `format-…` has a
+/// volume, a cluster marker and a restart lock of one version.
+#[test]
+#[ignore = "needs consul"]
+fn earlier_formats_open_whole() {
+    let consul = consul_binary();
+    for format in ["format-1", "format-2", "format-3"] {
+        opens_whole(&consul, format);
+    }
+}
+
+fn opens_whole(consul: &Path, format: &str) {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let json = |name: &str| {
+        let text = fs::read_to_string(files.join(format).join(name)).unwrap();
+        serde_json::from_str::<Value>(&text).unwrap()
+    };
+    let (kubernetes, [mut server]) = installed(GRACE_PERIOD);
+    copy(&files.join(format).join("volume/."), &server.data);
+    let old = server.json("convene/state.json");
+    kubernetes.apply(
+        "persistentvolumeclaims/data-consul-server-0",
+        json!({"metadata": {"uid": old["claim_uid"]}}),
+    );
+    kubernetes.apply(MARKER, json("marker.json"));
+    kubernetes.apply(LOCK, json("lease.json"));
+    start(&mut server, consul);
+    server.until_logged("Ready");
+    assert_eq!(keys(&server), ["kept"], "{format}");
+    assert!(!server.data.join("convene/archive").exists());
+    let marker = kubernetes.get(MARKER);
+    assert_eq!(marker["data"]["formed"], "true", "{format}");
+    assert_eq!(
+        marker["metadata"]["ownerReferences"],
+        json("marker.json")["metadata"]["ownerReferences"]
+    );
+    // An earlier version of convene reads these fields after a rollback.
+    for field in ["id", "generations", "claims", "node_ids"] {
+        let before = &json("marker.json")["data"][field];
+        assert!(
+            before.is_null() || marker["data"][field] == *before,
+            "{field}"
+        );
+    }
+    assert_eq!(
+        kubernetes.get(LOCK)["spec"],
+        json("lease.json")["spec"],
+        "another server restarts"
+    );
+    for field in ["node_name", "claim_uid", "in_cluster"] {
+        assert!(!old[field].is_null(), "{field}");
+        assert_eq!(
+            server.json("convene/state.json")[field],
+            old[field],
+            "{field}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_that_stop_while_they_are_scaled_to_one_leave_it_a_leader() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    servers[0].put("a", "x");
+    // Scale to one server and replace all Pods at the same time, as a single `kubectl apply` can
+    // do.
+    scale(&kubernetes, 1);
+    delete_all(&kubernetes, &mut servers);
+    let [first, ..] = &mut servers;
+    kubernetes.pod(&first.name, first.ip);
+    start(first, &consul);
+    until_voters(first, 1);
+    until_only_key(first, "a");
+}
+
+/// If all servers left at the same time, the last voters could not be removed from the cluster, and
+/// would still take their own data for old.
+#[test]
+#[ignore = "needs consul"]
+fn servers_without_services_that_restart_at_the_same_time_find_a_leader() {
+    let consul = consul_binary();
+    // The grace period is too short for one restart after the other.
+    let (kubernetes, mut servers) = installed::<3>("20s");
+    for server in &servers {
+        kubernetes.delete(&format!("services/{}", server.name));
+    }
+    form(&mut servers, &consul, &[]);
+    servers[0].put("a", "x");
+    std::thread::scope(|scope| {
+        for server in &mut servers {
+            scope.spawn(|| {
+                replace_pod(&kubernetes, server);
+                start(server, &consul);
+            });
+        }
+    });
+    for server in &servers {
+        until_voters(server, 3);
+        until_only_key(server, "a");
+    }
+}

@@ -1,0 +1,294 @@
+//! Real servers as in `deploy/examples`: without rights in Kubernetes, and at addresses that
+//! change.
+
+use super::moved::STAYS_SUSPECT;
+use crate::common::cluster::{until_all_ready, until_ready, until_voters};
+use crate::common::commands::init;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use support::command::consul_binary;
+use support::http::request;
+use support::server::{Server, new_ip};
+
+/// Otherwise autopilot would remove a server that is away, sooner or later on a busy machine.
+pub const KEEPS_VOTERS: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
+
+/// The management token, where a test has ACLs. convene does not get it.
+pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";
+
+pub struct Pods {
+    pub consul: PathBuf,
+    pub flags: Vec<String>,
+    pub servers: Vec<Server>,
+}
+
+impl Pods {
+    /// Forms a cluster whose agents have these flags too.
+    pub fn formed(consul: PathBuf, size: usize, flags: &[&str]) -> Self {
+        Self::formed_with(consul, size, flags, |_| {})
+    }
+
+    /// Does the same, and lets `prepare` change each server before its start.
+    pub fn formed_with(
+        consul: PathBuf,
+        size: usize,
+        flags: &[&str],
+        mut prepare: impl FnMut(&mut Server),
+    ) -> Self {
+        let server = |number| {
+            let mut server = Server::new(&format!("consul-server-{number}"));
+            // On a busy machine, a leave can take longer than the default allows.
+            server
+                .in_namespace("demo")
+                .set("CONVENE_GRACE_PERIOD", "120s");
+            prepare(&mut server);
+            server
+        };
+        let mut pods = Self {
+            consul,
+            flags: ["-server"]
+                .iter()
+                .chain(flags)
+                .map(|it| it.to_string())
+                .collect(),
+            servers: (0..size).map(server).collect(),
+        };
+        (0..size).for_each(|number| pods.start(number));
+        until_all_ready(&pods.servers);
+        pods
+    }
+
+    pub fn command(&self, server: &Server) -> Vec<String> {
+        [server.consul(&self.consul, &[]), self.flags.clone()].concat()
+    }
+
+    /// Starts a server, which finds the present addresses of all others.
+    pub fn start(&mut self, number: usize) {
+        let ips: Vec<String> = self.servers.iter().map(|it| it.ip.to_string()).collect();
+        let expect = format!("--expect={}", ips.len());
+        let discover = format!("--discover=static:{}", ips.join(","));
+        let command = self.command(&self.servers[number]);
+        self.servers[number].run(&[&expect, &discover], &command);
+    }
+
+    /// Kills servers, and gives them these addresses.
+    fn kill_and_move(&mut self, moves: &[(usize, IpAddr)]) {
+        for (number, ip) in moves {
+            self.servers[*number].kill();
+            self.servers[*number].ip = *ip;
+        }
+    }
+
+    /// Waits until all servers vote, and each accepts a write and has these keys in its own data.
+    pub fn until_whole(&self, keys: &[&str]) {
+        for server in &self.servers {
+            until_ready(server);
+            until_voters(server, self.servers.len());
+            server.put("accepted", "value");
+            keys.iter().for_each(|key| server.until_key(key));
+        }
+    }
+}
+
+pub fn node_id(server: &Server) -> String {
+    fs::read_to_string(server.data.join("node-id")).unwrap()
+}
+
+pub fn make_leader(server: &Server) {
+    let id = node_id(server);
+    let path = format!("/v1/operator/raft/transfer-leader?id={id}&token={TOKEN}");
+    server.until("its leadership", || {
+        if server.leader()? == server.ip {
+            return Some(());
+        }
+        request(SocketAddr::new(server.ip, 8500), "POST", &path, "");
+        None
+    });
+}
+
+/// Returns Serf's status of a member, as a server lists it.
+pub fn status(server: &Server, name: &str) -> Value {
+    let members = server.until("its members", || {
+        server.get("/v1/agent/members").as_array().cloned()
+    });
+    let member = members.iter().find(|member| member["Name"] == name);
+    member.unwrap()["Status"].clone()
+}
+
+/// Returns the rule of each start of a server.
+fn rules(server: &Server) -> Vec<Value> {
+    let rules = server.log().into_iter().map(|line| line["rule"].clone());
+    rules.filter(|rule| !rule.is_null()).collect()
+}
+
+/// A follower lags, the leader loses its disk, and the third server is away for over a minute.
+#[test]
+#[ignore = "needs consul"]
+fn time_gives_an_empty_server_no_vote() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
+    let [leader, away, lagging] = &pods.servers[..] else {
+        unreachable!()
+    };
+    let lost_id = node_id(leader);
+    make_leader(leader);
+    lagging.signal_all(Signal::SIGSTOP);
+    // Small values would wait in the socket of the server that lags.
+    for number in 0..12 {
+        leader.put(&format!("kept-{number}"), &"x".repeat(450_000));
+    }
+    away.signal_all(Signal::SIGSTOP);
+    pods.kill_and_move(&[(0, new_ip())]);
+    pods.servers[0].wipe();
+    pods.servers[2].signal_all(Signal::SIGCONT);
+    pods.start(0);
+
+    let empty = &pods.servers[0];
+    empty.until("a long wait", || {
+        assert_eq!(rules(empty), ["Bootstrap"]);
+        let mut log = empty.log().into_iter();
+        log.find(|line| line["reason"] == "NoLeader" && line["waited_s"].as_u64() > Some(60))
+    });
+    pods.servers[1].signal_all(Signal::SIGCONT);
+    pods.until_whole(&["kept-0", "kept-11"]);
+    assert_ne!(node_id(empty), lost_id);
+    assert_eq!(empty.count("DataLost"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_lost_majority_at_new_addresses_votes_for_the_rest_and_says_so() {
+    let consul = consul_binary();
+    // The second empty server must recognize the first one, whose agent may already run.
+    let mut pods = Pods::formed(consul, 4, &[KEEPS_VOTERS]);
+    pods.servers[0].put("kept", "value");
+    pods.servers[0].until_key("kept");
+    pods.kill_and_move(&[1, 2, 3].map(|number| (number, new_ip())));
+    pods.servers[1..].iter().for_each(Server::wipe);
+    pods.start(1);
+    pods.start(2);
+    pods.servers[1].until_logged("NoLeader");
+    assert_eq!(rules(&pods.servers[1]), ["Bootstrap"]);
+    pods.start(3);
+    pods.until_whole(&["kept"]);
+    for server in &pods.servers {
+        let has_voted = rules(server).contains(&json!("Vote"));
+        assert_eq!(server.count("DataLost"), usize::from(has_voted));
+    }
+    assert!(pods.servers.iter().any(|it| it.count("DataLost") == 1));
+}
+
+/// `kubectl delete -f`, the claim of server 0 is deleted, and `kubectl apply -f`.
+#[test]
+#[ignore = "needs consul"]
+fn if_all_servers_stop_all_keep_their_votes() {
+    let consul = consul_binary();
+    // Autopilot removes the lost server only when the new one votes.
+    let mut pods = Pods::formed(consul, 3, &["-hcl=autopilot { min_quorum = 3 }"]);
+    pods.servers[0].put("kept", "value");
+    make_leader(&pods.servers[0]);
+    // On a busy machine, server 0 could need longer than the others watch it.
+    assert_eq!(pods.servers[0].stop(), 0);
+    for server in &pods.servers[1..] {
+        server.signal(Signal::SIGTERM);
+    }
+    for server in &mut pods.servers[1..] {
+        assert_eq!((server.end(), server.count("Stopping")), (0, 1));
+    }
+    assert_eq!(pods.servers[0].count("Restarting"), 1);
+
+    pods.kill_and_move(&[0, 1, 2].map(|number| (number, new_ip())));
+    pods.servers[0].wipe();
+    (0..3).for_each(|number| pods.start(number));
+    pods.until_whole(&["kept"]);
+}
+
+/// The first ordinal restarts although its data goes with its Pod, as with an `emptyDir`.
+#[test]
+#[ignore = "needs consul"]
+fn a_rollout_keeps_the_data_of_servers_without_claims() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
+    pods.servers[0].put("kept", "value");
+    for (number, reason) in [(2, "Left"), (1, "Left"), (0, "Restarting")] {
+        let server = &mut pods.servers[number];
+        assert_eq!((server.stop(), server.count(reason)), (0, 1));
+        server.wipe();
+        server.ip = new_ip();
+        pods.start(number);
+        pods.until_whole(&["kept"]);
+    }
+    assert_eq!(pods.servers[0].count("PredecessorRemoved"), 1);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_at_the_address_of_a_killed_one_can_lead_all_others() {
+    let consul = consul_binary();
+    let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS, STAYS_SUSPECT]);
+    pods.servers[0].put("kept", "value");
+    pods.kill_and_move(&[(1, pods.servers[2].ip), (2, new_ip())]);
+    pods.start(1);
+    pods.servers[1].until("its start", || {
+        (rules(&pods.servers[1]).len() == 2).then_some(())
+    });
+    pods.start(2);
+    pods.until_whole(&["kept"]);
+    make_leader(&pods.servers[1]);
+    pods.until_whole(&[]);
+    assert_eq!(pods.servers[0].count("AgentRestarted"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_that_returns_costs_no_vote_of_another_one_at_its_old_address() {
+    let consul = consul_binary();
+    const FAILED: u8 = 4;
+    let mut pods = Pods::formed(consul, 5, &[KEEPS_VOTERS]);
+    pods.servers[0].put("kept", "value");
+    make_leader(&pods.servers[0]);
+    let (old, other_id) = (pods.servers[3].ip, node_id(&pods.servers[4]));
+    pods.kill_and_move(&[(3, new_ip()), (4, old)]);
+    pods.servers[0].until("a failure", || {
+        (status(&pods.servers[0], &pods.servers[3].name) == FAILED).then_some(())
+    });
+    pods.start(4);
+    let votes_there = |leader: &Server| {
+        let configuration = leader.until("the Raft peers", || {
+            let mut answer = leader.get("/v1/operator/raft/configuration");
+            answer["Servers"].take().as_array().cloned()
+        });
+        let address = format!("{old}:8300");
+        let mut peers = configuration.iter();
+        peers.any(|it| it["ID"] == other_id && it["Address"] == address && it["Voter"] == true)
+    };
+    pods.servers[4].until("its vote", || votes_there(&pods.servers[0]).then_some(()));
+
+    pods.servers[4].kill();
+    pods.start(3);
+    until_ready(&pods.servers[3]);
+    assert!(votes_there(&pods.servers[0]));
+    pods.start(4);
+    pods.until_whole(&["kept"]);
+}
+
+/// A server of another cluster may have that address by now.
+#[test]
+#[ignore = "needs consul"]
+fn an_address_that_only_raft_lists_is_not_joined() {
+    let consul = consul_binary();
+    let pods = Pods::formed(consul, 3, &[]);
+    let mut new = Server::new("consul-server-3");
+    new.in_namespace("demo");
+    let (known, command) = (pods.servers[0].ip, pods.command(&new));
+    let discover = format!("--discover=static:{known}");
+    assert_eq!(init(&mut new, &[&discover], &command), 0);
+    assert_eq!(rules(&new), ["Join"]);
+    let joins = new.rendered()["retry_join"].to_string();
+    let is_joined = |server: &Server| joins.contains(&format!("{}:8301", server.ip));
+    let joined: Vec<bool> = pods.servers.iter().map(is_joined).collect();
+    assert_eq!(joined, [true, false, false], "{joins}");
+}

@@ -1,0 +1,30 @@
+//! Tests that a server keeps the entries which it applies before its HTTP API is up.
+
+use crate::common::cluster::{start_with, three_formed};
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
+use std::fs;
+use std::net::TcpStream;
+use support::command::consul_binary;
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_keeps_the_entries_that_arrive_before_its_api_is_up() {
+    let consul = consul_binary();
+    let ([first, mut second, mut last], options) = three_formed(&consul);
+    let state = first.store_whole_state();
+    last.assert_has(&state);
+    last.kill();
+
+    // Consul opens this file after its server port, and before its API. That waits for a reader.
+    let pipe = last.file("pid");
+    mkfifo(&pipe, Mode::S_IRWXU).unwrap();
+    let pid_file = format!("-pid-file={}", pipe.display());
+    start_with(&mut last, &consul, &options, &[&pid_file]);
+    // Now each write needs the last server, and tells it that the write before is committed.
+    second.kill();
+    (0..3).for_each(|_| first.put("later", "x"));
+    assert!(TcpStream::connect((last.ip, 8500)).is_err());
+    fs::read(&pipe).unwrap();
+    last.assert_has(&state);
+}

@@ -1,0 +1,88 @@
+//! Tests servers whose cluster is not exactly one StatefulSet with all of its Pods.
+
+use crate::common::cluster::{retry_joins, start_with, until_voters};
+use crate::common::setup::{api, delete, delete_all, form, installed, scale, stateful_set};
+use serde_json::json;
+use support::command::consul_binary;
+use support::server::Server;
+
+const GRACE_PERIOD: &str = "80s";
+
+#[test]
+#[ignore = "needs consul"]
+fn a_cluster_forms_while_some_pods_are_pending() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
+    scale(&kubernetes, 5);
+    form(&mut servers, &consul, &["-bootstrap-expect=3"]);
+}
+
+/// The new server joins the old ones. Then the old StatefulSet is scaled to 0, or uninstalled:
+/// `kubectl delete -k` deletes the Role first.
+fn servers_move(is_uninstalled: bool) {
+    let consul = consul_binary();
+    let kubernetes = api();
+    let mut old: [Server; 2] = stateful_set(&kubernetes, "consul", GRACE_PERIOD);
+    let [mut new] = stateful_set(&kubernetes, "consul-server", GRACE_PERIOD);
+    form(&mut old, &consul, &["-bootstrap-expect=2"]);
+    let state = old[0].store_whole_state();
+    start_with(&mut new, &consul, &[], &[&retry_joins(&old)[0]]);
+    until_voters(&new, 3);
+    kubernetes.apply("statefulsets/consul", json!({"spec": {"replicas": 0}}));
+    if is_uninstalled {
+        for method in ["GET", "POST", "PUT", "PATCH"] {
+            kubernetes.fail(method, "", 403);
+        }
+        // Without its rights, no server can take the lock that lets one leave after the other.
+        old.iter_mut().for_each(|it| delete(&kubernetes, it));
+    } else {
+        delete_all(&kubernetes, &mut old);
+    }
+    until_voters(&new, 1);
+    new.assert_has(&state);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_leave_if_the_cluster_goes_on_in_another_stateful_set() {
+    servers_move(false);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_leave_if_they_are_uninstalled_and_the_cluster_goes_on() {
+    servers_move(true);
+}
+
+/// Each zone has a StatefulSet. All of them are scaled to 0 at the same time, and later to 1.
+#[test]
+#[ignore = "needs consul"]
+fn stateful_sets_that_stop_together_return_together() {
+    let consul = consul_binary();
+    let kubernetes = api();
+    let zones = ["consul-a", "consul-b", "consul-c"];
+    let mut servers = zones.map(|zone| {
+        let [server] = stateful_set(&kubernetes, zone, GRACE_PERIOD);
+        server
+    });
+    let joins = retry_joins(&servers);
+    let mut flags = vec!["-bootstrap-expect=3"];
+    flags.extend(joins.iter().map(String::as_str));
+    let scale_all = |replicas: u32| {
+        for zone in zones {
+            let change = json!({"spec": {"replicas": replicas}});
+            kubernetes.apply(&format!("statefulsets/{zone}"), change);
+        }
+    };
+    form(&mut servers, &consul, &flags);
+    servers[0].put("key", "value");
+    scale_all(0);
+    delete_all(&kubernetes, &mut servers);
+    scale_all(1);
+    for server in &mut servers {
+        kubernetes.pod(&server.name, server.ip);
+        start_with(server, &consul, &[], &flags);
+    }
+    until_voters(&servers[0], 3);
+    servers[0].until_key("key");
+}

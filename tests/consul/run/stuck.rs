@@ -1,0 +1,149 @@
+//! Real servers that only a restart of their agent can heal, and those that it cannot.
+
+use super::moved::STAYS_ALIVE;
+use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
+use crate::common::fake_agent::{ALONE, run_unshared};
+use convene_consul::gossip::{Encryption, Member, State, exchange};
+use convene_consul::log::Logged;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::http::request;
+use support::server::Server;
+use tokio::net::TcpStream;
+
+/// Tells `server` that another member has failed at the address of `leader`. Consul then forgets
+/// the leader.
+#[tokio::main(flavor = "current_thread")]
+async fn fail_another_member_at(leader: &Server, server: &Server) {
+    let tell = async |news: &[Member]| {
+        let stream = TcpStream::connect((server.ip, 8301)).await.unwrap();
+        exchange(stream, &Encryption::default(), news)
+            .await
+            .unwrap()
+    };
+    let mut members = tell(&[]).await.into_iter();
+    let mut other = members.find(|member| member.name == leader.name).unwrap();
+    let id = node_id(leader);
+    let mut ids = other.meta.windows(id.len());
+    let at = ids.position(|bytes| bytes == id.as_bytes()).unwrap();
+    other.meta[at..at + 8].copy_from_slice(b"00000000");
+    other.name = "earlier".to_owned();
+    other.state = State::Dead;
+    tell(&other.leave()).await;
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_that_has_forgotten_the_leader_restarts_in_place() {
+    let consul = consul_binary();
+    // With slow elections, leadership stays where it is, also on a busy machine.
+    let calm = "-hcl=performance { raft_multiplier = 10 }";
+    let pods = Pods::formed(consul, 3, &[calm, STAYS_ALIVE]);
+    let [leader, healthy, stuck] = &pods.servers[..] else {
+        unreachable!()
+    };
+    make_leader(leader);
+    leader.put("kept", "value");
+    fail_another_member_at(leader, stuck);
+    stuck.until_logged("AgentRestarted");
+    pods.until_whole(&["kept"]);
+    assert_eq!((stuck.count("AgentRestarted"), stuck.count("Left")), (1, 0));
+    assert_eq!(
+        [leader, healthy].map(|it| it.count("AgentRestarted")),
+        [0; 2]
+    );
+}
+
+#[test]
+#[ignore = "needs consul, root, iptables"]
+fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
+    const IN_OWN_NETWORK: &str = "IN_OWN_NETWORK";
+    let test = "a_server_whose_gossip_is_dropped_keeps_its_agent";
+    let consul = consul_binary();
+    // The test runs itself again, so that its firewall concerns nobody else.
+    if std::env::var_os(IN_OWN_NETWORK).is_none() {
+        let script = r#"ip link set lo up && exec "$@""#;
+        let output = Command::new("unshare")
+            .args(["--net", "sh", "-c", script, "sh"])
+            .arg(std::env::current_exe().unwrap())
+            .args([
+                "--ignored",
+                "--exact",
+                &format!("consul::run::stuck::{test}"),
+            ])
+            .env(IN_OWN_NETWORK, "1")
+            .env("CONSUL", consul)
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("ok. 1 passed"), "{text}");
+        return;
+    }
+    let tuning = r#"-hcl=performance { raft_multiplier = 5, rpc_hold_timeout = "100ms" }"#;
+    let pods = Pods::formed(consul, 3, &[tuning, KEEPS_VOTERS]);
+    let (leader, cut) = (&pods.servers[0], &pods.servers[2]);
+    make_leader(leader);
+    leader.put("kept", "value");
+    // Connections do not come from the agent's own address. The others still gossip by UDP.
+    for rule in [
+        format!("-p udp -s {} --sport 8301", cut.ip),
+        format!("-p udp -d {} --dport 8301", cut.ip),
+        "-p tcp --dport 8301".to_owned(),
+    ] {
+        let mut iptables = Command::new("iptables");
+        iptables.args(["-A", "INPUT", "-j", "DROP"]);
+        assert!(iptables.args(rule.split(' ')).status().unwrap().success());
+    }
+    cut.until("that it misses the leader", || {
+        let (_, body) = request(SocketAddr::new(cut.ip, 8500), "GET", "/v1/kv/kept", "")?;
+        Logged::LeaderNotTracked.is_in(&body).then_some(())
+    });
+    // A server that has forgotten the leader restarts after 60 s.
+    std::thread::sleep(Duration::from_secs(75));
+    assert_eq!(cut.count("AgentRestarted"), 0);
+    cut.until_key("kept");
+}
+
+#[test]
+#[ignore = "needs consul, root, unshare"]
+fn a_server_writes_again_when_its_full_volume_has_space() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    let small_files = "-hcl=raft_logstore { backend = \"wal\", wal { segment_size_mb = 1 } }";
+    let script = r#"mount -t tmpfs -o size=80m tmpfs "$CONVENE_DATA_DIR" && exec "$@""#;
+    let command = server.consul(&consul, &["-server", small_files]);
+    run_unshared(
+        &mut server,
+        &["-m", "sh", "-c", script, "sh"],
+        &ALONE,
+        &command,
+    );
+    server.put("kept", "value");
+
+    let (pid, data) = (server.pid(), server.data.display());
+    let filler = PathBuf::from(format!("/proc/{pid}/root{data}/filler"));
+    let mut zeros = io::repeat(0).take(100 << 20);
+    let mut file = File::create(&filler).unwrap();
+    io::copy(&mut zeros, &mut file).unwrap_err();
+    // There is space for the last entry of the log's present file, but not for the next file.
+    file.set_len(file.metadata().unwrap().len() - 600_000)
+        .unwrap();
+    drop(file);
+    server.until_logged("VolumeNotWritable");
+    let (api, value) = (SocketAddr::new(server.ip, 8500), "x".repeat(400_000));
+    server.until("a write that fails", || {
+        request(api, "PUT", "/v1/kv/large", &value)
+            .filter(|(_, body)| Logged::LogSealed.is_in(body))
+    });
+    assert_eq!(server.count("AgentRestarted"), 0);
+
+    fs::remove_file(filler).unwrap();
+    server.put("accepted", "value");
+    server.until_key("kept");
+    assert_eq!(server.count("AgentRestarted"), 1);
+}

@@ -1,0 +1,333 @@
+//! Checks that an agent behind `convene run --` has the same settings as without convene, except
+//! for those in `docs/reference/agent.md`. For that, compares the answers of both agents at
+//! `/v1/agent/self`.
+
+use crate::common::cluster::certificates;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread::scope;
+use support::command::consul_binary;
+use support::server::Server;
+
+/// A command to test, with its files and environment variables. `IP` stands for the server's
+/// address, and `DIR` for the server's directory.
+struct Case {
+    name: &'static str,
+    words: &'static str,
+    files: &'static [(&'static str, &'static [u8])],
+    variables: &'static [(&'static str, &'static str)],
+}
+
+const CASES: [Case; 12] = [
+    Case {
+        name: "a server by flags",
+        words: "consul agent -server -bind=IP -client IP -data-dir=DIR/data -bootstrap-expect=1 -node=one -datacenter=EU1 -domain=example",
+        files: &[],
+        variables: &[],
+    },
+    Case {
+        name: "joins and their attempts",
+        words: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=3 -retry-join=127.0.0.250 -join=127.0.0.251 \
+                -retry-max=50 -node-id=68AF913C-e0bd-dbaf-b45e-1706f3382a69",
+        files: &[],
+        variables: &[],
+    },
+    Case {
+        name: "ports and another address",
+        words: "consul agent -server -bind=IP -client=IP -advertise=127.0.0.9 -data-dir=DIR/data -bootstrap -serf-lan-port=9301 -server-port=9300 \
+                -dns-port=9600 -grpc-port 9502 -retry-interval=7s -rejoin=false",
+        files: &[],
+        variables: &[],
+    },
+    Case {
+        name: "several directories in both languages",
+        words: "consul agent -config-dir=DIR/a -config-file=DIR/last.json -config-dir DIR/b",
+        files: &[
+            ("a/1.json", br#"{"server": true, "bootstrap_expect": 1, "data_dir": "DIR/data", "Datacenter": "one", "leave_on_terminate": true}"#),
+            ("a/2.hcl", b"datacenter = \"two\"\nbind_addr = \"IP\"\nclient_addr = \"IP\"\nports { http = 8500, https = -1 }"),
+            ("a/3.txt", b"no configuration"),
+            ("b/1.hcl", b"node_meta { city = \"Cologne\" }\nautopilot { min_quorum = 3 }"),
+            ("last.json", br#"{"node_name": "last", "performance": {"raft_multiplier": 2}, "skip_leave_on_interrupt": true}"#),
+        ],
+        variables: &[],
+    },
+    Case {
+        name: "another name and -config-format",
+        words: "consul agent -config-format=hcl -config-file=DIR/consul.conf -server",
+        files: &[("consul.conf", b"{\"data_dir\": \"DIR/data\", \"bind_addr\": \"IP\", \"client_addr\": \"IP\", \"bootstrap_expect\": 1, }")],
+        variables: &[],
+    },
+    Case {
+        name: "an old encoding",
+        words: "consul agent -server -config-file=DIR/server.json",
+        files: &[(
+            "server.json",
+            b"{\"Data_Dir\": \"DIR/data\", \"Bind_Addr\": \"IP\", \"client_addr\": [\"IP\"], \"bootstrap_expect\": 1.0, \"node_meta\": {\"a\": \"K\xf6ln\"}}",
+        )],
+        variables: &[],
+    },
+    Case {
+        name: "fragments",
+        words: "consul agent -server -bind=IP -client=IP -hcl=data_dir=\"DIR/data\" -hcl=bootstrap_expect=1 -hcl=node_name=\"hcl\"",
+        files: &[],
+        variables: &[],
+    },
+    Case {
+        name: "TLS",
+        words: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=1 -https-port=8501 -config-file=DIR/tls.hcl",
+        files: &[(
+            "tls.hcl",
+            b"tls { defaults { ca_file = \"DIR/consul-agent-ca.pem\", cert_file = \"DIR/dc1-server-consul-0.pem\", key_file = \
+              \"DIR/dc1-server-consul-0-key.pem\", verify_outgoing = true } }",
+        )],
+        variables: &[],
+    },
+    Case {
+        name: "the image's entrypoint",
+        words: "docker-entrypoint.sh agent -server -bootstrap-expect=1 -client=IP",
+        files: &[("config/empty.json", b"")],
+        variables: &[
+            ("CONSUL_DATA_DIR", "DIR/data"),
+            ("CONSUL_CONFIG_DIR", "DIR/config"),
+            ("CONSUL_BIND", "-bind=IP"),
+            ("CONSUL_LOCAL_CONFIG", r#"{"datacenter": "eu1"}"#),
+        ],
+    },
+    Case {
+        name: "a client",
+        words: "consul agent -bind=IP -client=IP -data-dir=DIR/data -retry-join=127.0.0.250 -node=client",
+        files: &[],
+        variables: &[],
+    },
+    Case {
+        name: "a client by files",
+        words: "consul agent -config-dir=DIR/a",
+        files: &[(
+            "a/client.json",
+            br#"{"server": false, "data_dir": "DIR/data", "bind_addr": "IP", "client_addr": "IP", "retry_join": ["127.0.0.250"], "retry_interval": "9s",
+                 "advertise_reconnect_timeout": "2h", "leave_on_terminate": false}"#,
+        )],
+        variables: &[],
+    },
+    Case { name: "development", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
+];
+
+/// The settings that convene changes: the name in `docs/reference/agent.md`, the names in
+/// `/v1/agent/self`, and some flags and keys of Consul. If the user sets one of those flags or
+/// keys, convene does not change the setting.
+const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
+    ("retry_join", &["DebugConfig/RetryJoinLAN"], &[]),
+    ("server", &["DebugConfig/ServerMode"], &[]),
+    ("bootstrap", &["DebugConfig/Bootstrap"], &[]),
+    ("bootstrap_expect", &["DebugConfig/BootstrapExpect"], &[]),
+    (
+        "advertise_addr",
+        &[
+            "DebugConfig/AdvertiseAddrLAN",
+            "DebugConfig/AdvertiseAddrWAN",
+        ],
+        &["-advertise", "-bind", "bind_addr"],
+    ),
+    // Outside of Kubernetes, as here, convene never changes these two settings.
+    ("leave_on_terminate", &[], &[]),
+    ("skip_leave_on_interrupt", &[], &[]),
+    (
+        "retry_interval",
+        &["DebugConfig/RetryJoinIntervalLAN"],
+        &["-retry-interval", "retry_interval", "-retry-max"],
+    ),
+    (
+        "node_name",
+        &["DebugConfig/NodeName"],
+        &["-node", "node_name"],
+    ),
+    (
+        "data_dir",
+        &["DebugConfig/DataDir"],
+        &["-data-dir", "data_dir"],
+    ),
+    (
+        "bind_addr",
+        &["DebugConfig/BindAddr"],
+        &["-bind", "bind_addr"],
+    ),
+    (
+        "advertise_reconnect_timeout",
+        &["DebugConfig/AdvertiseReconnectTimeout", "Member/Tags/rc_tm"],
+        &["advertise_reconnect_timeout"],
+    ),
+];
+
+/// Returns the settings in the first column of the table in `docs/reference/agent.md`.
+fn listed() -> BTreeSet<String> {
+    let page = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/reference/agent.md"
+    ))
+    .unwrap();
+    let (_, section) = page.split_once("\n## The agent's configuration\n").unwrap();
+    let rows = section
+        .split("\n## ")
+        .next()
+        .unwrap()
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `"));
+    rows.flat_map(|row| row.split(" | ").next().unwrap().split('`').step_by(2))
+        .map(str::to_owned)
+        .collect()
+}
+
+impl Case {
+    /// Starts the command, and returns the agent's answer at `/v1/agent/self`: each value by its
+    /// path in the JSON.
+    fn run(&self, consul: &Path, with_convene: bool) -> BTreeMap<String, Value> {
+        let mut server = Server::new("unchanged");
+        let (ip, dir) = (server.ip.to_string(), server.file("").display().to_string());
+        let dir = dir.trim_end_matches('/');
+        let fill = |text: &[u8]| {
+            let text = text.iter().map(|byte| *byte as char).collect::<String>();
+            text.replace("IP", &ip)
+                .replace("DIR", dir)
+                .chars()
+                .map(|char| char as u8)
+                .collect::<Vec<u8>>()
+        };
+        let fill_text = |text: &str| String::from_utf8(fill(text.as_bytes())).unwrap();
+        for (name, content) in self.files {
+            let file = server.file(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, fill(content)).unwrap();
+        }
+        if self.name == "TLS" {
+            certificates(consul, Path::new(dir));
+        }
+        // A replacement for the image's own entrypoint, which needs root and Alpine.
+        let entrypoint = "shift; echo \"$CONSUL_LOCAL_CONFIG\" >\"$CONSUL_CONFIG_DIR/local.json\"; \
+                          exec \"$CONSUL\" agent -data-dir=\"$CONSUL_DATA_DIR\" -config-dir=\"$CONSUL_CONFIG_DIR\" $CONSUL_BIND \"$@\"";
+        server
+            .fake_agent(entrypoint)
+            .set("CONSUL", &consul.display().to_string());
+        for (name, value) in self.variables {
+            server.set(name, &fill_text(value));
+        }
+        let program = if self.words.starts_with("consul ") {
+            consul.display().to_string()
+        } else {
+            "docker-entrypoint.sh".to_owned()
+        };
+        let words = fill_text(self.words);
+        let common = ["-config-file", &format!("{dir}/tuning.hcl")].map(str::to_owned);
+        let words = [program]
+            .into_iter()
+            .chain(words.split_whitespace().skip(1).map(str::to_owned))
+            .chain(common);
+        let words: Vec<String> = words.collect();
+        let mut command = server.convene(["run", "--"]);
+        command.args(&words).env_remove("POD_NAME");
+        if !with_convene {
+            let environment = server.convene([""; 0]);
+            command = Command::new(&words[0]);
+            command.args(&words[1..]).stdin(Stdio::null()).env_clear();
+            command.envs(
+                environment
+                    .get_envs()
+                    .filter_map(|(name, value)| Some((name, value?))),
+            );
+        }
+        server.spawn(command);
+        let answer = server.until(self.name, || {
+            Some(server.get("/v1/agent/self")).filter(|answer| !answer.is_null())
+        });
+        let text = answer.to_string().replace(&ip, "IP").replace(dir, "DIR");
+        let mut found = BTreeMap::new();
+        flatten("", &serde_json::from_str(&text).unwrap(), &mut found);
+        found
+    }
+
+    /// Returns the differences between an agent with convene and an agent without it, except those
+    /// that are allowed for this command.
+    fn differences(&self, consul: &Path) -> Vec<String> {
+        let (alone, behind) = scope(|scope| {
+            let alone = scope.spawn(|| self.run(consul, false));
+            let behind = self.run(consul, true);
+            (alone.join().unwrap(), behind)
+        });
+        let texts = self
+            .files
+            .iter()
+            .map(|(_, text)| String::from_utf8_lossy(text).to_lowercase());
+        let given = texts.chain([self.words.to_owned()]).collect::<String>();
+        let may_set = SETTINGS
+            .iter()
+            .filter(|(.., yours)| !yours.iter().any(|word| given.contains(word)));
+        let mut may_differ: Vec<String> = may_set
+            .flat_map(|(_, names, _)| names.iter().map(|name| format!("/{name}")))
+            .collect();
+        // The ports below /xDS/ appear only when they are open, so the two answers can differ by
+        // chance. DebugConfig has the same ports.
+        may_differ.extend(["/Stats/", "/Coord/", "/xDS/"].map(str::to_owned));
+        if !given.contains("-node-id") {
+            may_differ.extend(
+                ["/Config/NodeID", "/DebugConfig/NodeID", "/Member/Tags/id"].map(str::to_owned),
+            );
+        }
+        let joins = [&alone, &behind].map(|found| {
+            found["/DebugConfig/RetryJoinLAN"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default()
+        });
+        assert!(joins[1].starts_with(&joins[0]), "{}: {joins:?}", self.name);
+        let paths: BTreeSet<&String> = alone.keys().chain(behind.keys()).collect();
+        let differ = paths
+            .into_iter()
+            .filter(|path| alone.get(*path) != behind.get(*path));
+        differ
+            .filter(|path| !may_differ.iter().any(|may| path.starts_with(may)))
+            .map(|path| {
+                format!(
+                    "{}: {path} is {:?} instead of {:?}",
+                    self.name,
+                    behind.get(path),
+                    alone.get(path)
+                )
+            })
+            .collect()
+    }
+}
+
+/// Collects all values of a JSON object by their paths, such as `/Config/NodeName`.
+fn flatten(path: &str, value: &Value, found: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(map) => map
+            .iter()
+            .for_each(|(key, value)| flatten(&format!("{path}/{key}"), value, found)),
+        value => _ = found.insert(path.to_owned(), value.clone()),
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn convene_changes_only_the_listed_settings() {
+    let consul = consul_binary();
+    let settings: BTreeSet<String> = SETTINGS
+        .iter()
+        .map(|(setting, ..)| (*setting).to_owned())
+        .collect();
+    assert_eq!(listed(), settings);
+    let mut differences: Vec<String> = Vec::new();
+    // Each case starts two agents. All of them at once would overload a small machine.
+    for cases in CASES.chunks(3) {
+        scope(|scope| {
+            let runs: Vec<_> = cases
+                .iter()
+                .map(|case| scope.spawn(|| case.differences(&consul)))
+                .collect();
+            differences.extend(runs.into_iter().flat_map(|run| run.join().unwrap()));
+        });
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
+}

@@ -1,0 +1,76 @@
+//! Tests that convene takes nothing for granted that it does not know: whether a server has left,
+//! how many servers a cluster has, and at which port they listen.
+
+use crate::common::cluster::{retry_joins, start, start_plain, three, until_voters};
+use crate::common::setup::{delete, delete_all, form, formed, installed, owners, scale};
+use support::command::consul_binary;
+use support::server::Server;
+
+/// Server 0 is lost with its disk. Then somebody scales to 1, so that both servers with data stop.
+/// Their claims must keep the marker: otherwise Kubernetes deletes it together with the lost claim,
+/// and the next start is a new cluster.
+#[test]
+#[ignore = "needs consul"]
+fn servers_that_could_not_leave_keep_the_marker() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, "20s");
+    let [lost, others @ ..] = &mut servers;
+    lost.kill();
+    scale(&kubernetes, 1);
+    delete_all(&kubernetes, others);
+    for server in others {
+        server.until_logged("NotLeft");
+    }
+    let owners = owners(&kubernetes);
+    for server in ["consul-server-1", "consul-server-2"] {
+        assert!(owners.contains(&format!("data-{server}")), "{owners:?}");
+    }
+}
+
+/// One of two voters leaves, but gossip loses its message. If the other one still counted on it, it
+/// would have no quorum.
+#[test]
+#[ignore = "needs consul"]
+fn a_server_leaves_although_gossip_loses_its_message() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed("30s");
+    // Servers that join still learn of each other, by TCP.
+    let silent = r#"-hcl=gossip_lan { gossip_interval = "1h", probe_interval = "1h" }"#;
+    form(&mut servers, &consul, &[silent]);
+    scale(&kubernetes, 1);
+    let [first, last] = &mut servers;
+    delete(&kubernetes, last);
+    last.until_logged("Left");
+    until_voters(first, 1);
+}
+
+/// Two of three servers of plain Consul are lost. Only then does somebody add convene, which has
+/// never seen the cluster's other servers.
+#[test]
+#[ignore = "needs consul"]
+fn a_server_that_was_never_ready_with_convene_recovers() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    let joins = retry_joins(&servers);
+    for server in &mut servers {
+        start_plain(server, &consul, &joins);
+    }
+    until_voters(&servers[0], 3);
+    servers[0].put("kept", "x");
+    servers.iter_mut().for_each(Server::kill);
+
+    let [first, second, last] = &mut servers;
+    start(first, &consul, &options);
+    first.until("its agent", || {
+        let peers = first.get("/v1/status/peers");
+        (peers.as_array()?.len() == 3).then_some(())
+    });
+    let lost = format!("--stopped={},{}", second.ip, last.ip);
+    let recovered = first.convene(["recover", "--yes", &lost]).output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    first.kill();
+    start(first, &consul, &options);
+    until_voters(first, 1);
+    first.until_key("kept");
+    assert_eq!(first.count("RecoveryVoid"), 0);
+}

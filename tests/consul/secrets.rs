@@ -1,0 +1,133 @@
+//! Tests `convene secrets` with a real Consul and a simulated Kubernetes API.
+
+mod authorities;
+mod takeover;
+
+use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, MANAGEMENT, SERVER, TRUSTED};
+use serde_json::json;
+use std::fs;
+use std::process::Command;
+use support::command::{consul_binary, run};
+use support::wait::until;
+
+#[test]
+#[ignore = "needs consul"]
+fn a_replaced_management_token_stays_deleted() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::new();
+    cluster.start(&consul);
+    let first = cluster.replaced("");
+
+    cluster.kubernetes.delete(MANAGEMENT);
+    let second = cluster.replaced(&first);
+
+    // The servers' Secret can be somebody's own, and keeps its other settings.
+    let own = |token: &str| {
+        format!(
+            "# initial_management = \"example\"\nacl {{\n  tokens {{\n    initial_management = \"{token}\"\n    agent = \"a\"\n  }}\n}}\n"
+        )
+    };
+    cluster.write(SERVER, "token.hcl", &own(&second));
+    let third = "6b1e3c2a-0000-4000-8000-00000000000a";
+    cluster.write(MANAGEMENT, "token", &format!("{third}\n"));
+    assert_eq!(cluster.replaced(&second), third);
+    assert_eq!(cluster.value(SERVER, "token.hcl"), own(third));
+
+    // The log has the IDs of the old tokens.
+    let ids = [&first, &second].map(|token| cluster.id(token).unwrap());
+    until("both IDs in the log", || {
+        let log = cluster.secrets.output();
+        ids.iter().all(|id| log.contains(id)).then_some(())
+    });
+    // For a moment after its start, Consul knows no token.
+    let restart = |cluster: &mut Cluster| {
+        cluster.restart(&consul);
+        until("the new token", || cluster.id(third));
+    };
+    restart(&mut cluster);
+    for id in ids {
+        assert_eq!(cluster.ask("DELETE", &id, third), Some(json!(true)));
+    }
+    restart(&mut cluster);
+    assert_eq!((cluster.id(&first), cluster.id(&second)), (None, None));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn after_the_loss_of_all_secrets_agents_trust_the_old_and_the_new_authority() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::new();
+    cluster.start(&consul);
+    let token = cluster.replaced("");
+    let authority = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
+    let before = authority(&cluster);
+    for name in [
+        "ca-key",
+        "gossip",
+        "management-acl",
+        "server-acl",
+        "server-tls",
+    ] {
+        cluster.kubernetes.delete(&format!("secrets/consul-{name}"));
+    }
+    cluster.secure();
+    // The server gets a certificate of the new authority.
+    cluster.restart(&consul);
+    cluster.replaced(&token);
+    let after = authority(&cluster);
+    assert!(after.starts_with(&before));
+    assert_eq!(after.matches("BEGIN CERTIFICATE").count(), 2);
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn secrets_that_exist_are_used_and_an_old_certificate_gets_all_names_once() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::new();
+    let own = "acl { tokens { agent = \"a\", initial_management = \"m\" } }";
+    cluster.write(SERVER, "token.hcl", own);
+    for arguments in [
+        "ca create",
+        "cert create -server -additional-dnsname=consul",
+    ] {
+        let mut command = Command::new(&consul);
+        command.arg("tls").args(arguments.split(' '));
+        run(command.current_dir(cluster.path(""))).unwrap();
+    }
+    let read = |name: &str| fs::read_to_string(cluster.path(name)).unwrap();
+    let authority = read("consul-agent-ca.pem");
+    let old = read("dc1-server-consul-0.pem");
+    cluster.write(AUTHORITY, "tls.crt", &authority);
+    cluster.write(AUTHORITY, "tls.key", &read("consul-agent-ca-key.pem"));
+    cluster.write(CERTIFICATE, "tls.crt", &old);
+    cluster.write(CERTIFICATE, "tls.key", &read("dc1-server-consul-0-key.pem"));
+    let labels = json!({"app.kubernetes.io/managed-by": "consul-secure"});
+    cluster
+        .kubernetes
+        .apply(CERTIFICATE, json!({"metadata": {"labels": labels}}));
+    cluster
+        .kubernetes
+        .apply(TRUSTED, json!({"data": {"ca.pem": authority}}));
+
+    // convene writes this file after all Secrets.
+    let token = cluster.path("tmp/management-token");
+    let mut certificates = Vec::new();
+    for _ in 0..2 {
+        cluster.secure();
+        until("all Secrets", || {
+            fs::read_to_string(&token).ok().filter(|text| text == "m")
+        });
+        fs::remove_file(&token).unwrap();
+        certificates.push(cluster.value(CERTIFICATE, "tls.crt"));
+    }
+    assert_ne!(certificates[0], old);
+    assert_eq!(certificates[0], certificates[1]);
+    assert_eq!(cluster.value(SERVER, "token.hcl"), own);
+    let file = cluster.path("certificate");
+    fs::write(&file, &certificates[0]).unwrap();
+    for name in ["server.dc1.consul", "consul.demo.svc.cluster.local"] {
+        let check = ["x509", "-noout", "-checkhost", name, "-in"];
+        let answer = run(Command::new("openssl").args(check).arg(&file)).unwrap();
+        assert!(answer.contains("does match"), "{answer}");
+    }
+}

@@ -1,0 +1,22 @@
+//! Tests the certificates themselves.
+
+use convene_controllers::secrets::authority;
+use std::fs;
+use std::process::Command;
+use std::time::SystemTime;
+use support::command::{consul_binary, run};
+
+/// Somebody can go back to `secure.sh`, or sign with Consul's CLI.
+#[test]
+#[ignore = "needs consul"]
+fn consuls_cli_can_use_a_new_authority() {
+    let consul = consul_binary();
+    let directory = tempfile::tempdir().unwrap();
+    let new = authority::create(SystemTime::now()).unwrap();
+    for (name, text) in [("a.pem", &new.certificate), ("a-key.pem", &new.key)] {
+        fs::write(directory.path().join(name), text).unwrap();
+    }
+    let arguments = "tls cert create -server -ca=a.pem -key=a-key.pem";
+    let mut command = Command::new(consul);
+    run(command.args(arguments.split(' ')).current_dir(&directory)).unwrap();
+}

@@ -1,0 +1,90 @@
+//! Tests what `convene secrets` makes of what it finds: the Secrets of the script that did this work
+//! before, Secrets that somebody has created, and Consul's configuration.
+
+use crate::cli::secrets::takeover::{NAMES, OF_SCRIPT, is_valid};
+use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
+use serde_json::{Map, Value};
+use support::command::consul_binary;
+use support::wait::until;
+
+#[test]
+#[ignore = "needs consul"]
+fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::new();
+    let objects: Map<String, Value> = serde_json::from_str(OF_SCRIPT).unwrap();
+    for (name, object) in &objects {
+        cluster.kubernetes.apply(name, object.clone());
+    }
+    let all = |cluster: &Cluster| -> Vec<Value> {
+        objects
+            .keys()
+            .map(|name| cluster.kubernetes.get(name))
+            .collect()
+    };
+    // The script's certificate becomes too old a month after this test was written.
+    let is_young = is_valid(&cluster, &NAMES, 335);
+    let mut before = all(&cluster);
+    cluster.start(&consul);
+    cluster.round();
+    if !is_young {
+        before = all(&cluster);
+    }
+    cluster.round();
+    assert_eq!(all(&cluster), before);
+
+    // The script's authority signs the next certificate.
+    let old = cluster.value(CERTIFICATE, "tls.crt");
+    cluster.kubernetes.delete(CERTIFICATE);
+    until("a new certificate", || {
+        let new = cluster.value(CERTIFICATE, "tls.crt");
+        (!new.is_empty() && new != old).then_some(())
+    });
+    assert!(is_valid(&cluster, &NAMES, 364) && !is_valid(&cluster, &NAMES, 366));
+    let authority = &objects[TRUSTED]["data"]["ca.pem"];
+    assert_eq!(
+        cluster.kubernetes.get(TRUSTED)["data"]["ca.pem"],
+        *authority
+    );
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_secret_without_a_token_creates_none() {
+    let consul = consul_binary();
+    let management = "6b1e3c2a-0000-4000-8000-00000000000a";
+    let agent = "6b1e3c2a-0000-4000-8000-00000000000b";
+    for (settings, tokens) in [("", 5), (&*format!(", agent = {agent:?}"), 6)] {
+        let mut cluster = Cluster::new();
+        let own = format!("acl {{ tokens {{ initial_management = {management:?}{settings} }} }}");
+        cluster.write(SERVER, "token.hcl", &own);
+        cluster.start(&consul);
+        for _ in 0..3 {
+            cluster.round();
+            let path = format!("/v1/acl/tokens?token={management}");
+            let all = cluster.server.get(&path);
+            // Consul itself creates the anonymous token.
+            assert_eq!(all.as_array().unwrap().len(), tokens, "{all:#}");
+        }
+        assert_eq!(cluster.value(SERVER, "token.hcl"), own);
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_api_that_demands_a_certificate_gets_one() {
+    let consul = consul_binary();
+    let mut cluster = Cluster::new();
+    cluster.verifies_callers = true;
+    cluster.start(&consul);
+    cluster.round();
+    assert_eq!(cluster.secrets.logged("SecretUnusable"), None);
+
+    // With the Secrets of another authority, convene does not trust the running server.
+    cluster.secrets.kill();
+    for name in [AUTHORITY, TRUSTED, CERTIFICATE] {
+        cluster.kubernetes.delete(name);
+    }
+    cluster.secure();
+    cluster.secrets.until_logged("SecretUnusable");
+}

@@ -1,0 +1,257 @@
+//! Tests that convene takes nothing for a fact that it does not know: where the agent listens, who
+//! this server is, and whether there is a leader.
+
+use crate::cli::settings::{missed_certificates, until_certificate_missed};
+use crate::common::cluster::{start, three, until_voters};
+use crate::common::commands::init;
+use crate::common::fake_agent::{ALONE, agent, fake};
+use serde_json::json;
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use support::command::consul_binary;
+use support::kubernetes::Kubernetes;
+use support::server::{Server, new_ip};
+
+/// With `auto_encrypt`, only Consul has the client's certificate.
+#[test]
+#[ignore = "needs consul"]
+fn a_client_that_cannot_be_asked_has_not_lost_its_cluster() {
+    let consul = consul_binary();
+    let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
+    let directory = server.file("");
+    for words in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
+        let mut tls = Command::new(&consul);
+        let made = tls.arg("tls").args(words).current_dir(&directory).output();
+        assert!(made.unwrap().status.success());
+    }
+    let file = |name: &str| directory.join(name).display().to_string();
+    let tls = |more: &str| {
+        let authority = file("consul-agent-ca.pem");
+        format!(
+            "tls {{ defaults {{ ca_file = {authority:?}, verify_incoming = true, verify_outgoing = true {more} }} }}"
+        )
+    };
+    let (cert, key) = (
+        file("dc1-server-consul-0.pem"),
+        file("dc1-server-consul-0-key.pem"),
+    );
+    let own = tls(&format!(", cert_file = {cert:?}, key_file = {key:?}"));
+    let allow = "auto_encrypt { allow_tls = true }";
+    let command = server.consul(&consul, &["-server", "-hcl", &own, "-hcl", allow]);
+    server.run(&ALONE, &command);
+    server.until_logged("Ready");
+
+    let https = "ports { http = -1, https = 8501 } auto_encrypt { tls = true }";
+    let join = format!("-retry-join={}", server.ip);
+    let command = client.consul(&consul, &[&join, "-hcl", &tls(""), "-hcl", https]);
+    client.run(&[], &command);
+    until_certificate_missed(&client);
+    // A search would begin within 25 s, and again after 5 s.
+    std::thread::sleep(Duration::from_secs(6));
+    assert_eq!(missed_certificates(&client), 1);
+    assert!(client.logged("NoServerFound").is_none());
+}
+
+/// Only Consul can evaluate such a template. The word `loopback` keeps convene from a guess on a
+/// machine with one network.
+fn template(ip: IpAddr) -> String {
+    let length = ip.to_string().len();
+    format!("{{{{ printf \"%.{length}s\" \"{ip} loopback\" }}}}")
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_address_that_only_consul_knows_is_looked_up() {
+    let consul = consul_binary();
+    let (mut servers, options) = three();
+    // Outside of Kubernetes, nobody sets `POD_IP`.
+    let options = options.each_ref().map(String::as_str);
+    for server in &mut servers {
+        server.set("POD_IP", "");
+        let template = template(server.ip);
+        let addresses = [format!("-bind={template}"), format!("-client={template}")];
+        let more = ["-server", &addresses[0], &addresses[1]];
+        let command = server.consul(&consul, &more);
+        let given = [
+            format!("-bind={}", server.ip),
+            format!("-client={}", server.ip),
+        ];
+        let command: Vec<_> = command
+            .into_iter()
+            .filter(|word| !given.contains(word))
+            .collect();
+        server.run(&options, &command);
+    }
+    servers
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    let ip = servers[0].until("a leader", || servers[0].leader());
+    let mut servers = servers.iter_mut();
+    let leader = servers.find(|server| server.ip == ip).unwrap();
+    let answer = leader.convene(["check", "ready"]).output().unwrap();
+    assert!(answer.status.success(), "{answer:?}");
+    assert_eq!(leader.stop(), 0);
+    assert!(leader.output().contains("leadership transferred to"));
+}
+
+/// Starts servers at their own loopback addresses, where nobody sets `POD_IP`.
+fn on_one_machine(count: usize, consul: &Path) -> Vec<Server> {
+    let name = |number| Server::new(&format!("consul-server-{number}"));
+    let mut servers: Vec<Server> = (0..count).map(name).collect();
+    let ips: Vec<_> = servers.iter().map(|server| server.ip.to_string()).collect();
+    let options = [
+        format!("--expect={count}"),
+        format!("--discover=static:{}", ips.join(",")),
+    ];
+    for server in &mut servers {
+        server.set("POD_IP", "");
+        start(server, consul, &options);
+    }
+    servers
+        .iter()
+        .for_each(|server| _ = server.until_logged("Ready"));
+    servers
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_server_without_pod_ip_leaves() {
+    let consul = consul_binary();
+    let mut servers = on_one_machine(3, &consul);
+    let last = &mut servers[2];
+    let answer = last.convene(["leave", "--leave=always"]).output().unwrap();
+    assert!(answer.status.success(), "{answer:?}");
+    until_voters(&servers[0], 2);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn one_of_several_remaining_servers_recovers_without_pod_ip() {
+    let consul = consul_binary();
+    let mut servers = on_one_machine(4, &consul);
+    let (remaining, lost) = servers.split_at_mut(2);
+    lost.iter_mut().for_each(Server::kill);
+    for server in remaining.iter() {
+        server.until("the loss of the leader", || {
+            server.leader().is_none().then_some(())
+        });
+    }
+    let vouched = format!("--stopped={},{}", lost[0].name, lost[1].name);
+    let may_recover = |server: &Server| {
+        let answer = server.convene(["recover", &vouched]).output().unwrap();
+        println!("{answer:?}");
+        answer.status.success()
+    };
+    assert_eq!(
+        remaining
+            .iter()
+            .filter(|server| may_recover(server))
+            .count(),
+        1
+    );
+}
+
+/// `TOKEN` is the management token, which a Job of HashiCorp's chart keeps in a Secret.
+#[test]
+#[ignore = "needs consul"]
+fn every_command_finds_the_token_of_the_chart() {
+    const TOKEN: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+    const TOKEN_IN_BASE64: &str = "NjhhZjkxM2MtZTBiZC1kYmFmLWI0NWUtMTcwNmYzMzgyYTY5";
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    kubernetes.stateful_set("consul-server", &[server.ip]);
+    let secret = json!({"data": {"token": TOKEN_IN_BASE64}});
+    kubernetes.apply("secrets/consul-bootstrap-acl-token", secret);
+    server.in_kubernetes(&kubernetes);
+    let file = server.file("acl.hcl");
+    let acl = format!(
+        "acl {{ enabled = true, default_policy = \"deny\", tokens {{ initial_management = \"{TOKEN}\" }} }}"
+    );
+    fs::write(&file, acl).unwrap();
+    let file = format!("-config-file={}", file.display());
+    let command = server.consul(&consul, &["-server", &file]);
+    server.run(&ALONE, &command);
+    server.until_logged("Ready");
+    let says = |words: &[&str], expected: &str| {
+        let answer = server.convene(words).output().unwrap();
+        let text = String::from_utf8_lossy(&answer.stdout);
+        assert!(
+            answer.status.success() && text.starts_with(expected),
+            "{answer:?}"
+        );
+    };
+    says(&["check", "ready"], "ready: a voter");
+    says(&["recover"], "AlreadyLed");
+    assert!(
+        !server
+            .json("convene/state.json")
+            .to_string()
+            .contains(TOKEN)
+    );
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn the_only_server_does_not_search_for_others_while_it_elects_itself() {
+    let consul = consul_binary();
+    let mut server = Server::new("consul-server-0");
+    // The default of Consul.
+    let slow = ["-server", "-hcl", "performance { raft_multiplier = 5 }"];
+    let command = server.consul(&consul, &slow);
+    server.run(&ALONE, &command);
+    server.until_logged("Ready");
+    assert!(server.logged("NoLeader").is_none() && server.logged("NoServerFound").is_none());
+}
+
+/// Values and notations that Consul accepts, and that people rarely use.
+const UNUSUAL: &str = r#"/* a "comment" { */ "server" = [true] # [
+limits { rpc_max_burst = 0x10, rpc_rate = .5 }
+ports { dns = 020000 server = 0x2080, http = -0x1, https = 8.6e3, }
+node_name = <<-END
+  server
+  END
+datacenter = "\x44\103\u0031"
+retry_join = ["127.0.0.1", <<A
+127.0.0.2
+A
+,]
+node_meta = { "a-b" = "${x("y")} \u007d" c = "" }
+service { name = "web" port = 0x50 check { args = ["sh", "-c", "\101 }"], interval = "1m" } }
+services = [{ name = "api" }, { name = "db" }]
+"#;
+
+#[test]
+#[ignore = "needs consul"]
+fn settings_are_read_in_every_notation_of_consul() {
+    let consul = consul_binary();
+    for line_end in ["\n", "\r\n"] {
+        let mut server = fake("");
+        let file = server.file("unusual.hcl");
+        fs::write(&file, UNUSUAL.replace('\n', line_end)).unwrap();
+        // Consul validates a whole configuration only.
+        let whole = server.file("whole.hcl");
+        let more =
+            "data_dir = \"/tmp\"\nbind_addr = \"127.0.0.1\"\nenable_local_script_checks = true\n";
+        fs::write(&whole, more.to_owned() + UNUSUAL).unwrap();
+        let valid = Command::new(&consul).arg("validate").arg(&whole).output();
+        assert!(valid.as_ref().unwrap().status.success(), "{valid:?}");
+
+        let file = format!("-config-file={}", file.display());
+        let command = [agent(&server), vec![file]].concat();
+        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        assert!(server.logged("ConfigurationUnclear").is_none());
+        let state = server.json("convene/state.json");
+        assert_eq!(state["node_name"], "server");
+        assert_eq!(state["server_port"], 0x2080);
+        assert_eq!(state["agent"]["ports"]["https"], 8600.0);
+        assert_eq!(state["agent"]["datacenter"], "DC1");
+        assert_eq!(
+            state["agent"]["retry_join"],
+            json!(["127.0.0.1", "127.0.0.2"])
+        );
+    }
+}

@@ -1,0 +1,180 @@
+//! Tests `convene sync` with a real agent and a simulated Kubernetes API.
+
+use crate::common::sync::{Node, start};
+use serde_json::{Value, json};
+use std::process::Command;
+use support::command::consul_binary;
+
+#[test]
+#[ignore = "needs consul"]
+fn clients_find_a_pod_while_it_is_ready() {
+    let consul = consul_binary();
+    let mut node = Node::new(&consul);
+    node.web("web-1", false);
+    node.pod(
+        "wrong",
+        true,
+        json!({"convene.dev/service-names": "wrong", "convene.dev/service-port": "none"}),
+    );
+    node.start_sync();
+    node.until_instances("web", &[("web-1", "critical")]);
+    node.until_event("AnnotationInvalid");
+    assert!(!node.gate_is_open("web-1") && !node.gate_is_open("wrong"));
+    node.web("web-1", true);
+    node.until_instances("web", &[("web-1", "passing")]);
+    node.until_gate_is_open("web-1");
+    // The annotations change while the Pod runs.
+    node.pod(
+        "web-1",
+        true,
+        json!({"convene.dev/service-names": "web,api"}),
+    );
+    node.until_instances("api", &[("web-1", "passing")]);
+    node.web("web-2", true);
+    node.until_instances("web", &[("web-1", "passing"), ("web-2", "passing")]);
+    node.kubernetes.terminate("web-1");
+    node.until_instances("web", &[("web-1", "critical"), ("web-2", "passing")]);
+    node.kubernetes.delete("pods/web-1");
+    node.until_instances("web", &[("web-2", "passing")]);
+    node.until_instances("api", &[]);
+    assert!(!node.gate_is_open("wrong") && node.instances("wrong").is_empty());
+    assert_eq!(node.sync.stop(), 0);
+    assert_eq!(
+        node.instances("web"),
+        [("web-2".to_owned(), "passing".to_owned())]
+    );
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn a_restart_is_invisible_and_repairs_what_was_missed() {
+    let consul = consul_binary();
+    let mut node = Node::new(&consul);
+    // Three services exist before `sync` starts: one of another program, and two of katalog-sync.
+    // The Pod of one of katalog-sync's services does not exist any more.
+    node.register(&json!({"Name": "other"}));
+    for pod in ["web-1", "gone"] {
+        let id = format!("katalog-sync_web_demo_{pod}");
+        let check = json!({"CheckID": id, "TTL": "10m", "Status": "passing"});
+        node.register(&json!({"ID": id, "Name": "web", "Meta": {"external-sync-source": "katalog-sync"}, "Check": check}),
+        );
+    }
+    node.pod(
+        "web-1",
+        true,
+        json!({"katalog-sync.wish.com/service-names": "web"}),
+    );
+    node.web("web-2", true);
+    node.start_sync();
+    node.until_instances("web", &[("web-2", "passing"), ("web-1", "passing")]);
+
+    let is_taken_over = |service: &Value| service["Meta"]["external-sync-source"] == "convene";
+    node.sync.until("the end of katalog-sync's services", || {
+        let (services, _) = node.entries();
+        (services.len() == 2 && services.iter().all(is_taken_over)).then_some(())
+    });
+    let before = node.entries();
+    node.sync.kill();
+    node.web("api-1", true);
+    node.start_sync();
+    let all = ["api-1", "web-2", "web-1"].map(|pod| (pod, "passing"));
+    node.until_instances("web", &all);
+    // The entries have the same indices as before, so `sync` has not written them again.
+    let (services, checks) = node.entries();
+    assert_eq!((services[1..].to_vec(), checks[1..].to_vec()), before);
+    assert!(!node.agent.get("/v1/agent/services")["other"].is_null());
+
+    node.agent.kill();
+    node.agent.wipe();
+    start(&mut node.agent, &consul, &[]);
+    node.until_instances("web", &all);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn an_agent_that_is_away_closes_no_gate_and_opens_none() {
+    let consul = consul_binary();
+    let mut node = Node::new(&consul);
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_gate_is_open("web-1");
+    node.agent.kill();
+    node.web("web-2", true);
+    node.until_event("AgentUnavailable");
+    assert!(node.gate_is_open("web-1") && !node.gate_is_open("web-2"));
+    start(&mut node.agent, &consul, &[]);
+    node.until_gate_is_open("web-2");
+    node.until_instances("web", &[("web-1", "passing"), ("web-2", "passing")]);
+}
+
+/// The agent keeps the token of each registration, and can no longer write the status of a service
+/// to the catalog once that token is deleted.
+#[test]
+#[ignore = "needs consul"]
+fn a_new_token_replaces_the_old_one_in_each_registration() {
+    let consul = consul_binary();
+    const MANAGEMENT: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
+    const TOKENS: [&str; 2] = [
+        "0b1c2d3e-0000-4000-8000-000000000001",
+        "0b1c2d3e-0000-4000-8000-000000000002",
+    ];
+    let tokens = json!({"initial_management": MANAGEMENT, "agent": MANAGEMENT});
+    let acl = json!({"acl": {"enabled": true, "tokens": tokens}});
+    let mut node = Node::with(&consul, &[&format!("-hcl={acl}")]);
+    let address = format!("http://{}:8500", node.agent.ip);
+    let token = |words: &[&str]| {
+        let mut command = Command::new(&consul);
+        command.args(["acl", "token"]).args(words);
+        command.env("CONSUL_HTTP_ADDR", &address);
+        let output = command.env("CONSUL_HTTP_TOKEN", MANAGEMENT).output();
+        assert!(output.unwrap().status.success(), "{words:?}");
+    };
+    let create = |id: &str| {
+        let (accessor, secret) = (format!("-accessor={id}"), format!("-secret={id}"));
+        token(&[
+            "create",
+            &accessor,
+            &secret,
+            "-policy-name=global-management",
+        ]);
+    };
+    TOKENS.iter().for_each(|id| create(id));
+    let file = node.sync.file("token");
+    std::fs::write(&file, TOKENS[0]).unwrap();
+    let path = file.display().to_string();
+    node.sync.set("CONSUL_HTTP_TOKEN_FILE", &path);
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_instances("web", &[("web-1", "passing")]);
+
+    std::fs::write(&file, TOKENS[1]).unwrap();
+    let registrations = || {
+        let log = node.sync.log();
+        let of_web = |line: &&Value| line["service"] == "convene_web_demo_web-1";
+        log.iter().filter(of_web).count()
+    };
+    node.sync.until("a second registration", || {
+        (registrations() == 2).then_some(())
+    });
+    token(&["delete", &format!("-accessor-id={}", TOKENS[0])]);
+    node.web("web-1", false);
+    node.until_instances("web", &[("web-1", "critical")]);
+}
+
+/// katalog-sync registers a service again if the port differs, with a check that soon expires.
+#[test]
+#[ignore = "needs consul"]
+fn a_service_that_another_program_registered_again_is_repaired() {
+    let consul = consul_binary();
+    let mut node = Node::new(&consul);
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_instances("web", &[("web-1", "passing")]);
+    let port = || node.agent.get("/v1/agent/services")["convene_web_demo_web-1"]["Port"].clone();
+    let meta = json!({"external-sync-source": "katalog-sync"});
+    node.register(
+        &json!({"ID": "convene_web_demo_web-1", "Name": "web", "Port": -1, "Meta": meta}),
+    );
+    node.sync
+        .until("the right port", || (port() == 80).then_some(()));
+}

@@ -1,0 +1,5 @@
+//! Checks of the repository itself: the docs, the generated reference pages and the module graph.
+
+mod documentation;
+mod modules;
+mod reference;

@@ -1,0 +1,394 @@
+//! Checks that `docs/reference/` matches the flags, the comments in the source code, the Roles, and
+//! the values of the Helm chart.
+//! `UPDATE=1` rewrites the pages.
+
+use clap::{Arg, Command, CommandFactory};
+use convene::cli::{Cli, example};
+use convene::volume::RENDERED_CONFIG;
+use convene_report::Reason;
+use convene_report::metrics::Metrics;
+use convene_tools::problems::CHECKS;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+
+/// A rule of a Role.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Rule {
+    resources: Vec<String>,
+    #[serde(default)]
+    resource_names: Vec<String>,
+    verbs: Vec<String>,
+}
+
+fn read(file: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
+}
+
+/// Returns the lines between `start` and `end`, each with the comment above that line: for example
+/// `("Done = 0", "Done.")`.
+fn documented(file: &str, start: &str, end: &str) -> Vec<(String, String)> {
+    let text = read(file);
+    let (_, after) = text.split_once(start).unwrap();
+    let (mut items, mut comment) = (Vec::new(), Vec::new());
+    for line in after.split(end).next().unwrap().lines().map(str::trim) {
+        match line.strip_prefix("/// ") {
+            Some(words) => comment.push(words),
+            None if line.is_empty() || line.starts_with("//") || line.starts_with("#[") => {}
+            None => items.push((
+                line.trim_end_matches(',').to_owned(),
+                std::mem::take(&mut comment).join(" "),
+            )),
+        }
+    }
+    items
+}
+
+fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
+    let head = line(columns.iter().map(ToString::to_string).collect())
+        + &"|---".repeat(columns.len())
+        + "|\n";
+    rows.into_iter().fold(head, |table, cells| {
+        table
+            + &line(
+                cells
+                    .iter()
+                    .map(|cell| cell.replace('|', "\\|").replace('\n', " "))
+                    .collect(),
+            )
+    })
+}
+
+fn code(text: impl std::fmt::Display) -> String {
+    format!("`{text}`")
+}
+
+/// Returns a table row for a flag or argument: its syntax, environment variable, default and help
+/// text.
+fn argument(argument: &Arg) -> Vec<String> {
+    let variable = argument
+        .get_env()
+        .map(|name| code(name.display()))
+        .unwrap_or_default();
+    let default = argument
+        .get_default_values()
+        .iter()
+        .map(|value| code(value.display()))
+        .collect();
+    let takes_value = argument.get_action().takes_values();
+    let aliases = argument.get_visible_aliases().unwrap_or_default();
+    let names: Vec<String> = (argument.get_short().map(|short| format!("-{short}")))
+        .into_iter()
+        .chain([argument.to_string()])
+        .chain(aliases.iter().map(|alias| format!("--{alias}")))
+        .map(code)
+        .collect();
+    vec![
+        names.join(", "),
+        variable,
+        if takes_value { default } else { String::new() },
+        argument.get_help().unwrap().to_string(),
+    ]
+}
+
+/// Returns the arguments of a command, or an empty text if it has none of its own. `described` has
+/// the first command of each row so far: an argument that is described there gets only a link.
+fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -> String {
+    let is_everywhere =
+        |argument: &&Arg| argument.is_global_set() && command.get_name() != "convene";
+    let shown = command.get_arguments().filter(|argument| {
+        !["help", "version"].contains(&argument.get_id().as_str()) && !is_everywhere(argument)
+    });
+    let (mut rows, mut links) = (Vec::new(), Vec::new());
+    for shown in shown {
+        let row = argument(shown);
+        if let Some(first) = described.get(&row) {
+            let name = match shown.get_long() {
+                Some(long) => format!("--{long}"),
+                None => shown.to_string(),
+            };
+            links.push(format!("[`{name}`](#convene-{first})"));
+        } else {
+            described.insert(row.clone(), command.get_name().to_owned());
+            rows.push(row);
+        }
+    }
+    let mut text = String::new();
+    if !rows.is_empty() {
+        let columns = ["argument", "variable", "default", "meaning"];
+        write!(text, "\n{}", table(&columns, rows)).unwrap();
+    }
+    if !links.is_empty() {
+        let also = if text.is_empty() { "" } else { " also" };
+        writeln!(text, "\nIt{also} takes {}.", links.join(", ")).unwrap();
+    }
+    text
+}
+
+fn commands() -> String {
+    let mut cli = Cli::command();
+    cli.build();
+    let mut described = BTreeMap::new();
+    let mut text = format!(
+        "You can set every flag by its variable too. An empty variable is treated as not set.\n{}",
+        arguments(&cli, &mut described)
+    );
+    write!(
+        text,
+        "\n```text\n{}\n```\n",
+        cli.get_after_long_help().unwrap()
+    )
+    .unwrap();
+    for command in cli
+        .get_subcommands()
+        .filter(|command| command.get_name() != "help")
+    {
+        let name = command.get_name();
+        let about = command.get_long_about().or(command.get_about()).unwrap();
+        let about = about.to_string().replace("\n\n", ". ");
+        let (about, example) = (about.trim_end_matches('.'), example(name).unwrap());
+        write!(text, "\n## convene {name}\n\n{about}.\n\n").unwrap();
+        write!(text, "```sh example\n{example}\n```\n").unwrap();
+        text += &arguments(command, &mut described);
+    }
+    text
+}
+
+fn checks() -> String {
+    let rows = CHECKS.iter().map(|check| {
+        vec![
+            code(check.reason),
+            format!("{:?}", check.severity).to_lowercase(),
+            check.description.to_owned(),
+        ]
+    });
+    format!(
+        "`convene doctor` runs these checks. Each finding comes with its fix. A command that can destroy data begins with `#`, so that nothing happens if you paste a whole fix. If the condition above the command holds, run it without the `#`.\n\n{}",
+        table(&["check", "severity", "meaning"], rows)
+    )
+}
+
+fn reasons() -> String {
+    let codes = documented("crates/report/src/reason.rs", "pub enum Code {\n", "\n}");
+    let codes: Vec<(&str, &str, &str)> = codes
+        .iter()
+        .map(|(item, meaning)| {
+            item.split_once(" = ")
+                .map(|(name, code)| (name, code, meaning.as_str()))
+                .unwrap()
+        })
+        .collect();
+    let mut reasons: Vec<Vec<String>> =
+        documented("crates/report/src/reason.rs", "\nreasons! {\n", "\n}")
+            .into_iter()
+            .map(|(item, comment)| {
+                let (reason, name) = item.split_once(" => ").unwrap();
+                let (_, number, _) = codes.iter().find(|(code, ..)| *code == name).unwrap();
+                let (meaning, fix) = comment
+                    .split_once(" To do: ")
+                    .unwrap_or((&comment, "Nothing."));
+                vec![
+                    code(reason),
+                    meaning.to_owned(),
+                    fix.to_owned(),
+                    number.to_string(),
+                ]
+            })
+            .collect();
+    reasons.sort();
+    let codes = codes
+        .into_iter()
+        .map(|(_, code, meaning)| vec![code.to_owned(), meaning.to_owned()]);
+    format!(
+        "They stand in Events (`kubectl describe pod`), in the log and in a container's last message.\n\n{}\n## Exit codes\n\n\
+         If convene exits for a reason, it exits with the code in the table. For most reasons, a server only waits. The code 128 + n means that signal n ended the process. Every other code is the agent's own.\n\n{}",
+        table(&["reason", "meaning", "what to do", "exit code"], reasons),
+        table(&["exit code", "meaning"], codes)
+    )
+}
+
+/// Returns a table row for each rule of a Role. The comment above a rule says what the rule is for,
+/// and what happens without it.
+fn rules(file: &str) -> Vec<Vec<String>> {
+    let text = read(file);
+    let rules = text
+        .split("\nrules:\n")
+        .nth(1)
+        .unwrap()
+        .split("\n---")
+        .next()
+        .unwrap();
+    let (mut rows, mut comment, mut rule) = (Vec::new(), String::new(), String::new());
+    for line in rules.lines().chain(["  #"]) {
+        let Some(words) = line.strip_prefix("  #") else {
+            rule += &format!("{line}\n");
+            continue;
+        };
+        if !rule.is_empty() {
+            let Rule {
+                resources,
+                resource_names,
+                verbs,
+            } = serde_saphyr::from_str::<Vec<Rule>>(&std::mem::take(&mut rule))
+                .unwrap()
+                .remove(0);
+            let names = match &resource_names[..] {
+                [] => "any".to_owned(),
+                [name] => code(name),
+                [first, .., last] => format!("{} to {}", code(first), code(last)),
+            };
+            let comment = std::mem::take(&mut comment);
+            let (why, without) = comment.trim().split_once(" Without it: ").unwrap();
+            let without = without[..1].to_uppercase() + &without[1..];
+            rows.push(vec![
+                resources.join(", "),
+                names,
+                verbs.join(", "),
+                why.to_owned(),
+                without,
+            ]);
+        }
+        comment += words;
+    }
+    rows
+}
+
+fn permissions() -> String {
+    let columns = ["resource", "name", "verbs", "why", "without it"];
+    let servers = rules("deploy/server/access.yaml");
+    let chart = rules("deploy/hashicorp-chart/access.yaml")
+        .into_iter()
+        .filter(|rule| !servers.contains(rule));
+    let chart = table(&columns, chart);
+    let selector = rules("deploy/examples/init-container-selector.yaml");
+    let selector = table(&columns, selector);
+    let failover = rules("deploy/components/fast-failover/access.yaml");
+    let failover = table(&columns, failover);
+    let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
+    format!(
+        "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no Role, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
+         You can remove the rights for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other right, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
+         ## Fast failover\n\n\
+         The chart's value `fastFailover.enabled` adds [this Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
+         ## A label selector\n\n\
+         `--discover=k8s:SELECTOR` needs the right to list Pods, which the Role above lacks. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is enough by itself, without a cluster marker or a restart lock:\n\n{selector}\n\
+         ## HashiCorp's chart\n\n\
+         The Role in [deploy/hashicorp-chart/access.yaml](../../deploy/hashicorp-chart/access.yaml) differs in these rules:\n\n{chart}\n\
+         ## convene sync\n\n\
+         The ClusterRole in [deploy/sync/access/access.yaml](../../deploy/sync/access/access.yaml):\n\n{sync}",
+        table(&columns, servers)
+    )
+}
+
+fn files() -> String {
+    let constants = documented(
+        "src/volume.rs",
+        "const DIRECTORY: &str = \"convene\";\n",
+        "\n\n",
+    );
+    let files = constants.into_iter().map(|(item, comment)| {
+        let item = item.replace(
+            "agent_command::RENDERED_CONFIG",
+            &format!("{RENDERED_CONFIG:?}"),
+        );
+        vec![code(item.split('"').nth(1).unwrap()), comment]
+    });
+    format!(
+        "convene writes these files below the agent's data directory. Only `convene/archive` holds secrets, because Consul's data has tokens and gossip keys. So does the snapshot `recovery-*.snap`, which `convene recover` saves.\n\n{}",
+        table(&["file", "content"], files)
+    )
+}
+
+/// Returns a table of the Helm chart's values. The comment above a value says what it is for.
+fn values_table() -> String {
+    let text = read("deploy/values.yaml");
+    let (mut rows, mut comment, mut parent) = (Vec::new(), String::new(), String::new());
+    for line in text.lines() {
+        let (name, default) = line.split_once(':').unwrap_or_default();
+        if let Some(words) = line.trim_start().strip_prefix("# ") {
+            words.clone_into(&mut comment);
+        } else if name.is_empty() {
+            comment.clear();
+        } else if default.is_empty() {
+            parent = format!("{name}.");
+        } else {
+            let name = match name.strip_prefix("  ") {
+                Some(name) => format!("{parent}{name}"),
+                None => name.to_owned(),
+            };
+            rows.push(vec![
+                code(name),
+                code(default.trim()),
+                std::mem::take(&mut comment),
+            ]);
+        }
+    }
+    table(&["value", "default", "meaning"], rows)
+}
+
+fn values() -> String {
+    format!(
+        "`helm install consul deploy` needs none of these values. Set them with `--set NAME=VALUE`, or write them into a file like [values.yaml](../../deploy/values.yaml) and add `-f FILE`. [The chart's README](../../deploy/README.md) has examples.\n\n{}",
+        values_table()
+    )
+}
+
+/// Returns a table row for each metric, as Prometheus reads it.
+fn metrics() -> String {
+    let metrics = Metrics::default();
+    metrics.enter("running");
+    metrics.set_waiting(Some(Reason::PeerUnknown));
+    metrics.set_restart_step("lock", 1.0);
+    let (mut rows, mut help) = (Vec::new(), "");
+    let text = metrics.text();
+    for line in text.lines() {
+        if let Some(words) = line.strip_prefix("# HELP ") {
+            help = words.split_once(' ').unwrap().1;
+        } else if !line.starts_with('#') {
+            // Leave out the value of the metric and of its label.
+            let name = line.split([' ', '=']).next().unwrap();
+            let end = if name.contains('{') { "}" } else { "" };
+            rows.push(vec![code(format!("{name}{end}")), help.to_owned()]);
+        }
+    }
+    format!(
+        "`convene run` serves these at `/metrics` of its [probe port](servers.md#probes).\n\n{}",
+        table(&["metric", "meaning"], rows)
+    )
+}
+
+/// Compares a page with its generated text. With `UPDATE=1`, writes the page first.
+#[track_caller]
+fn compare(file: &str, page: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&path, page).unwrap();
+    }
+    assert!(
+        fs::read_to_string(&path).is_ok_and(|found| found == page),
+        "make reference, then review the diff of {file}"
+    );
+}
+
+#[test]
+fn the_reference_is_up_to_date() {
+    let pages = [
+        ("commands", "Commands", commands()),
+        ("checks", "Checks of convene doctor", checks()),
+        ("reasons", "Reasons and exit codes", reasons()),
+        ("permissions", "Permissions", permissions()),
+        ("files", "Files on the volume", files()),
+        ("values", "Values of the Helm chart", values()),
+        ("metrics", "Metrics of convene", metrics()),
+    ];
+    for (name, title, text) in pages {
+        compare(
+            &format!("docs/reference/{name}.md"),
+            &format!("<!-- Made by `make reference`. -->\n\n# {title}\n\n{text}"),
+        );
+    }
+}
