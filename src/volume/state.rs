@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_state_file_is_written_as_it_was_read() {
-        let stored = include_str!("../../tests/fixtures/format-3/volume/convene/state.json");
+        let fixture = "tests/fixtures/format-3/volume/convene/state.json";
+        let stored = std::fs::read_to_string(fixture).unwrap();
         let state = State::parse(stored.as_bytes()).unwrap();
         let text = state.to_text().unwrap();
         // The file may lack later fields.
