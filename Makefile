@@ -1,20 +1,20 @@
-# `make` lists the commands. The tests and the demo use the Consul on this machine. If there is none, they download Consul: see
-# tests/support/find-consul.
+# Run `make` to list the targets. `make test` and `make demo` download Consul if it is not installed;
+# see tests/support/find-consul.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 BINARY = $(TARGET)/$(HOST)/release/convene
-# Creates the test cluster if there is none, loads the images, and sets the variables that the tests read.
+# Creates the test cluster if needed, loads the images and exports the tests' environment variables.
 ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
 
 .PHONY: help demo test e2e bench-cluster bench-node bench-inject bench-sync bench-secure bench-backup bench-helm bench-long-log bench-rescue chaos reference lint static clean
 
-help: ## list these commands
+help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
 
-# With SVG=FILE, the demo also writes its picture: `make demo SVG=docs/demo.svg` draws that of README.md.
+# With SVG=FILE, the demo also saves its chart. `make demo SVG=docs/demo.svg` updates the README's.
 demo: ## restart Consul servers on this machine, with and without convene, while clients write
 	consul=$$(tests/support/find-consul); cargo build --locked --bin convene --example demo; $(TARGET)/debug/examples/demo $(TARGET)/debug/convene "$$consul" $(SVG)
 
@@ -22,11 +22,12 @@ test: ## run every test that this machine can run without Kubernetes, and list t
 	@tests/run
 
 E2E = cargo test --locked --test e2e --
-# These tests measure how long writes pause, so only three of them run at a time, beside `away`, which begins first and mostly sleeps.
+# These tests measure write pauses, so only three run at a time. The fourth thread goes to `away`,
+# which starts first and mostly sleeps.
 MEASURED = away:: existing:: external:: formation:: restarts::
 
-# The lives take longest, and mostly wait. So they begin together with the other tests.
-e2e: ## run the tests on Kubernetes, in a cluster made with kind, or in that of CLUSTER
+# The lifecycle tests (`life::`) take longest and mostly wait, so they run alongside the rest.
+e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUSTER manages
 	$(ON_CLUSTER) $(E2E) --test-threads=4 $(MEASURED); \
 	$(E2E) --test-threads=3 life:: & lives=$$!; \
 	code=0; $(E2E) --test-threads=4 $(addprefix --skip=,$(MEASURED) life::) || code=$$?; \
@@ -38,36 +39,36 @@ BENCH = cargo bench --profile dev --locked --features e2e --bench
 bench-cluster: ## measure how long servers on Kubernetes take to form, restart and recover
 	$(ON_CLUSTER) $(BENCH) cluster
 
-bench-node: ## measure how long applications see errors after a node has died, or while a disk hangs
+bench-node: ## measure how long applications see errors after a node failure or while a disk hangs
 	$(ON_CLUSTER) $(BENCH) node
 
 MANIFESTS ?=
 
-bench-inject: ## take over the Consul servers of MANIFESTS="FILE..." with `convene inject`, while clients write
+bench-inject: ## migrate the Consul servers in MANIFESTS="FILE..." with `convene inject` under write load
 	$(ON_CLUSTER) CONVENE_BENCH_MANIFESTS="$(MANIFESTS)" $(BENCH) inject
 
-bench-sync: ## measure what users of Consul notice while applications and Consul's clients are replaced
+bench-sync: ## measure service discovery errors while applications and client agents are replaced
 	$(ON_CLUSTER) $(BENCH) sync
 
-bench-secure: ## run only the tests of `make e2e` for secure servers: refusals, lost disks, new certificates, and more
+bench-secure: ## run only the e2e tests for TLS and ACLs: denied access, lost disks, certificate rotation
 	$(ON_CLUSTER) $(E2E) life::security life::upkeep secrets::
 
-bench-backup: ## run only the tests of `make e2e` that save backups, delete all volumes, and restore, with 100,000 keys
+bench-backup: ## run only the e2e tests for backup and restore, with 100,000 keys
 	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) life::upkeep backups::
 
-bench-helm: ## run only the tests of `make e2e` that install, change and uninstall the Helm chart
+bench-helm: ## run only the e2e tests that install, upgrade and uninstall the Helm chart
 	$(ON_CLUSTER) $(E2E) life:: helm::
 
-bench-long-log: ## restart servers that must first apply a log of 1 GB, while clients write and read
+bench-long-log: ## restart servers that must replay a 1 GB Raft log, under read and write load
 	$(ON_CLUSTER) $(BENCH) long_log
 
-bench-rescue: ## measure how soon plain servers write again after the loss of two disks, with `rescue` and by hand
+bench-rescue: ## measure how soon plain Consul accepts writes after losing two disks, with `rescue` and by hand
 	$(ON_CLUSTER) $(BENCH) rescue
 
 SECONDS ?= 600
 SETUP ?= fast-failover
 
-chaos: ## disturb SETUP=fast-failover, or an example, for SECONDS=600; fails if a write is lost, or a planned step pauses writes
+chaos: ## inject faults into SETUP=fast-failover or an example for SECONDS=600; fails if a write is lost or a planned step pauses writes
 	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) $(BENCH) chaos
 
 reference: ## generate docs/reference from the source code
@@ -81,9 +82,10 @@ lint: ## check formatting, code and documentation; also scripts and dependencies
 	@if command -v shellcheck >/dev/null; then shellcheck $$(git grep -lE '^#!.*sh$$'); else echo "not checked: scripts (shellcheck)"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "not checked: dependencies (cargo install --locked cargo-deny)"; fi
 
-static: ## build the release binary without shared libraries, as in the image
-	RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --release --bin convene --target $(HOST)
+# RUSTFLAGS would replace the flags in static.toml.
+static: ## build the static release binary, with the same flags as the image
+	env -u RUSTFLAGS cargo build --config .cargo/static.toml --locked --release --bin convene --target $(HOST)
 	@ls -l $(BINARY)
 
-clean: ## remove what was built
+clean: ## remove the build artifacts
 	cargo clean

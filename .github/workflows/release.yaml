@@ -1,8 +1,9 @@
 # Runs when a tag vX.Y.Z is pushed. Publishes the images for amd64 and arm64, with SBOM and signed provenance. Then publishes a release with
-# the files that `.github/package` makes, and the Helm chart beside the images, at oci://ghcr.io/OWNER/charts/convene.
+# the assets from `.github/package`, and pushes the Helm chart to oci://ghcr.io/OWNER/charts/convene.
 #
-# The order keeps a failed run from publishing half of a release. First the tag's version is checked. Then everything is built, uploaded and
-# signed: the images and the chart with the tag candidate-COMMIT, the files in a draft. Only the last job gives them their public names.
+# A failed run never publishes a partial release. After the version check, everything is built,
+# uploaded and signed under temporary names: the tag candidate-COMMIT for the images and the chart, and
+# a draft release for the assets. Only the last job promotes them.
 #
 # A pull request that changes the release builds the same images and files, but publishes nothing.
 name: release
@@ -34,7 +35,7 @@ jobs:
         include:
           - {target: convene, image: convene}
           - {target: consul, image: consul-convene}
-    # This workflow builds each image on a machine of the image's own architecture.
+    # Each image is built natively, on a runner of its architecture.
     uses: docker/github-builder/.github/workflows/build.yml@58cb9f5b71b1836d6f690c1e95effdeb9b98cb8a # v1
     permissions:
       contents: read
@@ -85,7 +86,7 @@ jobs:
       URL: ${{ github.server_url }}/${{ github.repository }}
       VERSION: ${{ needs.version.outputs.convene }}
     services:
-      # `helm push` always takes the chart's version as the tag. So the chart goes to this registry first.
+      # `helm push` always uses the chart version as the tag, so the chart is staged in this registry.
       registry:
         image: registry:3
         ports: ["5000:5000"]

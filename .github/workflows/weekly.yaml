@@ -1,5 +1,5 @@
-# Checks that can fail without a change of this repository: known vulnerabilities, and new versions of Consul. IPv6 and dual stack
-# run here too, since they take as long as all other checks. No pull request waits for them.
+# Checks that can start failing without a commit: security advisories and new Consul releases. IPv6
+# and dual stack also run here, so that their long runtime does not block pull requests.
 name: weekly
 on:
   push:
@@ -41,6 +41,6 @@ jobs:
         # One test installs the manifests of an earlier commit.
         with: {fetch-depth: 0}
       - run: .github/rust
-      # This version runs Kubernetes 1.37. The machine's own can be older.
+      # This kind release runs Kubernetes 1.37. The runner's preinstalled kind may be older.
       - run: go install sigs.k8s.io/kind@v0.33.0 && echo "$HOME/go/bin" >>"$GITHUB_PATH"
       - run: make e2e
