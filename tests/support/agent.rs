@@ -1,4 +1,4 @@
-//! A client of one agent's HTTP API. Each request has a new connection.
+//! A blocking client for one agent's HTTP API. Every request uses a new connection.
 
 use crate::new_number;
 use crate::wait::{runtime, until};
@@ -15,7 +15,7 @@ static CLIENT: LazyLock<Client> = LazyLock::new(|| {
     Client::builder()
         .no_proxy()
         .tls_certs_only([])
-        // Each test has an authority of its own, and no certificate names a Pod's address.
+        // Each test has its own CA, and no certificate includes a Pod IP.
         .tls_danger_accept_invalid_certs(true)
         .pool_max_idle_per_host(0)
         .build()
@@ -27,11 +27,11 @@ pub struct Agent {
     pub address: SocketAddr,
     pub has_tls: bool,
     pub token: Arc<Token>,
-    /// How long to wait for an answer.
+    /// The request timeout.
     pub timeout: Duration,
 }
 
-/// An ACL token. The default is none.
+/// An ACL token that remembers whether it was rejected. The default is the empty token.
 #[derive(Debug, Default)]
 pub struct Token {
     secret: String,
@@ -41,9 +41,9 @@ pub struct Token {
 /// A voter of the Raft configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Voter {
-    /// The name of the server's node in Consul.
+    /// The Consul node name.
     pub name: String,
-    /// The server's node ID.
+    /// The Consul node ID.
     pub id: String,
     /// The address that the server advertises.
     pub ip: IpAddr,
@@ -57,7 +57,7 @@ impl Token {
         })
     }
 
-    /// Whether there is a token, and no agent has refused it.
+    /// Whether the token is non-empty and no agent has rejected it.
     pub fn is_usable(&self) -> bool {
         !self.secret.is_empty() && !self.was_refused.load(Ordering::Relaxed)
     }
@@ -74,7 +74,7 @@ impl Agent {
         }
     }
 
-    /// Sends a request. Returns the status code and the body, or `None` without an answer.
+    /// Sends a request and returns the status code and body, or `None` if there is no response.
     pub fn send(&self, method: Method, path: &str, body: &str) -> Option<(u16, Vec<u8>)> {
         let scheme = if self.has_tls { "https" } else { "http" };
         let request = CLIENT
@@ -83,19 +83,19 @@ impl Agent {
             .timeout(self.timeout)
             .body(body.to_owned());
         runtime().block_on(async {
-            let answer = request.send().await.ok()?;
-            let status = answer.status();
+            let response = request.send().await.ok()?;
+            let status = response.status();
             if status == StatusCode::FORBIDDEN {
                 self.token.was_refused.store(true, Ordering::Relaxed);
             }
-            Some((status.as_u16(), answer.bytes().await.ok()?.to_vec()))
+            Some((status.as_u16(), response.bytes().await.ok()?.to_vec()))
         })
     }
 
-    /// Sends a request. Returns `None` if the agent does not answer with success.
+    /// Sends a request and parses the JSON body. Returns `None` unless the status is 200.
     pub fn ask(&self, method: Method, path: &str, body: &str) -> Option<Value> {
         match self.send(method, path, body)? {
-            (200, answer) => serde_json::from_slice(&answer).ok(),
+            (200, response) => serde_json::from_slice(&response).ok(),
             _ => None,
         }
     }
@@ -104,40 +104,41 @@ impl Agent {
         self.ask(Method::GET, path, "")
     }
 
-    /// Returns the status code for a GET request, or `None` without an answer.
+    /// Returns the status code of a GET request, or `None` if there is no response.
     pub fn status(&self, path: &str) -> Option<u16> {
         Some(self.send(Method::GET, path, "")?.0)
     }
 
-    /// Writes a key, and returns whether Consul has acknowledged that.
+    /// Writes a KV entry and returns whether Consul acknowledged the write.
     pub fn put(&self, key: &str, value: &str) -> bool {
-        let answer = self.ask(Method::PUT, &format!("/v1/kv/{key}"), value);
-        answer.is_some_and(|stored| stored == true)
+        let response = self.ask(Method::PUT, &format!("/v1/kv/{key}"), value);
+        response.is_some_and(|stored| stored == true)
     }
 
-    /// Whether this server's own data has a key.
+    /// Whether this server's local state contains the KV entry.
     pub fn has(&self, key: &str) -> bool {
-        // An agent that has not heard from a leader yet passes a stale read on.
+        // An agent that has not heard from a leader yet forwards even stale reads.
         self.leader().is_some() && self.get(&format!("/v1/kv/{key}?stale")).is_some()
     }
 
-    /// Returns the address of the leader that this agent knows.
+    /// Returns the address of the leader that this agent reports.
     pub fn leader(&self) -> Option<IpAddr> {
         let leader = self.get("/v1/status/leader")?;
         Some(leader.as_str()?.parse::<SocketAddr>().ok()?.ip())
     }
 
-    /// Returns the voters of the leader's configuration, sorted by name.
+    /// Returns the voters in the leader's Raft configuration, sorted by name.
     pub fn voters(&self) -> Option<Vec<Voter>> {
         voters(&self.get("/v1/operator/raft/configuration")?)
     }
 
-    /// Returns the voters of this server's own configuration, or `None` if it is in no cluster.
+    /// Returns the voters in this server's local Raft configuration, or `None` if it has not joined
+    /// a cluster.
     pub fn own_voters(&self) -> Option<Vec<Voter>> {
         voters(&self.get("/v1/operator/raft/configuration?stale")?)
     }
 
-    /// Waits until this server has applied everything that was committed before.
+    /// Waits until this server has applied everything that was committed before this call.
     #[track_caller]
     pub fn catch_up(&self) {
         let key = format!("whole/applied/{}", new_number());
@@ -146,7 +147,8 @@ impl Agent {
         until(&what, || self.has(&key).then_some(()));
     }
 
-    /// Returns the keys with this prefix in this server's own data, once it has caught up.
+    /// Waits for this server to catch up, then returns the KV keys with this prefix in its local
+    /// state.
     #[track_caller]
     pub fn keys(&self, prefix: &str) -> BTreeSet<String> {
         self.catch_up();

@@ -1,4 +1,4 @@
-//! What the benches and `make chaos` share: their settings, setups and figures.
+//! Settings, setups and statistics shared by the benches and `make chaos`.
 
 pub mod locks;
 pub mod sides;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::SystemTime;
 
-/// One figure of several runs.
+/// The minimum, median and maximum of a measurement across runs.
 #[derive(Clone, Copy)]
 pub struct Spread {
     pub min: f64,
@@ -18,12 +18,12 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Returns `None` without a run.
-    pub fn of(figures: impl Iterator<Item = f64>) -> Option<Self> {
-        let mut figures: Vec<f64> = figures.collect();
-        figures.sort_by(f64::total_cmp);
-        let (min, max) = (*figures.first()?, *figures.last()?);
-        let median = f64::midpoint(figures[(figures.len() - 1) / 2], figures[figures.len() / 2]);
+    /// Returns `None` if there are no samples.
+    pub fn of(samples: impl Iterator<Item = f64>) -> Option<Self> {
+        let mut samples: Vec<f64> = samples.collect();
+        samples.sort_by(f64::total_cmp);
+        let (min, max) = (*samples.first()?, *samples.last()?);
+        let median = f64::midpoint(samples[(samples.len() - 1) / 2], samples[samples.len() / 2]);
         Some(Self { min, median, max })
     }
 }
@@ -35,8 +35,8 @@ impl fmt::Display for Spread {
     }
 }
 
-/// Prints the versions, the date and the machine's load. Then prints the aims that were missed, and
-/// returns the exit code.
+/// Prints the versions, the date, the load average and the missed targets. Returns a failure exit
+/// code if any target was missed.
 pub fn conclude(missed: &[String]) -> ExitCode {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap();
     println!(
@@ -47,17 +47,17 @@ pub fn conclude(missed: &[String]) -> ExitCode {
         load.split(' ').nth(1).unwrap()
     );
     if missed.is_empty() {
-        println!("\nEvery aim was met.");
+        println!("\nAll targets were met.");
         return ExitCode::SUCCESS;
     }
     println!("\nMissed:");
-    for aim in missed {
-        println!("- {aim}");
+    for target in missed {
+        println!("- {target}");
     }
     ExitCode::FAILURE
 }
 
-/// Reads an environment variable. Returns `default` if it is not set.
+/// Parses an environment variable. Returns `default` if it is unset or empty.
 pub fn setting<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
     match std::env::var(name) {
         Ok(value) if !value.is_empty() => value.parse().expect(name),
@@ -65,12 +65,11 @@ pub fn setting<T: FromStr<Err: Debug>>(name: &str, default: T) -> T {
     }
 }
 
-/// Reads a list of names from an environment variable, separated by commas. Each name must be in
-/// `all`. If the variable is not set, returns all names.
+/// Parses an environment variable as a comma-separated subset of `all`. Defaults to all of them.
 pub fn choose(variable: &str, all: &[&'static str]) -> Vec<&'static str> {
     let known = |name: &str| {
         let found = all.iter().find(|known| **known == name.trim());
-        *found.unwrap_or_else(|| panic!("{variable}: {name:?} is none of {}", all.join(",")))
+        *found.unwrap_or_else(|| panic!("{variable}: {name:?} is not one of {}", all.join(",")))
     };
     let chosen = setting(variable, all.join(","));
     chosen.split(',').map(known).collect()

@@ -1,4 +1,4 @@
-//! Finds programs, and runs them.
+//! Locates and runs programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,8 @@ pub fn repository() -> &'static Path {
     this_crate.ancestors().nth(2).unwrap()
 }
 
-/// Returns the convene that Cargo has built for this test or bench, which is in `debug/deps`.
+/// Returns the convene binary that Cargo built for this test or bench, which itself runs from
+/// `debug/deps`.
 pub fn convene() -> PathBuf {
     let this_program = std::env::current_exe().unwrap();
     this_program.ancestors().nth(2).unwrap().join("convene")
@@ -43,10 +44,10 @@ pub fn cluster(arguments: &[&str]) {
     run(Command::new(variable("CLUSTER")).args(arguments)).unwrap();
 }
 
-/// Runs a command to its end, and returns what it printed.
+/// Runs a command to completion and returns its stdout.
 ///
 /// # Errors
-/// What the command wrote to stderr.
+/// Returns its stderr if it fails.
 pub fn run(command: &mut Command) -> Result<String, String> {
     let output = command
         .output()

@@ -1,4 +1,4 @@
-//! A disk that can hang and fill: a file system of its own, in a file. This needs root.
+//! A loop-mounted file system that tests can freeze or fill up. Requires root.
 
 use nix::sys::statvfs::statvfs;
 use std::fs::{self, File, Permissions};
@@ -8,24 +8,24 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// After so many seconds, a disk thaws in any case.
+/// The number of seconds after which a frozen disk is thawed even if the test is stuck.
 const THAW_AFTER_S: &str = "400";
-/// Linux's major number of loop devices.
+/// The major device number of Linux loop devices.
 const LOOP: u64 = 7;
 const FILLER: &str = "filler";
 
-/// A mounted disk. When it is dropped, it is unmounted, and its data is gone.
+/// A mounted disk. Dropping it unmounts the disk and discards its data.
 pub struct Disk {
     path: PathBuf,
 }
 
-/// A disk hangs until this is dropped. Another process thaws it, also if this one is killed.
+/// Keeps a disk frozen until dropped. A separate process thaws it, even if the test is killed.
 pub struct Frozen(Child);
 
 impl Disk {
-    /// Mounts an empty disk of this many bytes at the directory `path`. Everybody may write there.
+    /// Mounts an empty, world-writable disk of `size` bytes at `path`.
     pub fn mount(path: &Path, size: u64) -> io::Result<Self> {
-        // The mount keeps the file after its name is deleted.
+        // The loop device keeps the image alive after it is unlinked.
         let image = tempfile::NamedTempFile::new()?;
         image.as_file().set_len(size)?;
         run(Command::new("mkfs.ext4")
@@ -39,10 +39,10 @@ impl Disk {
         Ok(Self { path })
     }
 
-    /// Makes all writes wait.
+    /// Blocks all writes to the disk.
     pub fn freeze(&self) -> io::Result<Frozen> {
         self.check_device()?;
-        // The open directory still leads to this disk after somebody has unmounted it.
+        // The file descriptor keeps the file system reachable even after it has been unmounted.
         let script = r#"exec 3<"$1" && timeout "$2" cat; fsfreeze --unfreeze /proc/self/fd/3"#;
         let thaw = Command::new("sh")
             .args(["-c", script, "sh"])
@@ -56,7 +56,7 @@ impl Disk {
         Ok(frozen)
     }
 
-    /// Leaves only this many bytes free.
+    /// Fills the disk until only `free` bytes remain.
     pub fn fill(&self, free: u64) -> io::Result<()> {
         self.check_device()?;
         let found = statvfs(&self.path)?;
@@ -72,7 +72,8 @@ impl Disk {
         fs::remove_file(self.path.join(FILLER))
     }
 
-    /// Fails unless the disk is still mounted. Otherwise the machine's own disk would be hit.
+    /// Fails unless the disk is still mounted, so that a test never freezes or fills the host's
+    /// disk.
     fn check_device(&self) -> io::Result<()> {
         let device = fs::metadata(&self.path)?.dev();
         if nix::sys::stat::major(device) == LOOP
@@ -81,7 +82,7 @@ impl Disk {
             return Ok(());
         }
         Err(Error::other(format!(
-            "{} is no loop mount",
+            "{} is not a loop mount",
             self.path.display()
         )))
     }
@@ -95,7 +96,7 @@ impl Drop for Disk {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // This first closes the input of `cat`.
+        // `wait` closes stdin first, which makes `cat` exit and the script thaw the disk.
         let _ = self.0.wait();
     }
 }

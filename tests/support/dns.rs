@@ -1,4 +1,4 @@
-//! A simulated nameserver for IPv4 addresses.
+//! A mock DNS server that serves A records.
 
 use super::server::new_ip;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ const HEADER_LENGTH: usize = 12;
 const TYPE_A: [u8; 2] = [0, 1];
 const SERVER_FAILURE: u8 = 2;
 
-/// Starts a nameserver, and returns its address. For every other name, it answers that it has failed.
+/// Starts a DNS server and returns its address. Names that are not listed get SERVFAIL.
 pub fn serve_names(names: &[(&str, &[IpAddr])]) -> SocketAddr {
     let names: BTreeMap<String, Vec<IpAddr>> = names
         .iter()
@@ -19,14 +19,14 @@ pub fn serve_names(names: &[(&str, &[IpAddr])]) -> SocketAddr {
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut query) {
-            let _ = socket.send_to(&answer(&query[..length], &names), from);
+            let _ = socket.send_to(&response(&query[..length], &names), from);
         }
     });
     address
 }
 
-/// Returns the answer to a query, in the format of RFC 1035.
-fn answer(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
+/// Builds the response to a query (RFC 1035).
+fn response(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
     let (mut labels, mut at) = (Vec::new(), HEADER_LENGTH);
     while query[at] != 0 {
         let end = at + 1 + usize::from(query[at]);
@@ -34,22 +34,22 @@ fn answer(query: &[u8], names: &BTreeMap<String, Vec<IpAddr>>) -> Vec<u8> {
         at = end;
     }
     // Keep the header and the question, which ends with its type and class.
-    let mut answer = query[..at + 5].to_vec();
-    (answer[2], answer[3]) = (answer[2] | 0x80, 0x80);
-    answer[6..HEADER_LENGTH].fill(0);
+    let mut response = query[..at + 5].to_vec();
+    (response[2], response[3]) = (response[2] | 0x80, 0x80);
+    response[6..HEADER_LENGTH].fill(0);
     let Some(addresses) = names.get(&labels.join(".")) else {
-        answer[3] |= SERVER_FAILURE;
-        return answer;
+        response[3] |= SERVER_FAILURE;
+        return response;
     };
     for address in addresses {
         if let IpAddr::V4(address) = address
             && query[at + 1..at + 3] == TYPE_A
         {
-            answer[7] += 1;
-            // The name of the question, the type, the class, the time to live, and the length.
-            answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
-            answer.extend(address.octets());
+            response[7] += 1;
+            // A pointer to the question's name, then type, class, TTL and data length.
+            response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
+            response.extend(address.octets());
         }
     }
-    answer
+    response
 }

@@ -1,4 +1,4 @@
-//! A small HTTP server and a small client, without TLS. Each connection has only one request.
+//! A minimal HTTP server and client: no TLS, one request per connection.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,21 +16,21 @@ pub struct Request {
     pub body: String,
 }
 
-/// Calls `each` with every connection, until the test process ends.
+/// Calls `each` for every connection, one at a time, until the test process exits.
 pub fn accept(address: SocketAddr, each: impl Fn(TcpStream) + Send + Sync + 'static) {
     let listener = TcpListener::bind(address).unwrap();
     thread::spawn(move || listener.incoming().flatten().for_each(each));
 }
 
-/// Starts an HTTP server. `answer` returns the status code and the JSON for a request, or `None` to
-/// close the connection without an answer.
+/// Starts an HTTP server. `handler` returns the status code and JSON body, or `None` to close the
+/// connection without a response.
 pub fn serve(
     address: SocketAddr,
-    answer: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static,
+    handler: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static,
 ) {
     accept(address, move |stream| {
-        // Ignore errors, since the client can close the connection early.
-        let _ = read(&stream).and_then(|request| match answer(&request) {
+        // The client may close the connection early, so errors are ignored.
+        let _ = read(&stream).and_then(|request| match handler(&request) {
             Some((status, body)) => respond(&stream, status, &body.to_string()),
             None => Ok(()),
         });
@@ -76,14 +76,13 @@ fn respond(mut stream: &TcpStream, status: u16, body: &str) -> std::io::Result<(
     )
 }
 
-/// Sends a request, and returns the status code and the body of the answer. Returns `None` if no
-/// answer arrives.
+/// Sends a request and returns the status code and body, or `None` if there is no response.
 pub fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
     let (head, body) = exchange(address, method, path, body)?;
     Some((head.split(' ').nth(1)?.parse().ok()?, body))
 }
 
-/// Sends a request, and returns the head and the body of the answer.
+/// Sends a request and returns the response's head and body.
 pub fn exchange(
     address: SocketAddr,
     method: &str,
@@ -100,8 +99,8 @@ pub fn exchange(
         body.len()
     )
     .ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     Some((head.to_owned(), body.to_owned()))
 }

@@ -1,5 +1,5 @@
-//! A simulated Kubernetes API. It keeps objects in memory, and rejects an update if the object has
-//! changed in the meantime. Tests can make calls fail.
+//! A mock Kubernetes API server. It stores objects in memory, enforces optimistic concurrency
+//! through `resourceVersion`, and lets tests inject failures.
 
 use super::http::{Request, accept, serve};
 use json_patch::merge;
@@ -13,30 +13,30 @@ use std::time::Duration;
 /// The namespace of all objects.
 pub const NAMESPACE: &str = "demo";
 
-/// How long a watch without changes stays open.
+/// How long a watch stays open when there are no changes.
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// The API server. Tests use it to read and change objects.
+/// A handle to the mock API server, through which tests read and modify its objects.
 #[derive(Clone)]
 pub struct Kubernetes {
     pub address: SocketAddr,
-    store: Arc<Mutex<Store>>,
+    store: Arc<Mutex<ObjectStore>>,
 }
 
 #[derive(Default)]
-struct Store {
+struct ObjectStore {
     /// The objects by resource and name, such as `pods/consul-server-0`.
     objects: BTreeMap<String, Value>,
-    /// All changes and deletions: for each, the resource, and the event that a watch returns.
+    /// Every change as a watch event, along with its resource type.
     history: Vec<(String, Value)>,
     version: u64,
-    /// The calls that fail: method, resource and status code.
+    /// Injected failures: method, resource prefix and status code.
     failures: Vec<(&'static str, &'static str, u16)>,
-    /// How many calls have failed.
+    /// How many requests have hit an injected failure.
     failed: usize,
-    /// How often a client has asked whether it has a right.
+    /// How many SelfSubjectAccessReviews have been received.
     access_reviews: usize,
-    /// The only right of which the answer is yes.
+    /// The only resource attributes that an access review allows.
     allowed: Value,
 }
 
@@ -50,28 +50,29 @@ impl Kubernetes {
         this.at(address, |api, request| Some(api.answer(request)))
     }
 
-    /// Serves the same objects at an address, where `answer` can watch, change or answer each call.
+    /// Serves the same objects at `address` through `handler`, which can observe, modify or
+    /// override each request.
     pub fn at(
         &self,
         address: SocketAddr,
-        answer: impl Fn(&Self, &Request) -> Option<(u16, Value)> + Send + Sync + 'static,
+        handler: impl Fn(&Self, &Request) -> Option<(u16, Value)> + Send + Sync + 'static,
     ) -> Self {
         let api = self.clone();
-        serve(address, move |request| answer(&api, request));
+        serve(address, move |request| handler(&api, request));
         let store = Arc::clone(&self.store);
         Self { address, store }
     }
 
     pub fn answer(&self, request: &Request) -> (u16, Value) {
-        let answer = self.lock().answer(request);
-        // Wait before an answer without changes, since the client starts the next watch at once.
-        if answer.1["type"] == "BOOKMARK" {
+        let response = self.lock().answer(request);
+        // Delay empty watch responses, because the client reconnects immediately.
+        if response.1["type"] == "BOOKMARK" {
             std::thread::sleep(WATCH_PAUSE);
         }
-        answer
+        response
     }
 
-    /// Starts an API server that accepts connections, but never answers.
+    /// Starts an API server that accepts connections but never responds.
     pub fn hang(address: SocketAddr) -> Self {
         accept(address, std::mem::forget);
         Self {
@@ -114,13 +115,13 @@ impl Kubernetes {
             .collect()
     }
 
-    /// From now on, calls with this method and resource fail with this status code. If `resource`
-    /// is empty, calls for all resources fail.
+    /// Makes requests with this method and resource fail with `status` until [`Self::recover`]. An
+    /// empty `resource` matches all resources.
     pub fn fail(&self, method: &'static str, resource: &'static str, status: u16) {
         self.lock().failures.push((method, resource, status));
     }
 
-    /// Rejects all calls with 403, as an API server does while it starts.
+    /// Rejects all requests with 403, like an API server that is still starting.
     pub fn starts(&self) {
         ["GET", "POST", "PUT", "PATCH"]
             .into_iter()
@@ -128,7 +129,7 @@ impl Kubernetes {
         self.fail("GET", "readyz", 403);
     }
 
-    /// From now on, a client that asks whether it has this right gets the answer yes.
+    /// Makes access reviews for these resource attributes succeed.
     pub fn allow(&self, right: &Value) {
         self.lock().allowed = right.clone();
     }
@@ -141,8 +142,7 @@ impl Kubernetes {
         self.lock().failed
     }
 
-    /// Creates a new PersistentVolumeClaim for a server of a StatefulSet. The server mounts the
-    /// claim at the directory `data`.
+    /// Creates a new PVC for a StatefulSet's server, mounted at `data`.
     pub fn claim(&self, server: &str, data: &Path) {
         let path = format!("statefulsets/{}", server.rsplit_once('-').unwrap().0);
         let container = &self.get(&path)["spec"]["template"]["spec"]["containers"][0];
@@ -164,13 +164,13 @@ impl Kubernetes {
         );
     }
 
-    /// Ends all failures that a test has caused.
+    /// Clears all injected failures.
     pub fn recover(&self) {
         self.lock().failures.clear();
     }
 
-    /// Creates a StatefulSet with Pods at these addresses. Each Pod has its own Service, which has
-    /// the same address.
+    /// Creates a StatefulSet with Pods at these addresses. Each Pod gets a per-Pod Service whose
+    /// ClusterIP equals the Pod IP.
     pub fn stateful_set(&self, name: &str, ips: &[IpAddr]) {
         self.apply(
             &format!("statefulsets/{name}"),
@@ -185,7 +185,7 @@ impl Kubernetes {
         }
     }
 
-    /// Creates a new Pod that replaces the old one of this name.
+    /// Creates a Pod, replacing any existing Pod with this name.
     pub fn pod(&self, name: &str, ip: IpAddr) {
         let path = format!("pods/{name}");
         let spec = self.get(&path)["spec"].clone();
@@ -197,7 +197,7 @@ impl Kubernetes {
         );
     }
 
-    /// Marks a Pod as being deleted.
+    /// Sets a Pod's deletion timestamp.
     pub fn terminate(&self, name: &str) {
         self.apply(
             &format!("pods/{name}"),
@@ -205,20 +205,20 @@ impl Kubernetes {
         );
     }
 
-    fn lock(&self) -> MutexGuard<'_, Store> {
+    fn lock(&self) -> MutexGuard<'_, ObjectStore> {
         self.store.lock().unwrap()
     }
 }
 
-impl Store {
+impl ObjectStore {
     fn answer(&mut self, request: &Request) -> (u16, Value) {
         if request.path == "/readyz" {
-            let starts = self
+            let is_starting = self
                 .failures
                 .iter()
                 .any(|(_, resource, _)| *resource == "readyz");
-            return if starts {
-                failed(403, "Forbidden")
+            return if is_starting {
+                error_status(403, "Forbidden")
             } else {
                 (200, json!("ok"))
             };
@@ -245,8 +245,8 @@ impl Store {
         if let Some((_, _, status)) = failure {
             self.failed += 1;
             return match status {
-                403 => failed(403, "Forbidden"),
-                _ => failed(*status, "InternalError"),
+                403 => error_status(403, "Forbidden"),
+                _ => error_status(*status, "InternalError"),
             };
         }
         if let Some((_, after)) = request
@@ -286,18 +286,18 @@ impl Store {
                     body["metadata"]["name"].as_str().unwrap_or_default()
                 );
                 match self.objects.contains_key(&name) {
-                    true => failed(409, "AlreadyExists"),
+                    true => error_status(409, "AlreadyExists"),
                     false if request.query.contains("dryRun") => (201, body),
                     false => (201, self.change(&name, &body)),
                 }
             }
-            (_, None) => failed(404, "NotFound"),
+            (_, None) => error_status(404, "NotFound"),
             ("PUT" | "PATCH", Some(old))
                 if (request.method == "PUT" || !body["metadata"]["resourceVersion"].is_null())
                     && old["metadata"]["resourceVersion"]
                         != body["metadata"]["resourceVersion"] =>
             {
-                failed(409, "Conflict")
+                error_status(409, "Conflict")
             }
             ("PUT", Some(_)) => {
                 self.objects.remove(name);
@@ -307,7 +307,7 @@ impl Store {
         }
     }
 
-    /// Returns the first change of a resource after a version, in the format of a watch.
+    /// Returns the first watch event for `resource` after the version `after`, or a bookmark.
     fn next_event(&self, resource: &str, after: u64, query: &str) -> Value {
         let version = |event: &Value| {
             event["object"]["metadata"]["resourceVersion"]
@@ -330,8 +330,8 @@ impl Store {
             .map_or_else(none, |(_, event)| event.clone())
     }
 
-    /// Adds the old conditions that a patch of the status does not mention, since Kubernetes keeps
-    /// them.
+    /// Adds the existing conditions that a status patch omits, as a strategic merge patch would
+    /// keep them.
     fn keep_conditions(&self, name: &str, change: &mut Value) {
         let Some(new) = change["status"]["conditions"].as_array_mut() else {
             return;
@@ -358,10 +358,10 @@ impl Store {
         };
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        self.remember("DELETED", name, object);
+        self.record_event("DELETED", name, object);
     }
 
-    fn remember(&mut self, kind: &str, name: &str, object: Value) {
+    fn record_event(&mut self, kind: &str, name: &str, object: Value) {
         let resource = name.split('/').next().unwrap().to_owned();
         self.history
             .push((resource, json!({"type": kind, "object": object})));
@@ -380,13 +380,12 @@ impl Store {
             &json!({"metadata": {"name": own_name, "namespace": NAMESPACE, "resourceVersion": self.version.to_string()}}),
         );
         let object = object.clone();
-        self.remember("MODIFIED", name, object.clone());
+        self.record_event("MODIFIED", name, object.clone());
         object
     }
 }
 
-/// Returns whether an object is on the node that the query's field selector names. Without such a
-/// selector, returns true.
+/// Whether an object matches the query's `spec.nodeName` field selector, if there is one.
 fn is_selected(object: &Value, query: &str) -> bool {
     let node = object["spec"]["nodeName"].as_str().unwrap_or_default();
     query
@@ -394,7 +393,7 @@ fn is_selected(object: &Value, query: &str) -> bool {
         .is_none_or(|(_, after)| after.split(['%', '&']).next() == Some(node))
 }
 
-fn failed(code: u16, reason: &str) -> (u16, Value) {
+fn error_status(code: u16, reason: &str) -> (u16, Value) {
     (
         code,
         json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": reason}),

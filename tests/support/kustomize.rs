@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
 
-/// Returns a path of the repository relative to a directory, since kustomize accepts only relative
+/// Returns the relative path from `from` to a path in the repository. kustomize rejects absolute
 /// paths.
 pub fn relative(from: &Path, path: &str) -> String {
     let up = "../".repeat(from.components().count() - 1);
@@ -13,15 +13,15 @@ pub fn relative(from: &Path, path: &str) -> String {
     format!("{up}{root}/{path}")
 }
 
-/// Returns the repository and the tag of the image in a variable, such as `CONSUL_IMAGE`.
+/// Splits the image in an environment variable such as `CONSUL_IMAGE` into repository and tag.
 pub fn image(name: &str) -> (String, String) {
     let image = variable(name);
     let (repository, tag) = image.rsplit_once(':').unwrap();
     (repository.to_owned(), tag.to_owned())
 }
 
-/// Writes a kustomization with the images of the test cluster. `resource` is a path of the
-/// repository, and `components` are names in `deploy/components`.
+/// Writes a kustomization that uses the test cluster's images. `resource` is a path in the
+/// repository, and `components` names directories in `deploy/components`.
 pub fn write(
     directory: &Path,
     namespace: &str,

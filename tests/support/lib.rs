@@ -1,10 +1,10 @@
-//! Drives Consul servers for the tests, the benches and the demo. A failure is a panic.
+//! The test harness shared by the tests, the benches and the demo. Its functions panic on failure.
 //!
-//! A [`server::Server`] is a process on this machine, and [`namespace::Servers`] are Pods on
-//! Kubernetes. Both give an [`agent::Agent`] for each server. Through those agents, the
-//! [`writer::Writer`] writes during a disturbance, and [`whole_state::WholeState`] compares data.
+//! A [`server::Server`] is a local process, and [`namespace::Servers`] are Pods on Kubernetes. Both
+//! provide an [`agent::Agent`] client for each server. [`writer::Writer`] uses these clients to
+//! generate write load, and [`whole_state::WholeState`] to verify that no data was lost.
 //!
-//! [`kubernetes`], [`dns`], [`http`] and [`rpc`] simulate what convene calls.
+//! [`kubernetes`], [`dns`], [`http`] and [`rpc`] are mocks of the services that convene calls.
 
 #![allow(
     clippy::unwrap_used,
@@ -31,7 +31,7 @@ pub mod writer;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Returns a number that this process has not used yet.
+/// Returns a number that is unique within this process.
 fn new_number() -> usize {
     static NUMBER: AtomicUsize = AtomicUsize::new(1);
     NUMBER.fetch_add(1, Ordering::Relaxed)

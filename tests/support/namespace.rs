@@ -1,8 +1,8 @@
-//! Consul servers in their own namespace on Kubernetes. This needs the variables that
+//! Runs Consul servers in a dedicated Kubernetes namespace. Requires the environment variables that
 //! `tests/e2e/images` prints.
 //!
-//! Every namespace enforces the Pod Security level `restricted`. After a panic, the servers' logs
-//! stay in `target/tmp`.
+//! Every namespace enforces the `restricted` Pod Security Standard. If a test panics, the servers'
+//! logs are saved in `target/tmp`.
 
 mod consul;
 mod disturb;
@@ -28,29 +28,29 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// The management token in tests with ACLs, but without the component `secure`.
+/// The management token of tests that enable ACLs without the `secure` component.
 pub const TOKEN: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
-/// The label of the servers' objects.
+/// The label selector for the servers' objects.
 pub const SERVERS: &str = "app.kubernetes.io/component=server";
 
-/// Consul servers in their own namespace.
+/// A test's namespace and the Consul servers in it. Dropping it deletes the namespace.
 pub struct Servers {
     pub namespace: String,
-    /// The directory for the test's files, with the test's main kustomization.
+    /// The test's scratch directory, which holds its top-level kustomization.
     pub directory: tempfile::TempDir,
-    /// The components of `deploy/components` for everything that is applied from now on.
+    /// The components from `deploy/components` that later calls to [`Self::apply`] include.
     pub components: &'static [&'static str],
     /// The name of the StatefulSet.
     pub name: String,
-    /// The labels of the servers' Pods.
+    /// The label selector for the server Pods.
     pub selector: String,
-    /// How often the client of [`Self::under_writes`] writes.
+    /// The interval between the writes of [`Self::under_writes`].
     pub write_every: Duration,
-    /// How often a condition is checked. No measured time is more exact than this.
+    /// The polling interval, which is also the resolution of all measured times.
     pub poll: Duration,
-    /// A condition that takes longer than this is a failure.
+    /// The timeout for every wait.
     pub deadline: Duration,
-    /// Set if the servers have disks that can hang and fill.
+    /// Set if the servers use disks that can be frozen or filled.
     pub volumes: Option<Volumes>,
     token: Mutex<Arc<Token>>,
     kube: Kube,
@@ -58,8 +58,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Creates the namespace. `components` are the components of `deploy/components` that the
-    /// servers use.
+    /// Creates the namespace. `components` names directories in `deploy/components`.
     pub fn new(components: &'static [&'static str]) -> Self {
         offer_volumes();
         convene_network::tls::choose_provider();
@@ -85,7 +84,7 @@ impl Servers {
         servers
     }
 
-    /// Creates three servers that have formed a cluster. Returns their voters too.
+    /// Starts three servers and waits for them to form a cluster. Also returns the voters.
     pub fn formed_with(components: &'static [&'static str]) -> (Self, Vec<Voter>) {
         let servers = Self::new(components);
         servers.apply("server", json!([]));
@@ -93,7 +92,7 @@ impl Servers {
         (servers, voters)
     }
 
-    /// Allows containers to run as root and to use ports of their nodes, as most manifests do.
+    /// Allows containers to run as root and to use host ports, as most third-party manifests do.
     pub fn allow_root(&self) {
         self.set_pod_security("privileged");
     }
@@ -114,14 +113,14 @@ impl Servers {
     /// Runs `kubectl` in the namespace.
     ///
     /// # Errors
-    /// What `kubectl` wrote to stderr.
+    /// Returns the stderr of `kubectl`.
     pub fn try_kubectl(&self, arguments: &[&str]) -> Result<String, String> {
         run(Command::new("kubectl")
             .args(["-n", &self.namespace])
             .args(arguments))
     }
 
-    /// Runs `kubectl`, which must succeed. No argument may contain a space.
+    /// Runs `kubectl` and panics if it fails. `arguments` is split at whitespace.
     #[track_caller]
     pub fn kubectl(&self, arguments: &str) -> String {
         let arguments: Vec<&str> = arguments.split_whitespace().collect();
@@ -129,10 +128,10 @@ impl Servers {
             .unwrap_or_else(|error| panic!("kubectl {arguments:?}: {error}"))
     }
 
-    /// Runs a script in the container `consul` of a Pod.
+    /// Runs a shell script in a Pod's `consul` container.
     ///
     /// # Errors
-    /// What `kubectl` wrote to stderr.
+    /// Returns the stderr of `kubectl`.
     pub fn exec(&self, pod: &str, script: &str) -> Result<String, String> {
         self.try_kubectl(&["exec", pod, "-c", "consul", "--", "sh", "-c", script])
     }
@@ -143,8 +142,8 @@ impl Servers {
         self.list::<Pod>(labels)
     }
 
-    /// Returns objects as JSON. `what` is for example `service consul`. Asks again if the Kubernetes
-    /// API is too busy to answer.
+    /// Runs `kubectl get` with arguments such as `service consul` and returns the objects as JSON.
+    /// Retries on every error except NotFound.
     #[track_caller]
     pub fn get(&self, what: &str) -> Vec<Value> {
         let arguments = format!("get {what} -o json");
@@ -164,8 +163,8 @@ impl Servers {
             .unwrap_or_else(|| vec![found])
     }
 
-    /// Returns the objects of one kind with these labels, by a direct call of the Kubernetes API.
-    /// Starting `kubectl` each time would take most of the tests' CPU time.
+    /// Lists objects by label through the API client. Spawning `kubectl` for every poll would
+    /// dominate the tests' CPU time.
     #[track_caller]
     fn list<K: Object>(&self, labels: &str) -> Vec<Value> {
         let found = self.until("the Kubernetes API", || {
@@ -191,8 +190,8 @@ impl Servers {
         ));
     }
 
-    /// Writes a kustomization for a directory of `deploy/`, with this test's images. The test's main
-    /// kustomization then contains only this one.
+    /// Writes a kustomization for a directory of `deploy/` with this test's images, and makes it
+    /// the only resource of the top-level kustomization.
     pub fn customize(&self, base: &str, components: &[&str], patches: Value) {
         let base = format!("deploy/{base}");
         let directory = self.directory.path().join(&base);
@@ -203,7 +202,7 @@ impl Servers {
         );
     }
 
-    /// Returns a file or a kustomization of the repository as YAML, with this test's images.
+    /// Renders a manifest or kustomization from the repository with this test's images.
     pub fn render(&self, resource: &str, components: &[&str], patches: Value) -> String {
         let directory = self.directory.path().join("rendered");
         kustomize::write(&directory, &self.namespace, resource, components, patches);
@@ -220,14 +219,14 @@ impl Servers {
         file.display().to_string()
     }
 
-    /// Applies objects that a test has written itself. `CONSUL_IMAGE` stands for that image.
+    /// Applies a YAML manifest after substituting the placeholder `CONSUL_IMAGE`.
     #[track_caller]
     pub fn apply_manifest(&self, manifest: &str) {
         self.with_manifest("apply", manifest);
     }
 
-    /// Deletes these objects, but not the volumes. Waits until the servers' Pods are gone: a new
-    /// StatefulSet that meets an old Pod can back off for minutes.
+    /// Deletes a manifest's objects but keeps the PVCs. Waits until the server Pods are gone,
+    /// because a new StatefulSet that finds an old Pod can back off for minutes.
     #[track_caller]
     pub fn delete_manifest(&self, manifest: &str) {
         self.with_manifest("delete", manifest);
@@ -248,8 +247,8 @@ impl Servers {
         self.kubectl(&format!("rollout status {workload} --timeout={seconds}s"));
     }
 
-    /// Waits until the rollout is complete, and all `count` servers agree that each of them votes.
-    /// Returns the voters, sorted by name.
+    /// Waits until the rollout is complete and all `count` servers agree that all of them are
+    /// voters. Returns the voters, sorted by name.
     #[track_caller]
     pub fn formed(&self, count: usize) -> Vec<Voter> {
         self.wait_for("servers that are ready", || self.are_ready(count));
@@ -268,35 +267,35 @@ impl Servers {
         pods.len() == count && pods.iter().all(|pod| is_ready(pod) && is_updated(pod))
     }
 
-    /// Returns the addresses of the servers' Pods, in the order of the Pods' names.
+    /// Returns the IPs of the server Pods, sorted by Pod name.
     pub fn addresses(&self) -> Vec<IpAddr> {
         let pods = self.pods(&self.selector);
         pods.iter().filter_map(address).collect()
     }
 
-    /// Returns the IDs of the servers' containers. A restart changes them.
+    /// Returns the servers' container IDs, which change on every restart.
     pub fn containers(&self) -> Vec<Value> {
         let pods = self.pods(&self.selector);
         let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
         pods.iter().map(id).collect()
     }
 
-    /// Waits for a condition.
+    /// Polls until `condition` holds.
     #[track_caller]
-    pub fn wait_for(&self, what: &str, mut is_so: impl FnMut() -> bool) {
-        self.until(what, || is_so().then_some(()));
+    pub fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        self.until(what, || condition().then_some(()));
     }
 
-    /// Waits for a value.
+    /// Polls until `find` returns a value.
     #[track_caller]
     pub fn until<T>(&self, what: &str, find: impl FnMut() -> Option<T>) -> T {
         match within(self.deadline, self.poll, find) {
             Some(found) => found,
-            None => panic!("not within {:?}: {what}", self.deadline),
+            None => panic!("timed out after {:?} waiting for: {what}", self.deadline),
         }
     }
 
-    /// Repeats a step until it succeeds. Prints each error.
+    /// Retries `step` until it succeeds, printing each error.
     #[track_caller]
     pub fn repeat<T>(&self, what: &str, mut step: impl FnMut() -> Result<T, String>) -> T {
         self.until(what, || step().map_err(|error| eprintln!("{error}")).ok())
@@ -338,12 +337,12 @@ impl Drop for Servers {
     }
 }
 
-/// Returns the address of a Pod or a Service in the family that convene uses: IPv4, if there is one.
+/// Returns the IP of a Pod or Service in the family that convene prefers: IPv4 if available.
 pub fn address(object: &Value) -> Option<IpAddr> {
     addresses(object).into_iter().min()
 }
 
-/// Returns the addresses of a Pod or a Service, one for each IP family.
+/// Returns the IPs of a Pod or Service, one per IP family.
 pub fn addresses(object: &Value) -> Vec<IpAddr> {
     let of_pod = items(&object["status"]["podIPs"]).map(|entry| &entry["ip"]);
     of_pod
@@ -352,7 +351,7 @@ pub fn addresses(object: &Value) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Returns the items of a list that may be missing.
+/// Iterates over a JSON array, treating a missing one as empty.
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
@@ -364,8 +363,8 @@ pub fn is_ready(pod: &Value) -> bool {
     ready && pod["metadata"]["deletionTimestamp"].is_null()
 }
 
-/// Returns the last upgrade of `CONSUL_UPGRADES`: the old image, and the new one. Secure servers
-/// need Consul 1.17, so without such an old image, both are the new one.
+/// Returns the old and the new image of the last upgrade in `CONSUL_UPGRADES`. The `secure`
+/// component needs Consul 1.17, so an older image is replaced by the new one.
 pub fn consul_upgrade() -> (String, String) {
     let images = variable("CONSUL_UPGRADES");
     let mut images = images.rsplit(' ');
@@ -376,10 +375,10 @@ pub fn consul_upgrade() -> (String, String) {
     (old.unwrap_or(new).to_owned(), new.to_owned())
 }
 
-/// Makes the volumes of deleted claims available again, without their data.
+/// Wipes the PersistentVolumes of deleted PVCs and makes them available again.
 pub fn offer_volumes() {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock();
-    // Ignore an error: the command can fail if another program runs it at the same moment.
+    static LOCK: Mutex<()> = Mutex::new(());
+    let _guard = LOCK.lock();
+    // The command can fail if another process runs it concurrently, so errors are ignored.
     let _ = run(Command::new(variable("CLUSTER")).arg("volumes"));
 }

@@ -1,5 +1,4 @@
-//! Simulates the port at which Consul's servers answer RPC calls. Tests write the answers in the
-//! format of the HTTP API.
+//! A mock of a Consul server's RPC port. Tests specify the responses in the format of the HTTP API.
 
 use super::http::accept;
 use serde_json::{Value, json};
@@ -7,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 
-/// RPC calls, and the path of the HTTP API that has the same answer. Other answers have the call's
-/// name.
+/// Maps RPC methods to the HTTP API paths that return the same data. Responses for other methods
+/// are keyed by the method name.
 const CALLS: [(&str, &str); 4] = [
     ("Status.Leader", "/v1/status/leader"),
     ("Status.Peers", "/v1/status/peers"),
@@ -16,46 +15,56 @@ const CALLS: [(&str, &str); 4] = [
     ("ConnectCA.Roots", "/v1/connect/ca/roots"),
 ];
 
-/// Serves the server port at `ip`. Calls that have no answer in `answers` fail.
-pub fn serve_peer(ip: IpAddr, answers: Value) {
-    serve_peer_while(ip, answers, || true);
+/// Serves the RPC port at `ip`. Methods that are missing from `responses` fail.
+pub fn serve_peer(ip: IpAddr, responses: Value) {
+    serve_peer_while(ip, responses, || true);
 }
 
-/// Does the same as [`serve_peer`], but closes each connection for which `runs` returns false.
+/// Like [`serve_peer`], but drops each connection for which `is_up` returns false.
 pub fn serve_peer_while(
     ip: IpAddr,
-    answers: Value,
-    runs: impl Fn() -> bool + Send + Sync + 'static,
+    responses: Value,
+    is_up: impl Fn() -> bool + Send + Sync + 'static,
 ) {
     accept(SocketAddr::new(ip, 8300), move |stream| {
-        if runs() {
-            // Ignore errors, since the client can close the connection early.
-            let _ = answer(stream, &answers, |_| ());
+        if is_up() {
+            // The client may close the connection early, so errors are ignored.
+            let _ = handle_connection(stream, &responses, |_| ());
         }
     });
 }
 
-/// Does the same as [`serve_peer`], but closes the port at the first connection after it
-/// `has_ended`.
-pub fn serve_peer_until(ip: IpAddr, answers: Value, has_ended: impl Fn() -> bool + Send + 'static) {
+/// Like [`serve_peer`], but closes the port at the first connection after `has_exited` returns
+/// true.
+pub fn serve_peer_until(
+    ip: IpAddr,
+    responses: Value,
+    has_exited: impl Fn() -> bool + Send + 'static,
+) {
     let listener = TcpListener::bind((ip, 8300)).unwrap();
     std::thread::spawn(move || {
-        for stream in listener.incoming().flatten().take_while(|_| !has_ended()) {
-            let _ = answer(stream, &answers, |_| ());
+        for stream in listener.incoming().flatten().take_while(|_| !has_exited()) {
+            let _ = handle_connection(stream, &responses, |_| ());
         }
     });
 }
 
-/// Does the same as [`serve_peer`], and returns the names of the calls.
-pub fn serve_peer_recording(ip: IpAddr, answers: Value) -> Receiver<String> {
+/// Like [`serve_peer`], but also reports the name of each method that is called.
+pub fn serve_peer_recording(ip: IpAddr, responses: Value) -> Receiver<String> {
     let (sender, calls) = channel();
     accept(SocketAddr::new(ip, 8300), move |stream| {
-        let _ = answer(stream, &answers, |call| drop(sender.send(call.to_owned())));
+        let _ = handle_connection(stream, &responses, |call| {
+            drop(sender.send(call.to_owned()))
+        });
     });
     calls
 }
 
-fn answer(mut stream: TcpStream, answers: &Value, called: impl Fn(&str)) -> std::io::Result<()> {
+fn handle_connection(
+    mut stream: TcpStream,
+    responses: &Value,
+    on_call: impl Fn(&str),
+) -> std::io::Result<()> {
     stream.read_exact(&mut [0])?;
     while let (Ok(call), Ok(_)) = (
         rmp_serde::from_read(&stream),
@@ -63,8 +72,8 @@ fn answer(mut stream: TcpStream, answers: &Value, called: impl Fn(&str)) -> std:
     ) {
         let call: Value = call;
         let method = call["ServiceMethod"].as_str().unwrap();
-        called(method);
-        let found = result(method, answers);
+        on_call(method);
+        let found = response_for(method, responses);
         let error = if found.is_none() {
             "Permission denied"
         } else {
@@ -79,10 +88,10 @@ fn answer(mut stream: TcpStream, answers: &Value, called: impl Fn(&str)) -> std:
     Ok(())
 }
 
-fn result(method: &str, answers: &Value) -> Option<Value> {
-    if method == "Status.RaftStats" && answers.get(method).is_none() {
+fn response_for(method: &str, responses: &Value) -> Option<Value> {
+    if method == "Status.RaftStats" && responses.get(method).is_none() {
         let number = |name: &str| {
-            answers["/v1/agent/self"]["Stats"]["raft"][name]
+            responses["/v1/agent/self"]["Stats"]["raft"][name]
                 .as_str()?
                 .parse::<u64>()
                 .ok()
@@ -92,5 +101,7 @@ fn result(method: &str, answers: &Value) -> Option<Value> {
         );
     }
     let path = CALLS.iter().find(|(name, _)| *name == method);
-    answers.get(path.map_or(method, |(_, path)| path)).cloned()
+    responses
+        .get(path.map_or(method, |(_, path)| path))
+        .cloned()
 }

@@ -1,5 +1,5 @@
-//! A Consul server or client that `convene` starts. Each has its own loopback address, volume and
-//! environment variables.
+//! Runs a Consul server or client under `convene` as a local process, with its own loopback
+//! address, data directory and environment.
 
 use crate::agent::Agent;
 use crate::command::convene;
@@ -18,10 +18,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How long to wait for an answer. Without a leader, Consul holds a request back for 7 s.
+/// The request timeout. Without a leader, Consul holds a request for 7 s.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Settings of Consul for tests: fast elections, fast leaves, and no ports that the tests do not
-/// need.
+/// Consul config for tests: fast elections, fast leaves and no unused ports.
 const TUNING: &str = r#"
 performance { raft_multiplier = 1, leave_drain_time = "100ms" }
 autopilot { server_stabilization_time = "100ms" }
@@ -30,16 +29,16 @@ disable_update_check = true
 "#;
 /// The directory with fake agents and wrappers.
 pub const BIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bin");
-/// How many networks of 254 loopback addresses a test process has.
+/// How many /24 loopback networks each test process can use.
 const NETWORKS: u16 = 8;
 
-/// Returns a loopback address that no other test uses, not even in another process.
+/// Returns a loopback address that no other test uses, even in another process.
 pub fn new_ip() -> IpAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
     let number = LAST.fetch_add(1, Ordering::Relaxed);
     assert!(
         number < NETWORKS * 254,
-        "no address is left: raise NETWORKS"
+        "out of loopback addresses: increase NETWORKS"
     );
     let network = std::process::id() * u32::from(NETWORKS) + u32::from(number / 254);
     IpAddr::from([
@@ -50,8 +49,8 @@ pub fn new_ip() -> IpAddr {
     ])
 }
 
-/// A server or client. When a test drops it, its processes are killed. If the test has failed,
-/// their output is printed.
+/// A Consul server or client. Dropping it kills its processes, and prints their output if the test
+/// is panicking.
 pub struct Server {
     pub name: String,
     pub ip: IpAddr,
@@ -65,7 +64,7 @@ impl Server {
     /// Creates a server with an empty volume, without starting it.
     pub fn new(name: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        // Let every user read the directory, since the agent may run as another user.
+        // The agent may run as another user, so the directory must be world-readable.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         let data = directory.path().join("data");
         fs::create_dir(&data).unwrap();
@@ -80,27 +79,27 @@ impl Server {
         }
     }
 
-    /// Sets an environment variable for all processes that are started from now on.
+    /// Sets an environment variable for all processes started after this call.
     pub fn set(&mut self, name: &str, value: &str) -> &mut Self {
         self.variables.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Uses a shell script as the agent. `$@` has the agent's arguments.
+    /// Uses a shell script as the agent. The script receives the agent's arguments in `$@`.
     pub fn fake_agent(&mut self, script: &str) -> &mut Self {
         let path = std::env::var("PATH").unwrap_or_default();
         self.set("PATH", &format!("{BIN}:{path}"))
             .set("FAKE_AGENT", script)
     }
 
-    /// Lets this server run in a Pod without access to the Kubernetes API and to DNS.
+    /// Simulates a Pod that can reach neither the Kubernetes API nor DNS.
     pub fn in_namespace(&mut self, namespace: &str) -> &mut Self {
-        let silent = format!("{}:53", self.ip);
+        let unreachable = format!("{}:53", self.ip);
         self.set("POD_NAMESPACE", namespace)
-            .set("CONVENE_NAMESERVER", &silent)
+            .set("CONVENE_NAMESERVER", &unreachable)
     }
 
-    /// Lets this server use the API `kubernetes`, as if the server ran in a Pod.
+    /// Simulates a Pod that uses this mock API server.
     pub fn in_kubernetes(&mut self, kubernetes: &Kubernetes) -> &mut Self {
         let file = self.file("kubeconfig");
         fs::write(&file, kubernetes.kubeconfig()).unwrap();
@@ -108,7 +107,7 @@ impl Server {
             .set("POD_NAMESPACE", NAMESPACE)
     }
 
-    /// Returns the path of a file in this server's directory, which is not on the volume.
+    /// Returns the path of a scratch file outside the data directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -133,8 +132,8 @@ impl Server {
         command
     }
 
-    /// Returns the command of a real agent, with `more` at the end. If `more` has `-server`, the
-    /// agent is a server, else a client.
+    /// Returns the command line of a real agent, followed by `more`. The agent is a client unless
+    /// `more` includes `-server`.
     pub fn consul(&self, consul: &Path, more: &[&str]) -> Vec<String> {
         let file = self.file("tuning.hcl");
         let mut words = vec![consul.display().to_string(), "agent".to_owned()];
@@ -171,7 +170,7 @@ impl Server {
 
     /// Starts a command as this server's process.
     pub fn spawn(&mut self, mut command: Command) {
-        assert!(self.process.is_none(), "{} runs", self.name);
+        assert!(self.process.is_none(), "{} is already running", self.name);
         let open = |name: &str| {
             File::options()
                 .create(true)
@@ -188,18 +187,18 @@ impl Server {
         );
     }
 
-    /// Waits until the process ends. Returns its exit code, or the negative number of the signal
-    /// that ended it.
+    /// Waits for the process to exit. Returns its exit code, or the negated signal number if a
+    /// signal terminated it.
     pub fn end(&mut self) -> i32 {
         use std::os::unix::process::ExitStatusExt;
         let mut process = self.process.take().unwrap();
-        let status = self.until("its end", || process.try_wait().unwrap());
+        let status = self.until("process exit", || process.try_wait().unwrap());
         status
             .code()
             .unwrap_or_else(|| -status.signal().unwrap_or_default())
     }
 
-    /// Runs `convene run OPTIONS -- AGENT` to its end, and returns the exit code.
+    /// Runs `convene run OPTIONS -- AGENT` to completion and returns the exit code.
     pub fn run_to_end<W: AsRef<str>>(&mut self, options: &[&str], agent: &[W]) -> i32 {
         self.run(options, agent);
         self.end()
@@ -210,7 +209,7 @@ impl Server {
         kill(self.pid(), signal).unwrap();
     }
 
-    /// Stops the server as Kubernetes does, and returns the exit code.
+    /// Sends SIGTERM, as the kubelet does, and returns the exit code.
     pub fn stop(&mut self) -> i32 {
         self.signal(Signal::SIGTERM);
         self.end()
@@ -222,8 +221,8 @@ impl Server {
             let all = descendants(Pid::from_raw(process.id().cast_signed()));
             all.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
             process.wait().unwrap();
-            // The agent's port is free only when its last thread has ended.
-            until("the end of all processes", || {
+            // The agent's ports are not released until its last thread has exited.
+            until("all processes to exit", || {
                 all.iter().all(|pid| has_ended(*pid)).then_some(())
             });
         }
@@ -236,7 +235,7 @@ impl Server {
             .for_each(|pid| _ = kill(*pid, signal));
     }
 
-    /// Empties the volume of a server that does not run.
+    /// Empties the data directory of a stopped server.
     pub fn wipe(&self) {
         fs::remove_dir_all(&self.data).unwrap();
         fs::create_dir(&self.data).unwrap();
@@ -250,7 +249,7 @@ impl Server {
             .count()
     }
 
-    /// Returns how many log lines have this reason, and name this setting in their message.
+    /// Returns how many log lines have this reason and mention `setting` in their message.
     pub fn count_naming(&self, reason: &str, setting: &str) -> usize {
         let names = |line: &Value| line["message"].as_str().unwrap().contains(setting);
         let log = self.log();
@@ -258,7 +257,7 @@ impl Server {
         lines.filter(|line| names(line)).count()
     }
 
-    /// Whether the server's process runs.
+    /// Whether the server's process is running.
     pub fn runs(&self) -> bool {
         self.process.is_some() && !has_ended(self.pid())
     }
@@ -274,7 +273,7 @@ impl Server {
             .concat()
     }
 
-    /// Returns the lines of convene's log.
+    /// Returns convene's JSON log lines.
     pub fn log(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.file("stderr")).unwrap_or_default();
         text.lines()
@@ -287,27 +286,27 @@ impl Server {
         self.log().into_iter().find(|line| line["reason"] == reason)
     }
 
-    /// Waits for a log line with this reason, and returns it. Fails at once if the process ends
-    /// without that line.
+    /// Waits for a log line with this reason and returns it. Panics immediately if the process
+    /// exits without logging it.
     pub fn until_logged(&self, reason: &str) -> Value {
         self.until(reason, || {
             let runs = self.runs();
             let line = self.logged(reason);
             assert!(
                 runs || line.is_some(),
-                "{} ended without {reason}",
+                "{} exited without logging {reason}",
                 self.name
             );
             line
         })
     }
 
-    /// Waits for a condition of this server.
+    /// Polls `condition` until it returns a value. A timeout reports this server's name.
     pub fn until<T>(&self, what: &str, condition: impl FnMut() -> Option<T>) -> T {
         until(&format!("{}: {what}", self.name), condition)
     }
 
-    /// Reads a JSON file on the volume. Returns null if it does not exist.
+    /// Reads a JSON file in the data directory. Returns null if it is missing or invalid.
     pub fn json(&self, name: &str) -> Value {
         fs::read(self.data.join(name))
             .ok()
@@ -325,55 +324,56 @@ impl Server {
         Agent::new(self.ip, 8500, ANSWER_TIMEOUT)
     }
 
-    /// Sends a GET request to the agent. Returns null without an answer.
+    /// Sends a GET request to the agent. Returns null if it fails.
     pub fn get(&self, path: &str) -> Value {
         self.agent().get(path).unwrap_or_default()
     }
 
-    /// Stores one object of each kind.
+    /// Stores one object of each kind; see [`WholeState`].
     pub fn store_whole_state(&self) -> WholeState {
         self.store_without_large_value()
             .with_large_value(&self.agent())
     }
 
-    /// Stores what a recovery can keep although the agent has stopped.
+    /// Like [`Self::store_whole_state`], but omits the chunked KV value, which a recovery cannot
+    /// preserve once the agent has stopped.
     pub fn store_without_large_value(&self) -> WholeState {
         self.until("the whole state", || {
             WholeState::store(Acls::Off, &self.agent())
         })
     }
 
-    /// Asserts that this server's own data has the whole state.
+    /// Asserts that this server's local state contains all of `state`.
     #[track_caller]
     pub fn assert_has(&self, state: &WholeState) {
         state.assert_on(&[self.agent()]);
     }
 
-    /// Writes a key. Repeats the write until Consul acknowledges it, since an election can begin at
-    /// any time on a busy machine.
+    /// Writes a KV entry, retrying until Consul acknowledges it. On a busy machine, an election can
+    /// start at any time.
     pub fn put(&self, key: &str, value: &str) {
         self.until(key, || self.agent().put(key, value).then_some(()));
     }
 
-    /// Waits until this server's own data has a key.
+    /// Waits until this server's local state contains the KV entry.
     pub fn until_key(&self, key: &str) {
         self.until(key, || self.agent().has(key).then_some(()));
     }
 
-    /// Returns the address of the leader that this server knows.
+    /// Returns the address of the leader that this server reports.
     pub fn leader(&self) -> Option<IpAddr> {
         self.agent().leader()
     }
 
-    /// Waits until this server knows no leader.
+    /// Waits until this server reports no leader.
     pub fn until_no_leader(&self) {
         self.until("the loss of the leader", || {
             self.leader().is_none().then_some(())
         });
     }
 
-    /// Returns the names of the voters in the leader's configuration, sorted. Waits while there is
-    /// no leader.
+    /// Returns the sorted names of the voters in the leader's Raft configuration. Waits for a
+    /// leader if there is none.
     pub fn voters(&self) -> Vec<String> {
         let voters = self.until("the leader's configuration", || self.agent().voters());
         voters.into_iter().map(|voter| voter.name).collect()
@@ -389,9 +389,9 @@ impl Drop for Server {
     }
 }
 
-/// Returns a process and all processes that it started.
+/// Returns a process and all of its descendants.
 pub fn descendants(pid: Pid) -> Vec<Pid> {
-    // Each thread has its own children.
+    // /proc lists children per thread.
     let threads = fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten();
@@ -408,7 +408,7 @@ pub fn descendants(pid: Pid) -> Vec<Pid> {
         .collect()
 }
 
-/// Returns whether the process has ended. A zombie process has ended too.
+/// Whether the process has exited. A zombie counts as exited.
 pub fn has_ended(pid: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

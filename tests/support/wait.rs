@@ -1,22 +1,22 @@
-//! Waits for conditions, and does several things at the same time.
+//! Polling and concurrency helpers.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A condition that takes longer than this fails, even on a busy machine. After a change of
-/// addresses, Consul needs up to 90 s.
+/// The timeout for every wait. It allows for a busy machine: Consul alone needs up to 90 s to
+/// recover from an address change.
 pub const DEADLINE: Duration = Duration::from_secs(300);
 
-/// Waits until a cheap condition returns a value, and returns that value.
+/// Polls `find` every 20 ms until it returns a value. Panics after [`DEADLINE`].
 #[track_caller]
 pub fn until<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
     let found = within(DEADLINE, Duration::from_millis(20), find);
-    found.unwrap_or_else(|| panic!("not within {DEADLINE:?}: {what}"))
+    found.unwrap_or_else(|| panic!("timed out after {DEADLINE:?} waiting for: {what}"))
 }
 
-/// Calls `find` until it returns a value, or until the time is up.
+/// Polls `find` until it returns a value or `limit` has elapsed.
 pub fn within<T>(
     limit: Duration,
     pause: Duration,
@@ -32,20 +32,21 @@ pub fn within<T>(
     }
 }
 
-/// Takes a step at once and then in each period, in another thread, until `work` ends or panics.
+/// Runs `step` on another thread, immediately and then every `period`, until `work` returns or
+/// panics.
 pub fn repeat_during<T>(
     period: Duration,
     mut step: impl FnMut() + Send,
     work: impl FnOnce() -> T,
 ) -> T {
     thread::scope(|scope| {
-        let (_works, end) = mpsc::channel::<()>();
+        let (_working, done) = mpsc::channel::<()>();
         scope.spawn(move || {
             loop {
                 let begun = Instant::now();
                 step();
                 let rest = period.saturating_sub(begun.elapsed());
-                if end.recv_timeout(rest) != Err(RecvTimeoutError::Timeout) {
+                if done.recv_timeout(rest) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }
@@ -54,7 +55,7 @@ pub fn repeat_during<T>(
     })
 }
 
-/// Calls `work` for all items at the same time, and returns the results in their order.
+/// Calls `work` for all items concurrently and returns the results in order.
 pub fn in_parallel<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     work: impl Fn(I) -> T + Sync,
@@ -71,7 +72,7 @@ pub fn in_parallel<I: Send, T: Send>(
     })
 }
 
-/// Returns a runtime for calls of asynchronous libraries.
+/// Returns a single-threaded runtime for calling async libraries.
 pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

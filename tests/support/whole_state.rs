@@ -1,28 +1,29 @@
-//! One object of each kind that Consul stores. A test that counts only keys misses a recovery that
-//! drops intentions.
+//! Stores and verifies one object of each kind that Consul persists. Checking only KV entries would
+//! miss a recovery that drops intentions.
 
 use crate::agent::Agent;
 use crate::wait::until;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// The node of the services and the session. No agent has this name, so nothing changes them.
+/// The catalog node for the services and the session. No agent has this name, so anti-entropy never
+/// touches them.
 const NODE: &str = "outside";
 const TOKEN_ID: &str = "7d1f0c52-3b8e-4a57-9e26-c4a0b6f1d893";
 
-/// Whether the servers have ACLs, and so can store tokens, policies and roles.
+/// Whether ACLs are enabled, in which case tokens, policies and roles are stored too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acls {
     Off,
     On,
 }
 
-/// What Consul answered for each kind when it was stored.
+/// Each kind of object, with the value that was read back after storing it.
 #[derive(Debug, Clone, Default)]
-pub struct WholeState(Vec<(Kind, Value)>);
+pub struct WholeState(Vec<(ObjectKind, Value)>);
 
 #[derive(Debug, Clone)]
-struct Kind {
+struct ObjectKind {
     name: &'static str,
     method: Method,
     write: String,
@@ -31,21 +32,21 @@ struct Kind {
 }
 
 impl WholeState {
-    /// Stores each kind that is missing. Returns `None` if a request fails: then call it again.
+    /// Stores each kind that is missing. Returns `None` if a request fails; it is safe to retry.
     pub fn store(acls: Acls, agent: &Agent) -> Option<Self> {
         Self::default().with(kinds(acls), agent)
     }
 
-    /// Also stores the largest value that Consul accepts, which it splits in its log. Only a server
-    /// that has applied that log can then be recovered by `peers.json`.
+    /// Also stores the largest KV value that Consul accepts, which becomes a chunked log entry.
+    /// After that, `peers.json` can recover only a server that has applied the entry.
     pub fn with_large_value(self, agent: &Agent) -> Self {
-        // The quotes are two more bytes.
+        // The JSON quotes add two bytes.
         let value = json!("x".repeat((512 << 10) - 2));
         let kind = put("large value", "kv/whole/large", value, "kv/whole/large");
         until(kind.name, || self.clone().with(vec![kind.clone()], agent))
     }
 
-    fn with(self, kinds: Vec<Kind>, agent: &Agent) -> Option<Self> {
+    fn with(self, kinds: Vec<ObjectKind>, agent: &Agent) -> Option<Self> {
         let mut stored = self.0;
         for mut kind in kinds {
             if kind.name == "lock" {
@@ -62,20 +63,20 @@ impl WholeState {
         Some(Self(stored))
     }
 
-    /// Asserts that the own data of each server has the whole state, once it has caught up.
+    /// Waits for each server to catch up, then asserts that its local state contains every object.
     #[track_caller]
     pub fn assert_on(&self, agents: &[Agent]) {
         assert!(!agents.is_empty());
         for agent in agents {
             agent.catch_up();
-            // On a busy machine, a single answer can be too late.
+            // Retry once, because a request can time out on a busy machine.
             if !self.missing(agent).is_empty() {
                 assert_eq!(self.missing(agent), [""; 0], "{}", agent.address);
             }
         }
     }
 
-    /// Returns the kinds that one server's own data lacks, or has otherwise than they were stored.
+    /// Returns the kinds that are missing or differ in one server's local state.
     fn missing(&self, agent: &Agent) -> Vec<&'static str> {
         let mut missing = Vec::new();
         for (kind, stored) in &self.0 {
@@ -88,8 +89,8 @@ impl WholeState {
     }
 }
 
-/// Whether `found` has everything of `stored`. A newer Consul may add fields, which changes hashes.
-/// And an entry that a person writes again gets new indexes.
+/// Whether `found` is a superset of `stored`. Hashes are ignored because a newer Consul may add
+/// fields, and indexes because a manually restored entry gets new ones.
 fn contains(found: &Value, stored: &Value) -> bool {
     match (found, stored) {
         (Value::Object(found), Value::Object(stored)) => stored
@@ -103,8 +104,8 @@ fn contains(found: &Value, stored: &Value) -> bool {
     }
 }
 
-/// Returns all kinds, each after those that it refers to.
-fn kinds(acls: Acls) -> Vec<Kind> {
+/// Returns all kinds in dependency order.
+fn kinds(acls: Acls) -> Vec<ObjectKind> {
     let all = [catalog(), configuration(), others()].concat();
     match acls {
         Acls::Off => all,
@@ -112,8 +113,8 @@ fn kinds(acls: Acls) -> Vec<Kind> {
     }
 }
 
-fn put(name: &'static str, write: &str, body: Value, read: &str) -> Kind {
-    Kind {
+fn put(name: &'static str, write: &str, body: Value, read: &str) -> ObjectKind {
+    ObjectKind {
         name,
         method: Method::PUT,
         write: format!("/v1/{write}"),
@@ -122,7 +123,7 @@ fn put(name: &'static str, write: &str, body: Value, read: &str) -> Kind {
     }
 }
 
-fn catalog() -> Vec<Kind> {
+fn catalog() -> Vec<ObjectKind> {
     let register = |name, key: &str, object: Value, read: &str| {
         let body = json!({"Node": NODE, "Address": "192.0.2.1", key: object});
         put(name, "catalog/register", body, read)
@@ -145,7 +146,7 @@ fn catalog() -> Vec<Kind> {
     ]
 }
 
-fn configuration() -> Vec<Kind> {
+fn configuration() -> Vec<ObjectKind> {
     let entry = |kind: &'static str, name: &str, mut entry: Value| {
         (entry["Kind"], entry["Name"]) = (json!(kind), json!(name));
         put(kind, "config", entry, &format!("config/{kind}/{name}"))
@@ -176,7 +177,7 @@ fn configuration() -> Vec<Kind> {
     ]
 }
 
-fn others() -> Vec<Kind> {
+fn others() -> Vec<ObjectKind> {
     let session = json!({"Node": NODE, "NodeChecks": []});
     let query = json!({"Name": "db", "Service": {"Service": "db"}});
     vec![
@@ -193,14 +194,14 @@ fn others() -> Vec<Kind> {
             json!("held"),
             "kv/whole/lock",
         ),
-        Kind {
+        ObjectKind {
             method: Method::POST,
             ..put("prepared query", "query", query, "query")
         },
     ]
 }
 
-fn access() -> Vec<Kind> {
+fn access() -> Vec<ObjectKind> {
     let policy = json!({"Name": "app", "Rules": r#"key_prefix "app/" { policy = "read" }"#});
     let role = json!({"Name": "app", "Policies": [{"Name": "app"}]});
     let token = json!({"AccessorID": TOKEN_ID, "Roles": [{"Name": "app"}]});

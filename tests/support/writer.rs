@@ -1,7 +1,7 @@
-//! A client that writes during a disturbance.
+//! A load generator that writes KV entries while a test disrupts the cluster.
 //!
-//! It begins writes at a steady rate, at each agent in turn, without waiting for the earlier ones.
-//! So a pause means that the cluster accepted no write, not that one connection hung.
+//! It starts writes at a fixed rate, round-robin across the agents, without waiting for earlier
+//! ones. A pause therefore means that the cluster accepted no writes, not that one connection hung.
 
 use crate::agent::Agent;
 use crate::new_number;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// 20 writes a second.
 pub const WRITE_EVERY: Duration = Duration::from_millis(50);
-/// After so many writes, the client asks for the voters.
+/// The number of voters is sampled once per this many writes.
 const WRITES_PER_COUNT: u32 = 4;
 const PREFIX: &str = "writes/";
 
@@ -23,19 +23,19 @@ pub struct Writer {
     writes: Mutex<Writes>,
 }
 
-/// What the client has noticed.
+/// What the writer has observed.
 #[derive(Clone)]
 pub struct Writes {
-    /// When the last disturbance began, and when it ended.
+    /// When the last disruption started and ended.
     pub begun: Instant,
     pub end: Instant,
-    /// Each acknowledged key, with the time of the answer.
+    /// Each acknowledged key, with the time of the response.
     pub acknowledged: Vec<(Instant, String)>,
-    /// When each failed write began.
+    /// The start time of each failed write.
     pub failed: Vec<Instant>,
-    /// How many voters the leader had, each time that this changed.
+    /// The number of voters in the leader's Raft configuration, recorded whenever it changed.
     pub voters: Vec<(Instant, usize)>,
-    /// The acknowledged keys that a server lacked in [`Self::compare_with`].
+    /// Acknowledged keys that [`Self::compare_with`] found missing on a server.
     pub lost: BTreeSet<String>,
 }
 
@@ -51,7 +51,7 @@ impl Writer {
         self.writes.lock().unwrap()
     }
 
-    /// Writes until `disturb` ends. `agents` returns the agents of that moment, and must not wait.
+    /// Writes until `disturb` returns. `agents` returns the current agents and must not block.
     pub fn during<T>(
         &self,
         agents: impl Fn() -> Vec<Agent> + Sync,
@@ -86,7 +86,7 @@ impl Writer {
     fn write(&self, agent: Option<Agent>) {
         let (begun, key) = (Instant::now(), format!("{PREFIX}{}", new_number()));
         if agent.is_some_and(|agent| agent.put(&key, "x")) {
-            // Read the clock under the lock, so that the list is sorted.
+            // Read the clock under the lock, so that the list stays sorted.
             let mut writes = self.writes();
             writes.acknowledged.push((Instant::now(), key));
         } else {
@@ -119,7 +119,8 @@ impl Default for Writes {
 }
 
 impl Writes {
-    /// Adds the acknowledged keys that the own data of one of these servers lacks to `lost`.
+    /// Adds to `lost` every acknowledged key that is missing from one of these servers' local
+    /// state.
     #[track_caller]
     pub fn compare_with(&mut self, agents: &[Agent]) {
         assert!(!agents.is_empty());
@@ -131,32 +132,32 @@ impl Writes {
         }
     }
 
-    /// How long the disturbance lasted, in seconds.
+    /// The duration of the disruption in seconds.
     pub fn seconds(&self) -> f64 {
         (self.end - self.begun).as_secs_f64()
     }
 
-    /// Returns each time without an acknowledged write: when it began, and how long it lasted.
+    /// Returns the start and length of each gap between acknowledged writes.
     pub fn pauses(&self) -> impl Iterator<Item = (Instant, Duration)> {
-        let answers = self.acknowledged.iter().map(|(at, _)| *at);
-        let begins = [self.begun].into_iter().chain(answers.clone());
+        let acks = self.acknowledged.iter().map(|(at, _)| *at);
+        let begins = [self.begun].into_iter().chain(acks.clone());
         begins
-            .zip(answers.chain([self.end]))
+            .zip(acks.chain([self.end]))
             .map(|(begin, end)| (begin, end.duration_since(begin)))
     }
 
-    /// The longest time without an acknowledged write.
+    /// The longest gap between acknowledged writes.
     pub fn pause(&self) -> Duration {
         self.pauses().map(|(_, pause)| pause).max().unwrap()
     }
 
-    /// The seconds until the last write began that failed.
+    /// Seconds from the start of the disruption to the start of the last failed write.
     pub fn last_failure(&self) -> f64 {
         let last = self.failed.iter().max().unwrap_or(&self.begun);
         last.duration_since(self.begun).as_secs_f64()
     }
 
-    /// The fewest voters in any answer, or 0 without an answer.
+    /// The lowest number of voters observed, or 0 if no agent responded.
     pub fn fewest_voters(&self) -> usize {
         let counts = self.voters.iter().map(|(_, count)| *count);
         counts.min().unwrap_or_default()
@@ -170,14 +171,13 @@ impl Writes {
         assert!(self.lost.is_empty(), "lost: {:?}", self.lost);
     }
 
-    /// Asserts that clients noticed nothing: no write is lost, three servers always vote, and
-    /// writes never pause for long.
+    /// Asserts that the disruption was invisible to clients: no lost write, three voters
+    /// throughout, and no long pause.
     #[track_caller]
     pub fn assert_steady(&self) {
         self.assert_kept();
         assert_eq!(self.fewest_voters(), 3);
-        // The limit is high, since the machine may be busy. On an idle machine, writes pause for a
-        // tenth of this time.
+        // The limit allows for a busy machine. An idle one pauses for about a tenth of it.
         assert!(self.pause() < Duration::from_secs(3));
     }
 }

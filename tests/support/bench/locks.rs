@@ -1,4 +1,5 @@
-//! Applications that hold locks. A lock belongs to a session, so the sessions are what counts.
+//! Simulates applications that hold locks. A lock lasts as long as its session, so this tracks only
+//! sessions.
 
 use crate::namespace::{Servers, items};
 use crate::wait::repeat_during;
@@ -7,20 +8,20 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
-/// Consul ends a session that is not renewed for this time. Consul's Go client uses the same time.
+/// A session expires unless it is renewed within this time. Consul's Go client uses the same TTL.
 const TTL: &str = "15s";
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
-/// How many sessions existed, and how many of them ended.
+/// How many sessions were invalidated, out of how many.
 #[derive(Clone, Copy, Default)]
 pub struct Lost {
     pub lost: usize,
     pub of: usize,
 }
 
-/// Creates sessions through each server, and renews them until `disturb` ends. Returns the lost
-/// sessions of two kinds: with Consul's defaults, which end when their server counts as failed, and
-/// without a node check.
+/// Creates sessions through every server and renews them until `disturb` returns. Reports the lost
+/// sessions of two kinds: default sessions, which are invalidated when their server is marked as
+/// failed, and sessions without a node check.
 pub fn hold_during<T>(servers: &Servers, disturb: impl FnOnce() -> T) -> (T, [Lost; 2]) {
     let kinds = [json!({"TTL": TTL}), json!({"TTL": TTL, "NodeChecks": []})];
     let sessions = kinds.map(|kind| create(servers, &kind));
@@ -45,7 +46,7 @@ fn create(servers: &Servers, session: &Value) -> Vec<String> {
     ids
 }
 
-/// Renews each session through the first server that answers, as an application does that uses a
+/// Renews each session through the first server that responds, like an application behind a
 /// Service.
 fn renew(servers: &Servers, ids: &[String]) {
     for id in ids {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub struct Side {
     pub name: &'static str,
-    /// A file or a kustomization, relative to the repository's root.
+    /// A manifest or kustomization, relative to the repository root.
     resource: &'static str,
     components: &'static [&'static str],
 }
@@ -26,7 +26,7 @@ const SIDES: [Side; 8] = [
     Side::of("chart-shaped-fast", "benches/chart-shaped-fast"),
 ];
 
-/// Returns the setups with these names, or those of them that `CONVENE_BENCH_SIDES` selects.
+/// Returns the named setups, narrowed down by `CONVENE_BENCH_SIDES` if it is set.
 pub fn chosen(names: &[&'static str]) -> Vec<&'static Side> {
     let names = choose("CONVENE_BENCH_SIDES", names);
     names.into_iter().map(named).collect()
@@ -36,7 +36,7 @@ pub fn chosen(names: &[&'static str]) -> Vec<&'static Side> {
 pub fn named(name: &str) -> &'static Side {
     let side = SIDES.iter().find(|side| side.name == name);
     let names = SIDES.map(|side| side.name).join(", ");
-    side.unwrap_or_else(|| panic!("the setup {name:?} is none of {names}"))
+    side.unwrap_or_else(|| panic!("the setup {name:?} is not one of {names}"))
 }
 
 impl Side {
@@ -55,7 +55,7 @@ impl Side {
         }
     }
 
-    /// Whether convene runs, and may read the StatefulSet.
+    /// Whether the setup runs convene with permission to read the StatefulSet.
     pub fn reads_stateful_set(&self) -> bool {
         self.resource == "deploy/server"
     }
@@ -76,7 +76,7 @@ impl Side {
         servers
     }
 
-    /// Returns the objects of this setup. `changes` is a JSON patch for the StatefulSet.
+    /// Renders the setup's manifests. `changes` is a JSON patch for the StatefulSet.
     pub fn manifest(&self, servers: &Servers, changes: &[Value]) -> String {
         let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let patches = Vec::from_iter((!changes.is_empty()).then_some(patch));

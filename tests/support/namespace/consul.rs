@@ -1,4 +1,4 @@
-//! What the agents in a namespace say and store.
+//! Queries and assertions against the Consul agents in a namespace.
 
 use super::{Servers, TOKEN, addresses, items};
 use crate::agent::{Agent, Token, Voter};
@@ -15,23 +15,23 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// How long a client waits for an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// An examination by `doctor` needs seconds of CPU time, and a finding can last for a minute.
-const EXAMINE_EVERY: Duration = Duration::from_secs(8);
+/// The timeout for requests to an agent.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A `doctor` run takes seconds of CPU time, and a finding can persist for a minute.
+const DOCTOR_INTERVAL: Duration = Duration::from_secs(8);
 
 impl Servers {
-    /// Returns a client of the agent at an address, with the management token.
+    /// Returns a client for the agent at `ip` that uses the management token.
     pub fn agent(&self, ip: IpAddr) -> Agent {
         let has_tls = self.components.contains(&"secure") || self.components.contains(&"tls");
         Agent {
             has_tls,
             token: self.token(),
-            ..Agent::new(ip, if has_tls { 8501 } else { 8500 }, ANSWER_TIMEOUT)
+            ..Agent::new(ip, if has_tls { 8501 } else { 8500 }, REQUEST_TIMEOUT)
         }
     }
 
-    /// Returns the agents of the servers' Pods, in the order of the Pods' names.
+    /// Returns a client for each server Pod, sorted by Pod name.
     pub fn agents(&self) -> Vec<Agent> {
         let ips = self.addresses().into_iter();
         ips.map(|ip| self.agent(ip)).collect()
@@ -42,7 +42,7 @@ impl Servers {
         *self.token.lock().unwrap() = Token::new(token);
     }
 
-    /// Returns the management token. Reads its Secret only after a server has refused the token.
+    /// Returns the cached management token, rereading its Secret after a server has rejected it.
     fn token(&self) -> Arc<Token> {
         if !self.token.lock().unwrap().is_usable() {
             if self.components.contains(&"secure") {
@@ -55,24 +55,24 @@ impl Servers {
         self.token.lock().unwrap().clone()
     }
 
-    /// Returns the status code with which an agent answers a GET request with this token.
+    /// Returns the status code of a GET request made with `token`.
     #[track_caller]
     pub fn status(&self, ip: IpAddr, path: &str, token: &str) -> u16 {
         let agent = Agent {
             token: Token::new(token),
             ..self.agent(ip)
         };
-        // While the servers elect a leader, they answer with 500 or not at all.
+        // During an election, servers respond with 500 or time out.
         self.until(path, || agent.status(path).filter(|code| *code < 500))
     }
 
-    /// Whether an agent answers without TLS.
+    /// Whether an agent serves plain HTTP.
     pub fn has_plain_http(&self, ip: IpAddr) -> bool {
-        let agent = Agent::new(ip, 8500, ANSWER_TIMEOUT);
+        let agent = Agent::new(ip, 8500, REQUEST_TIMEOUT);
         agent.status("/v1/status/leader").is_some()
     }
 
-    /// Sends a request to each server in turn until one answers with success.
+    /// Tries each server in turn until one returns 200.
     #[track_caller]
     pub fn ask_any(&self, method: Method, path: &str, body: &str) -> Value {
         self.until(path, || {
@@ -81,7 +81,7 @@ impl Servers {
         })
     }
 
-    /// Returns something that each server's agent says about itself.
+    /// Returns the value at a JSON pointer in each server's `/v1/agent/self`.
     #[track_caller]
     pub fn of_each_agent(&self, pointer: &str) -> Vec<Value> {
         let about = |ip| self.until(pointer, || self.agent(ip).get("/v1/agent/self"));
@@ -91,19 +91,19 @@ impl Servers {
             .collect()
     }
 
-    /// Waits until all `count` servers list the same voters: these servers, at the addresses of
-    /// their Pods or Services. Returns the voters, sorted by name.
+    /// Waits until all `count` servers list exactly these servers as voters, at their Pod or
+    /// Service IPs. Returns the voters, sorted by name.
     #[track_caller]
     pub fn all_vote(&self, count: usize) -> Vec<Voter> {
         self.until("voters", || {
             let views: Vec<_> = self.agents().iter().filter_map(Agent::own_voters).collect();
             let voters = views.first().cloned().unwrap_or_default();
             let agree = views.len() == count && views.iter().all(|view| *view == voters);
-            (agree && voters.len() == count && self.have_addresses(&voters)).then_some(voters)
+            (agree && voters.len() == count && self.are_at_own_addresses(&voters)).then_some(voters)
         })
     }
 
-    fn have_addresses(&self, voters: &[Voter]) -> bool {
+    fn are_at_own_addresses(&self, voters: &[Voter]) -> bool {
         let objects = [self.pods(&self.selector), self.list::<Service>("")].concat();
         let has = |object: &Value, ip: IpAddr| {
             let mut load_balancers = items(&object["status"]["loadBalancer"]["ingress"]);
@@ -114,7 +114,7 @@ impl Servers {
             .all(|voter| objects.iter().any(|object| has(object, voter.ip)))
     }
 
-    /// Returns the ordinal of the server that leads.
+    /// Returns the leader's ordinal.
     #[track_caller]
     pub fn leader(&self) -> usize {
         let configuration = self.ask_any(Method::GET, "/v1/operator/raft/configuration", "");
@@ -137,12 +137,12 @@ impl Servers {
                 agent.ask(Method::POST, &path, "");
             }
             // A new leader needs a moment until it serves requests.
-            sleep(ANSWER_TIMEOUT);
+            sleep(REQUEST_TIMEOUT);
             false
         });
     }
 
-    /// Stores one object of each kind.
+    /// Stores one object of each kind; see [`WholeState`].
     #[track_caller]
     pub fn store_whole_state(&self, acls: Acls) -> WholeState {
         self.until("the whole state", || {
@@ -150,14 +150,14 @@ impl Servers {
         })
     }
 
-    /// Asserts that each server's own data has the whole state.
+    /// Asserts that every server's local state contains all of `state`.
     #[track_caller]
     pub fn assert_whole(&self, state: &WholeState) {
         state.assert_on(&self.agents());
     }
 
-    /// Lets each server put its log into a snapshot, as `limits.md` advises before agents start
-    /// without `convene run`. Consul itself could drop entries of the log then.
+    /// Makes every server take a snapshot, as `limits.md` recommends before starting agents without
+    /// `convene run`. Otherwise Consul can drop entries while it replays the log.
     #[track_caller]
     pub fn snapshot_logs(&self) {
         for agent in self.agents() {
@@ -168,11 +168,11 @@ impl Servers {
         }
     }
 
-    /// Runs `disturb` while a client writes to all servers. Then compares the acknowledged writes
-    /// with the data of each server.
+    /// Runs `disturb` under write load, then checks every server for the acknowledged writes.
     #[track_caller]
     pub fn under_writes(&self, disturb: impl FnOnce()) -> Writes {
-        // Another thread lists the Pods, since a slow Kubernetes API would look like a slow Consul.
+        // List the Pods on another thread, so that a slow API server does not look like a slow
+        // Consul.
         let agents = Mutex::new(self.agents());
         let list = || {
             let listed = self.agents();
@@ -187,8 +187,8 @@ impl Servers {
         writes
     }
 
-    /// Runs `disturb` under writes, until `count` servers have formed a cluster again. Returns
-    /// their voters too.
+    /// Runs `disturb` and keeps writing until `count` servers have formed a cluster again. Also
+    /// returns the voters.
     #[track_caller]
     pub fn disturb(&self, count: usize, disturb: impl FnOnce()) -> (Writes, Vec<Voter>) {
         let mut voters = Vec::new();
@@ -199,11 +199,11 @@ impl Servers {
         (writes, voters)
     }
 
-    /// Waits until `convene doctor` has no finding. It also names what lasts only for a moment, such
-    /// as an election. `WritesFail` does not count: it is a fault of some versions of Consul.
+    /// Waits until `convene doctor` reports no findings, since it also reports transient conditions
+    /// such as an election. Ignores `WritesFail`, which is a bug in some Consul versions.
     #[track_caller]
     pub fn assert_no_findings(&self, token: &str) {
-        self.until("an examination without findings", || {
+        self.until("doctor to report no findings", || {
             let output = Command::new(convene())
                 .args(["doctor", "--output=json", "--namespace", &self.namespace])
                 .env("CONSUL_HTTP_TOKEN", token)
@@ -214,11 +214,11 @@ impl Servers {
             let findings = report["findings"].as_array()?;
             assert_eq!(output.status.success(), findings.is_empty());
             let mut reasons = findings.iter().map(|finding| &finding["reason"]);
-            let is_well = reasons.all(|reason| reason == "WritesFail");
-            if !is_well {
-                sleep(EXAMINE_EVERY);
+            let is_healthy = reasons.all(|reason| reason == "WritesFail");
+            if !is_healthy {
+                sleep(DOCTOR_INTERVAL);
             }
-            is_well.then_some(())
+            is_healthy.then_some(())
         });
     }
 }

@@ -1,4 +1,4 @@
-//! What happens to servers on Kubernetes. No function waits until the servers have returned.
+//! Disrupts servers on Kubernetes. None of these functions waits for the servers to recover.
 
 use super::Servers;
 use crate::command::cluster;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// The numbers of the test cluster's nodes, whose names are `node1` and so on.
+/// The numbers of the test cluster's nodes, which are named `node1` and so on.
 pub const NODES: [usize; 3] = [1, 2, 3];
 
 impl Servers {
@@ -15,12 +15,12 @@ impl Servers {
         format!("{}-{ordinal}", self.name)
     }
 
-    /// Begins a rollout.
+    /// Starts a rolling restart.
     pub fn restart(&self) {
         self.kubectl(&format!("rollout restart statefulset/{}", self.name));
     }
 
-    /// Changes the specification of the StatefulSet.
+    /// Patches the StatefulSet's spec.
     pub fn patch(&self, spec: Value) {
         let change = json!({ "spec": spec });
         self.kubectl(&format!("patch statefulset/{} -p {change}", self.name));
@@ -30,7 +30,7 @@ impl Servers {
         self.patch(json!({ "replicas": count }));
     }
 
-    /// Deletes Pods, which get their grace period.
+    /// Deletes Pods gracefully.
     pub fn delete(&self, ordinals: &[usize]) {
         self.delete_pods(ordinals, "");
     }
@@ -48,7 +48,7 @@ impl Servers {
         ));
     }
 
-    /// Deletes the data of a server that runs. Tries again if the server has just created a file.
+    /// Deletes a running server's data. Retries, because the server may create files concurrently.
     #[track_caller]
     pub fn wipe(&self, pod: &str) {
         self.repeat("an empty volume", || {
@@ -56,10 +56,10 @@ impl Servers {
         });
     }
 
-    /// Asks Kubernetes to evict a server, as a drain does.
+    /// Requests the eviction of a server, as a drain does.
     ///
     /// # Errors
-    /// The refusal.
+    /// Returns the API server's reason for rejecting the eviction.
     pub fn evict(&self, ordinal: usize) -> Result<String, String> {
         let name = self.pod(ordinal);
         let eviction =
@@ -70,7 +70,7 @@ impl Servers {
         self.try_kubectl(&["create", "--raw", &path, "-f", &file])
     }
 
-    /// Drains the node of one server, and lets Pods start there again after `delay`.
+    /// Drains a server's node and uncordons it after `delay`.
     pub fn drain(&self, ordinal: usize, delay: Duration) {
         let pod = self.pod(ordinal);
         let node = self.kubectl(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"));
@@ -87,8 +87,8 @@ pub fn cut(node: usize, other: usize) {
     cluster(&["cut", &node.to_string(), &other.to_string()]);
 }
 
-/// Lets a node die without a word, until `cluster heal` and `cluster up`. After `kill-node` alone,
-/// its addresses would still refuse connections.
+/// Simulates a node that loses power, until `cluster heal` and `cluster up`. The node is
+/// partitioned first, because after `kill-node` alone its addresses would still refuse connections.
 pub fn let_die(node: usize) {
     for other in NODES.into_iter().filter(|other| *other != node) {
         cut(node, other);

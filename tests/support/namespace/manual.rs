@@ -1,11 +1,11 @@
-//! Runs the commands of the manual, as they stand in `docs/`.
+//! Runs the shell commands in `docs/` verbatim against the test cluster.
 
 use super::Servers;
 use crate::command::{convene, repository, run};
 use std::process::Command;
 use std::sync::Mutex;
 
-/// Returns the blocks with the mark `run` below a heading of a page.
+/// Returns the `sh run` code blocks under a heading of a page.
 #[track_caller]
 fn blocks(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
@@ -17,7 +17,7 @@ fn blocks(page: &str, heading: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the one block below a heading that contains `text`.
+/// Returns the only `sh run` block under a heading that contains `text`.
 #[track_caller]
 pub fn block(page: &str, heading: &str, text: &str) -> String {
     let mut blocks = blocks(page, heading);
@@ -27,17 +27,16 @@ pub fn block(page: &str, heading: &str, text: &str) -> String {
 }
 
 impl Servers {
-    /// Runs the commands below a heading of a page in `docs/`. Skips all blocks without the mark
-    /// `run`.
+    /// Runs the `sh run` blocks under a heading of a page in `docs/`.
     ///
     /// # Errors
-    /// What the commands wrote to stderr, up to the block that failed.
+    /// Returns the stderr of the first block that fails.
     #[track_caller]
     pub fn run_commands(&self, page: &str, heading: &str) -> Result<(), String> {
         self.run_commands_with(page, heading, &[])
     }
 
-    /// Does the same as [`Self::run_commands`], with environment variables for the commands.
+    /// Like [`Self::run_commands`], with additional environment variables.
     #[track_caller]
     pub fn run_commands_with(
         &self,
@@ -52,7 +51,7 @@ impl Servers {
             .try_for_each(|block| self.run_script(block, variables).map(drop))
     }
 
-    /// Runs the one block below a heading that contains `text`, which must succeed.
+    /// Runs the only block under a heading that contains `text`, and panics if it fails.
     #[track_caller]
     pub fn run_block(&self, page: &str, heading: &str, text: &str, variables: &[(&str, &str)]) {
         if let Err(error) = self.run_script(&block(page, heading, text), variables) {
@@ -60,13 +59,13 @@ impl Servers {
         }
     }
 
-    /// Runs commands in the test's directory, with the test's namespace as the current one. They
-    /// find this build as `convene` and as `./convene`. Returns what they printed.
+    /// Runs a script in the test's directory, with the test's namespace as the kubectl default, and
+    /// returns its stdout. The binary under test is available as `convene` and `./convene`.
     ///
     /// # Errors
-    /// What the commands wrote to stderr.
+    /// Returns the script's stderr if it fails.
     pub fn run_script(&self, script: &str, variables: &[(&str, &str)]) -> Result<String, String> {
-        // Some commands start agents on this machine, at fixed ports.
+        // Some scripts start local agents on fixed ports.
         static PORTS: Mutex<()> = Mutex::new(());
         let _ports = script.contains("consul agent").then(|| PORTS.lock());
         let settings = self.directory.path().join("kubeconfig");
@@ -98,7 +97,7 @@ impl Servers {
             .envs(variables.iter().copied()))
     }
 
-    /// Runs commands of the test itself, which must succeed. Returns what they printed.
+    /// Like [`Self::run_script`], but panics if the script fails.
     #[track_caller]
     pub fn sh(&self, script: &str) -> String {
         self.run_script(script, &[])

@@ -1,4 +1,5 @@
-//! Volumes that can hang and fill. This needs root, and nodes that run on this machine.
+//! PersistentVolumes that tests can freeze or fill up. Requires root, and nodes that run on this
+//! host.
 
 use super::Servers;
 use crate::command::run;
@@ -9,11 +10,11 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
-/// The size of each volume in bytes. Only what is written takes space.
+/// The size of each volume in bytes. The images are sparse.
 const SIZE: u64 = 1 << 30;
 
-/// The PersistentVolumes of one namespace, each on a disk of its own. Their StorageClass and their
-/// label `of` have the namespace's name.
+/// The PersistentVolumes of one namespace, each on its own loop device. Their StorageClass and
+/// their `of` label are named after the namespace.
 pub struct Volumes {
     selector: String,
     disks: Mutex<BTreeMap<String, Arc<Disk>>>,
@@ -21,7 +22,7 @@ pub struct Volumes {
 }
 
 impl Servers {
-    /// Returns the operation of a JSON patch that gives a StatefulSet such volumes.
+    /// Returns a JSON patch operation that makes a StatefulSet use these volumes.
     pub fn use_own_disks(&mut self) -> Value {
         self.volumes = Some(Volumes {
             selector: format!("--selector=of={}", self.namespace),
@@ -32,7 +33,7 @@ impl Servers {
         json!({"op": "add", "path": path, "value": self.namespace})
     }
 
-    /// Adds volumes until `count` new claims can get one.
+    /// Creates volumes until `count` of them are available.
     pub fn provide_volumes(&self, count: usize) {
         let volumes = self.volumes.as_ref().unwrap();
         let phases = self.kubectl(&format!(
