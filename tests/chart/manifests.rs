@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use support::command::run;
 use support::kustomize::relative;
+use support::markdown::Markdown;
 
 /// The directories that earlier versions had, which people name in their own kustomizations.
 const EARLIER: [&str; 27] = [
@@ -234,10 +235,10 @@ fn every_container_requests_cpu_time_and_memory() {
 #[test]
 #[ignore = "needs kubectl"]
 fn two_installations_share_no_object() {
-    let page = include_str!("../../docs/applications.md");
+    let page = Markdown::parse(include_str!("../../docs/applications.md"));
     let patches = page
-        .split("```yaml")
-        .filter_map(|rest| rest.split("```").next())
+        .blocks_in("yaml")
+        .map(|block| &block.code)
         .find(|block| block.contains("ClusterRoleBinding") && block.contains("patches:"))
         .expect("docs/applications.md has the patches");
     let objects = |namespace: &str, more: &str| {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use support::command::run;
 use support::kustomize::relative;
+use support::markdown::Markdown;
 use support::namespace::Servers;
 
 /// The images in the examples: those that the documentation builds, and public ones.
@@ -24,16 +25,11 @@ const OTHERS: [&str; 3] = ["server", "replicaCount", "ingress"];
 const PATCHED: [&str; 2] = ["server", "sync"];
 const PATCHED_WITH: [&str; 2] = ["external", "monitoring"];
 
-/// Returns the YAML examples of a page, without the indentation that those in a list have.
+/// Returns the YAML examples of a page.
 fn examples(page: &str) -> Vec<Value> {
-    let blocks = page.split("```yaml\n").skip(1);
-    let blocks = blocks.map(|rest| rest.split("```").next().unwrap());
-    blocks
-        .map(|block| {
-            let indent = block.len() - block.trim_start_matches(' ').len();
-            let lines = block.lines().map(|line| line.get(indent..).unwrap_or(""));
-            serde_saphyr::from_str(&lines.collect::<Vec<_>>().join("\n")).unwrap()
-        })
+    Markdown::parse(page)
+        .blocks_in("yaml")
+        .map(|block| serde_saphyr::from_str(&block.code).unwrap())
         .collect()
 }
 

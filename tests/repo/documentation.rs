@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::markdown::{CodeBlock, Markdown};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-const FOR_RUNNING_SERVERS: [&str; 7] = [
+const OPERATIONS_PAGES: [&str; 7] = [
     "backups.md",
     "errors.md",
     "monitoring.md",
@@ -22,12 +23,24 @@ const FOR_RUNNING_SERVERS: [&str; 7] = [
     "upgrade.md",
 ];
 
-/// A page of the documentation. `code` has every line of the code blocks, and every text between
-/// backticks.
 struct Page {
     file: PathBuf,
-    text: String,
-    code: Vec<String>,
+    markdown: Markdown,
+}
+
+impl Page {
+    fn read(file: PathBuf) -> Self {
+        let markdown = Markdown::parse(&fs::read_to_string(&file).unwrap());
+        Self { file, markdown }
+    }
+}
+
+/// Returns every inline code span and every line of a code block, without a shell prompt.
+fn code_lines(markdown: &Markdown) -> impl Iterator<Item = &str> {
+    let lines = markdown.blocks.iter().flat_map(|block| block.code.lines());
+    lines
+        .map(|line| line.trim().trim_start_matches("$ "))
+        .chain(markdown.inline_code.iter().map(String::as_str))
 }
 
 fn pages() -> Vec<Page> {
@@ -41,36 +54,21 @@ fn pages() -> Vec<Page> {
     .map(|name| Path::new(ROOT).join(name))
     .to_vec();
     find(&Path::new(ROOT).join("docs"), &[".md"], &mut files);
-    let page = |file: PathBuf| {
-        let text = fs::read_to_string(&file).unwrap();
-        let mut code = Vec::new();
-        for (number, part) in text.split("```").enumerate() {
-            match number % 2 {
-                0 => code.extend(part.split('`').skip(1).step_by(2).map(str::to_owned)),
-                _ => code.extend(
-                    part.lines()
-                        .skip(1)
-                        .map(|line| line.trim().trim_start_matches("$ ").to_owned()),
-                ),
-            }
-        }
-        Page { file, text, code }
-    };
-    files.into_iter().map(page).collect()
+    files.into_iter().map(Page::read).collect()
 }
 
 /// Returns the anchor that GitHub generates for a heading.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim_start_matches('#').trim().to_lowercase();
+    let kept = heading.to_lowercase();
     kept.chars()
         .filter(|c| c.is_alphanumeric() || " -_".contains(*c))
         .collect::<String>()
         .replace(' ', "-")
 }
 
-/// Whether a page has a heading with this anchor. For a section that has moved, the page has
-/// `<a id="ANCHOR"></a>` before a link to the heading on the other page.
-fn leads_to_a_section(page: &Path, name: &str) -> bool {
+/// Whether an anchor resolves to a heading. A section that has moved leaves `<a id="ANCHOR"></a>`
+/// behind, followed by a link to its new location.
+fn anchor_resolves(page: &Path, name: &str) -> bool {
     let forwarded = || {
         let text = fs::read_to_string(page).ok()?;
         let (_, after) = text.split_once(&format!("<a id=\"{name}\"></a>["))?;
@@ -83,12 +81,14 @@ fn leads_to_a_section(page: &Path, name: &str) -> bool {
 
 fn has_heading(page: &Path, name: &str) -> bool {
     fs::read_to_string(page).is_ok_and(|text| {
-        text.lines()
-            .any(|line| line.starts_with('#') && anchor(line) == name)
+        Markdown::parse(&text)
+            .headings
+            .iter()
+            .any(|heading| anchor(heading) == name)
     })
 }
 
-/// Returns the text of the program and of the manifests.
+/// Returns the concatenated source code and manifests.
 fn sources() -> String {
     let mut files = Vec::new();
     for directory in ["src", "crates", "deploy"] {
@@ -101,8 +101,8 @@ fn sources() -> String {
         .collect()
 }
 
-/// Returns each word that follows `prefix` in a text. A word has lower-case letters, digits, and
-/// the characters of `others`.
+/// Returns each word that follows `prefix` in a text. A word consists of lowercase letters, digits
+/// and the characters in `others`.
 fn words_after<'a>(text: &'a str, prefix: &'a str, others: &'a str) -> BTreeSet<&'a str> {
     let is_part = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || others.contains(c);
     text.split(prefix)
@@ -112,9 +112,9 @@ fn words_after<'a>(text: &'a str, prefix: &'a str, others: &'a str) -> BTreeSet<
         .collect()
 }
 
-/// Installed versions go on printing their links, so `printed-links.txt` only grows.
+/// Released versions keep printing their links, so never remove one from `printed-links.txt`.
 #[test]
-fn every_link_that_a_message_or_an_alert_prints_leads_to_its_answer() {
+fn links_in_messages_and_alerts_resolve() {
     let text = sources() + include_str!("documentation/printed-links.txt");
     let links = words_after(&text, "docs/", "-./#");
     let sections: Vec<_> = links
@@ -124,7 +124,7 @@ fn every_link_that_a_message_or_an_alert_prints_leads_to_its_answer() {
     assert!(sections.len() > 30);
     for (page, name) in sections {
         let page = Path::new(ROOT).join(format!("docs/{page}.md"));
-        assert!(leads_to_a_section(&page, name), "{}#{name}", page.display());
+        assert!(anchor_resolves(&page, name), "{}#{name}", page.display());
     }
 }
 
@@ -134,7 +134,7 @@ fn the_reference_lists_every_label_and_annotation() {
     let listed = include_str!("../../docs/reference/labels.md");
     let listed = words_after(listed, "`convene.dev/", "-");
     for name in words_after(&sources, "convene.dev/", "-") {
-        // An annotation for one of a Pod's services ends with the service's name.
+        // Per-service annotations have the service name as a suffix.
         let is_listed = listed.contains(name)
             || name
                 .rsplit_once('-')
@@ -144,7 +144,7 @@ fn the_reference_lists_every_label_and_annotation() {
 }
 
 #[test]
-fn every_file_names_the_version_of_cargo_toml() {
+fn versions_match_cargo_toml() {
     let copy = tempfile::tempdir().unwrap();
     let copied = Command::new("cp")
         .args(["-R", ".github", "deploy", "docs", "src", "tests"])
@@ -183,13 +183,9 @@ fn every_file_names_the_version_of_cargo_toml() {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
-    for Page { file, text, .. } in pages() {
-        for link in text
-            .split("](")
-            .skip(1)
-            .map(|rest| rest.split(')').next().unwrap())
-        {
+fn links_in_the_docs_resolve() {
+    for Page { file, markdown } in pages() {
+        for link in &markdown.links {
             let (path, heading) = link.split_once('#').unwrap_or((link, ""));
             if link.starts_with("https://") {
                 continue;
@@ -201,7 +197,7 @@ fn every_link_leads_somewhere() {
             };
             assert!(target.exists(), "{}: {link}", file.display());
             assert!(
-                heading.is_empty() || leads_to_a_section(&target, heading),
+                heading.is_empty() || anchor_resolves(&target, heading),
                 "{}: {link}",
                 file.display()
             );
@@ -209,45 +205,38 @@ fn every_link_leads_somewhere() {
     }
 }
 
-/// On the pages for running servers, each example has the reason why the test cluster cannot run it.
+/// On the operations pages, each example must also state why the test cluster cannot run it.
 #[test]
-fn every_block_of_commands_runs_on_the_test_cluster_or_is_an_example() {
+fn shell_blocks_are_tested_or_marked_as_examples() {
     let mut tests = Vec::new();
     find(&Path::new(ROOT).join("tests/e2e"), &[".rs"], &mut tests);
     let tests: String = tests
         .iter()
         .map(|file| fs::read_to_string(file).unwrap())
         .collect();
-    for Page { file, text, .. } in pages() {
-        for section in text.split("\n## ") {
-            let heading = section.lines().next().unwrap();
-            for block in section
-                .split("```sh")
-                .skip(1)
-                .map(|rest| rest.lines().next().unwrap())
-            {
-                let is_run = block == " run" && tests.contains(&format!("\"{heading}\""));
-                let is_example = if FOR_RUNNING_SERVERS.iter().any(|page| file.ends_with(page)) {
-                    block.starts_with(" example: ")
-                } else {
-                    block == " example"
-                };
-                assert!(is_run || is_example, "{}: {heading}", file.display());
-            }
+    for Page { file, markdown } in pages() {
+        for CodeBlock { section, info, .. } in markdown.blocks_in("sh") {
+            let is_run = info == "sh run" && tests.contains(&format!("\"{section}\""));
+            let is_example = if OPERATIONS_PAGES.iter().any(|page| file.ends_with(page)) {
+                info.starts_with("sh example: ")
+            } else {
+                info == "sh example"
+            };
+            assert!(
+                is_run && !section.is_empty() || is_example,
+                "{}: {section}",
+                file.display()
+            );
         }
     }
 }
 
-/// People paste a whole block. So a block must not contain a command that needs a decision or
-/// another step first.
+/// Users paste whole blocks, so a block must not contain a command that needs a decision or another
+/// step first.
 #[test]
-fn every_block_of_commands_can_be_pasted_whole() {
-    for Page { file, text, .. } in pages() {
-        for block in text
-            .split("```sh")
-            .skip(1)
-            .map(|rest| rest.split("```").next().unwrap())
-        {
+fn shell_blocks_are_safe_to_paste() {
+    for Page { file, markdown } in pages() {
+        for block in markdown.blocks_in("sh").map(|block| &block.code) {
             let recovers = block.contains(" recover ") && block.contains("--yes");
             let waits = ["# before ", "# after ", "# then "]
                 .iter()
@@ -261,26 +250,25 @@ fn every_block_of_commands_can_be_pasted_whole() {
     }
 }
 
-/// A pasted block goes on after a failure, and ends with the exit code of its last command. So its
-/// commands must be one chain, or follow `set -e` in a subshell.
+/// A pasted block continues after a failure and returns the exit code of its last command. Its
+/// commands must therefore be chained with `&&` or run in a `set -e` subshell.
 #[test]
-fn a_block_of_commands_ends_at_its_first_failure() {
-    for Page { file, text, .. } in pages() {
+fn shell_blocks_stop_at_the_first_failure() {
+    for Page { file, markdown } in pages() {
         // These pages have longer scripts, with traps and loops that this rule cannot judge.
         if file.ends_with("runbook.md") || file.ends_with("recovery.md") {
             continue;
         }
-        for rest in text.split("```sh run\n").skip(1) {
-            let block = rest.split("```").next().unwrap();
+        for block in markdown.blocks_in("sh run").map(|block| &block.code) {
             // bash prints a function with `;` between its commands, and indents nested ones more.
             let script = format!("block() {{\n{block}\n}}; declare -f block");
             let printed = support::command::run(Command::new("bash").args(["-c", &script]));
-            let goes_on = printed
+            let continues = printed
                 .unwrap()
                 .lines()
                 .any(|line| line.ends_with(';') && !line.starts_with("     "));
             assert!(
-                !goes_on || block.trim_start().starts_with("(set -e"),
+                !continues || block.trim_start().starts_with("(set -e"),
                 "{}: {block}",
                 file.display()
             );
@@ -289,16 +277,16 @@ fn a_block_of_commands_ends_at_its_first_failure() {
 }
 
 #[test]
-fn every_command_is_one_that_convene_takes() {
+fn documented_commands_parse() {
     let mut count = 0;
-    for Page { file, code, .. } in pages() {
-        for line in &code {
+    for Page { file, markdown } in pages() {
+        for line in code_lines(&markdown) {
             let arguments = line
                 .split_once("/convene/convene ")
                 .map(|(_, after)| after)
                 .or(line.strip_prefix("convene "));
             let arguments = arguments.or(line.strip_prefix("kubectl convene "));
-            // Such a line copies the program itself.
+            // A redirection right after the name copies the binary.
             let Some(arguments) = arguments.filter(|text| !text.starts_with('>')) else {
                 continue;
             };
@@ -324,18 +312,18 @@ fn every_command_is_one_that_convene_takes() {
 }
 
 #[test]
-fn every_file_reason_and_target_that_is_named_exists() {
+fn documented_files_reasons_and_make_targets_exist() {
     let sources = sources();
     let makefile = fs::read_to_string(Path::new(ROOT).join("Makefile")).unwrap();
     let defaults = fs::read_to_string(Path::new(ROOT).join("deploy/values.yaml")).unwrap();
     let defaults: Value = serde_saphyr::from_str(&defaults).unwrap();
-    for Page { file, text, code } in pages() {
-        for line in &code {
+    for Page { file, markdown } in pages() {
+        for line in code_lines(&markdown) {
             let is_word =
                 line.starts_with(char::is_uppercase) && line.chars().all(char::is_alphabetic);
             let is_camel_case = is_word && line.chars().skip(1).any(char::is_lowercase);
             assert!(
-                !is_camel_case || sources.contains(line.as_str()),
+                !is_camel_case || sources.contains(line),
                 "{}: {line} is unknown",
                 file.display()
             );
@@ -360,11 +348,7 @@ fn every_file_reason_and_target_that_is_named_exists() {
                 )
             });
         }
-        for block in text
-            .split("```yaml")
-            .skip(1)
-            .map(|rest| rest.split("```").next().unwrap())
-        {
+        for block in markdown.blocks_in("yaml").map(|block| &block.code) {
             let examples = serde_saphyr::from_multiple::<Value>(block);
             let examples = examples.unwrap_or_else(|_| panic!("{}: {block}", file.display()));
             // Only examples for the Helm chart have this key.

@@ -22,6 +22,7 @@ pub mod dns;
 pub mod http;
 pub mod kubernetes;
 pub mod kustomize;
+pub mod markdown;
 pub mod namespace;
 pub mod rpc;
 pub mod server;

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::markdown::Markdown;
 use support::server::{Server, new_ip};
 
 const RECOVER: [&str; 2] = ["--yes", "--lost=consul-server-1,consul-server-2"];
@@ -73,9 +74,9 @@ fn a_running_survivor_makes_its_own_snapshot_and_its_saved_log_stays_usable() {
 }
 
 fn restore_archive_by_manual(server: &Server, consul: &Path) {
-    let block = include_str!("../../../docs/recovery.md")
-        .split("```")
-        .filter_map(|part| part.strip_prefix("sh example\n"))
+    let block = Markdown::parse(include_str!("../../../docs/recovery.md"))
+        .blocks_in("sh example")
+        .map(|block| &block.code)
         .find(|block| block.contains("ARCHIVE"))
         .unwrap()
         .replace("127.0.0.1", &new_ip().to_string());

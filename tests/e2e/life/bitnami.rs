@@ -12,7 +12,7 @@ use support::whole_state::Acls;
 const OLD: &str = "app.kubernetes.io/instance=consul";
 
 fn commands(text: &str) -> String {
-    block("bitnami.md", "# From Bitnami's chart", text)
+    block("bitnami.md", "From Bitnami's chart", text)
 }
 
 #[test]

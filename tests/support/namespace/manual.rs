@@ -2,6 +2,7 @@
 
 use super::Servers;
 use crate::command::{convene, repository, run};
+use crate::markdown::Markdown;
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -9,11 +10,14 @@ use std::sync::Mutex;
 #[track_caller]
 fn blocks(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
-    let mut sections = page.split("\n## ");
-    let section = sections.find(|section| section.lines().next() == Some(heading));
-    let blocks = section.expect(heading).split("```sh run\n").skip(1);
-    blocks
-        .map(|rest| rest.split("```").next().unwrap().to_owned())
+    let page = Markdown::parse(&page);
+    assert!(
+        page.headings.iter().any(|it| it == heading),
+        "no such heading: {heading}"
+    );
+    page.blocks_in("sh run")
+        .filter(|block| block.section == heading)
+        .map(|block| block.code.clone())
         .collect()
 }
 
