@@ -4,7 +4,9 @@
 mod entries;
 mod large_value;
 
-use crate::common::cluster::{start, three, three_formed, until_voters};
+use crate::common::cluster::{
+    start, start_with, three, three_formed, until_all_ready, until_voters,
+};
 use crate::common::commands::{recover, refused};
 use serde_json::json;
 use std::fs;
@@ -113,20 +115,37 @@ fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
 #[test]
 #[ignore = "needs consul"]
 fn a_recovery_is_void_once_another_server_leads() {
+    // The two remaining servers must report a leader at the moment the first one restarts. With
+    // fast elections, a busy machine makes them lose it again and again. Autopilot must not remove
+    // the stopped server either.
+    const FLAGS: [&str; 2] = [
+        "-hcl=performance { raft_multiplier = 10 }",
+        "-hcl=autopilot { cleanup_dead_servers = false }",
+    ];
     let consul = consul_binary();
-    let (mut servers, options) = three_formed(&consul);
+    let (mut servers, options) = three();
+    for server in &mut servers {
+        start_with(server, &consul, &options, &FLAGS);
+    }
+    until_all_ready(&servers);
     let [first, second, _] = &mut servers;
+    // If the agent responds slowly, convene saves the Raft peers only some time after `Ready`.
+    first.until("saved Raft peers", || {
+        let state = first.json("convene/state.json");
+        (state["raft_peers"].as_array()?.len() == 3).then_some(())
+    });
     first.kill();
     second.until("another leader", || {
         second.leader().filter(|leader| *leader != first.ip)
     });
-    let (code, names) = recover(first, &["--yes"]);
-    assert!(
-        code == 1 && names.contains(&"NoLeader".to_owned()),
-        "{names:?}"
-    );
+    // Every attempt must be refused. If a peer times out, it is for another reason.
+    first.until("a refusal because of the leader", || {
+        let (code, names) = recover(first, &["--yes"]);
+        assert_eq!(code, 1, "{names:?}");
+        names.contains(&"NoLeader".to_owned()).then_some(())
+    });
     write_peers_json(first);
-    start(first, &consul, &options);
+    start_with(first, &consul, &options, &FLAGS);
     first.until("one leader for all", || {
         first
             .leader()

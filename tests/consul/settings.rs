@@ -176,16 +176,18 @@ fn every_command_finds_the_token_of_the_chart() {
     let command = server.consul(&consul, &["-server", &file]);
     server.run(&ALONE, &command);
     server.until_logged("Ready");
-    let says = |words: &[&str], expected: &str| {
-        let answer = server.convene(words).output().unwrap();
-        let text = String::from_utf8_lossy(&answer.stdout);
-        assert!(
-            answer.status.success() && text.starts_with(expected),
-            "{answer:?}"
-        );
-    };
-    says(&["check", "ready"], "ready: a voter");
-    says(&["recover"], "AlreadyLed");
+    // `check` waits only 1 s for the Secret and then continues without a token, and Consul creates
+    // the token some time after the election. Only a run with the token can report "a voter".
+    for (words, expected) in [
+        (&["check", "ready"][..], "ready: a voter"),
+        (&["recover"], "AlreadyLed"),
+    ] {
+        server.until(expected, || {
+            let output = server.convene(words).output().unwrap();
+            (output.status.success() && output.stdout.starts_with(expected.as_bytes()))
+                .then_some(())
+        });
+    }
     assert!(
         !server
             .json("convene/state.json")
