@@ -1,6 +1,6 @@
-//! Recovers a cluster that has permanently lost its quorum. This server first leads the cluster
-//! alone, and then the other servers join. [`adopt`] does the same with a restored copy of another
-//! server's volume.
+//! Recovers a cluster that has permanently lost quorum. This server restarts as the only voter,
+//! using `peers.json`, and the other servers then rejoin it. [`adopt`] does the same with a
+//! restored copy of another server's volume.
 
 mod adopt;
 mod end_agent;
@@ -26,8 +26,8 @@ use preconditions::{all_hold, preconditions, tell_all};
 use replay::Hindrance;
 
 /// Recovers the cluster if all preconditions are met and `yes` is set. Returns false if a
-/// precondition is not met. `stopped` names the servers whose data is permanently lost, according
-/// to the user.
+/// precondition fails. `stopped` lists the servers whose data the user has declared permanently
+/// lost.
 pub async fn recover(
     context: &Context,
     stopped: &[String],
@@ -37,14 +37,14 @@ pub async fn recover(
     let facts = ask(context, stopped).await?;
     if let Some(leader) = facts.leader {
         tell(format!(
-            "AlreadyLed: this server sees leader {leader}, so there is nothing to recover. If \
+            "AlreadyLed: this server reports leader {leader}, so there is nothing to recover. If \
              that leader has just failed, try again in 10 s"
         ));
         return Ok(true);
     }
     if is_prepared(context, &facts).await? {
         tell(
-            "AlreadyPrepared: raft/peers.json exists, so this server leads the cluster alone at \
+            "AlreadyPrepared: raft/peers.json exists, so this server becomes the only voter at \
              its next start"
                 .to_owned(),
         );
@@ -67,14 +67,14 @@ pub async fn recover(
     let hindrance = Hindrance::of(&log, &protection);
     if let Some(hindrance) = hindrance {
         if !this.runs {
-            return Err(hindrance.refusal("No agent runs that could make a snapshot"));
+            return Err(hindrance.refusal("No agent is running that could take a snapshot"));
         }
         tell(hindrance.plan());
     }
     if !yes {
         tell(
-            "nothing was changed. With --yes, this server restarts and leads the cluster alone, \
-             and then the other servers join"
+            "nothing was changed. With --yes, this server restarts as the only voter, and the \
+             other servers then rejoin it"
                 .to_owned(),
         );
         return Ok(true);
@@ -88,7 +88,7 @@ pub async fn recover(
     };
     let snapshot =
         LogSnapshot::make(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
-    // Other servers may have returned while the snapshots were made.
+    // Check again: peers may have come back while the snapshots were being taken.
     let later = ask(context, stopped).await?;
     let answers = preconditions(&later);
     if !all_hold(&answers) {
@@ -96,11 +96,15 @@ pub async fn recover(
     }
     let needs_snapshot = matches!(protection, Protection::SnapshotBy(_));
     if later.this.log_end != this.log_end && (needs_snapshot || replay::read(context)?.crashes()) {
-        tell("nothing was changed, since this server's log has changed: try again".to_owned());
+        tell(
+            "nothing was changed, because this server's Raft log advanced during the checks: try \
+             again"
+                .to_owned(),
+        );
         return Ok(false);
     }
-    // From now on, the data of the others is old. If this server's agent runs, it must restart
-    // first, and its next start does this.
+    // Updating the cluster marker makes the peers' data stale. A running agent has to restart
+    // first, so in that case the update is left to its next start.
     let marker = if this.runs {
         MarkerStatus::Unused
     } else {
@@ -112,8 +116,8 @@ pub async fn recover(
     });
     snapshot.install_with(recorded).await??;
     tell(
-        "wrote raft/peers.json: at its next start, this server leads the cluster alone, and then \
-         the other servers join"
+        "wrote raft/peers.json: this server becomes the only voter at its next start, and the \
+         other servers then rejoin it"
             .to_owned(),
     );
     if facts.this.runs {
@@ -122,9 +126,9 @@ pub async fn recover(
     Ok(true)
 }
 
-/// Whether an earlier run has done everything, and the agent has ended. Only that agent may have
-/// known the names of the other servers. With a cluster marker, another run may still have to write
-/// that.
+/// Whether a previous run already prepared the recovery and the agent has exited. The preconditions
+/// cannot be checked again, because only that agent may have known the peers' names. Always false
+/// if a cluster marker is in use, since the marker may still need updating.
 async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
     let volume = read_volume(&context.data)?;
     let mut views = facts.discovery.in_cluster();
@@ -135,9 +139,9 @@ async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, F
         && read_marker(context).await == MarkerStatus::Unused)
 }
 
-/// Records that this volume moved to a new PersistentVolumeClaim with its latest data, and so is no
-/// older copy. The server that waits with this volume then starts. Returns false if there is no
-/// such claim.
+/// Records that this volume was moved to a new PVC with its latest data, and is therefore not a
+/// stale copy. This unblocks the server that is waiting on the volume. Returns false if the PVC or
+/// the state file is unavailable.
 pub async fn accept_move(
     context: &Context,
     yes: bool,
@@ -145,16 +149,16 @@ pub async fn accept_move(
 ) -> Result<bool, Failure> {
     let (Some(claim), Some(state)) = (context.claim().await, context.data.state()?) else {
         tell(
-            "NewClaim: NO, convene knows neither this volume's PersistentVolumeClaim nor its \
-             earlier one"
+            "NewClaim: NO, cannot determine this volume's current or previous \
+             PersistentVolumeClaim"
                 .to_owned(),
         );
         return Ok(false);
     };
     if state.claim_uid.as_ref() == Some(&claim.uid) {
         tell(format!(
-            "AlreadyOwn: PersistentVolumeClaim {} has had this volume before, so there is nothing \
-             to do",
+            "AlreadyOwn: this volume already belongs to PersistentVolumeClaim {}, so there is \
+             nothing to do",
             claim.name
         ));
         return Ok(true);

@@ -1,6 +1,6 @@
-//! `convene recover`: run by hand, on the server whose data you want to keep. It prints each
-//! precondition, and how to meet those that are not met. Exit code 1 if a precondition is not met.
-//! Exit code 0 if the cluster was recovered, needs no recovery, or could be recovered with `--yes`.
+//! `convene recover`: run manually on the server whose data should be kept. Prints each
+//! precondition, with the fix for any that fail. Exits with 1 if a precondition fails, and with 0
+//! if the cluster was recovered, needs no recovery, or could be recovered with `--yes`.
 
 use super::started;
 use crate::cli::RecoverArgs;
@@ -15,8 +15,8 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     let tell = |line: String| print_line!("{line}");
     let (config, state) = started(&args.data_dir)?;
     let done = if args.adopt {
-        // Use this server's own name and namespace, and none of the addresses that the other server
-        // had. Take its ports and certificates from the server to which the volume belonged.
+        // Keep the ports and certificates of the volume's original server, but use this server's
+        // name and namespace, and discard the original addresses.
         let own = Config::of_started(None, None, &config.data_dir);
         let state = state.map(|old| State {
             node_name: Some(own.node_name),

@@ -1,5 +1,6 @@
-//! `convene rescue`: run by hand, from a person's own machine. Exit code 0 if the cluster works, 1
-//! if not, 69 if it could not be examined, 75 if another try can help, 78 if a person must decide.
+//! `convene rescue`: run manually from the operator's workstation. Exits with 0 if the cluster is
+//! healthy, 1 if it is not, 69 if it could not be inspected, 75 if a retry may help, and 78 if the
+//! operator has to make a decision.
 
 use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
@@ -24,14 +25,14 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         .into_iter()
         .chain(allowed.map(|(is_given, consent)| (is_given, consent.flag())))
         .chain([(args.restore.is_some(), "--restore")]);
-    // A variable may be left in the shell from another day.
+    // Point out consent that comes from the environment: the variable may be a forgotten leftover.
     for (_, flag) in given.filter(|(is_given, _)| *is_given) {
         let name = format!(
             "CONVENE{}",
             flag.replace("--", "-").replace('-', "_").to_uppercase()
         );
         if let Some(value) = variable(&name) {
-            print_line!("{name}={value} is set, and counts as {flag}.");
+            print_line!("{name}={value} is set, which is equivalent to {flag}.");
         }
     }
     let collector = collector(&args.cluster).await?;

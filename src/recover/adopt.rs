@@ -1,5 +1,5 @@
-//! `convene recover --adopt`: starts a new cluster from a restored copy of a volume, without any
-//! contact to the original cluster.
+//! `convene recover --adopt`: starts a new cluster from a restored copy of a volume, without
+//! contacting the original cluster.
 
 use super::facts::find;
 use super::log_snapshot::{LogSnapshot, Protection};
@@ -12,8 +12,8 @@ use crate::server::start::decide::is_another_server;
 use crate::volume::State;
 use convene_report::{Failure, Reason};
 
-/// Prepares the copied volume for a new cluster, if all preconditions are met and `yes` is set.
-/// Returns false if a precondition is not met.
+/// Prepares the copied volume to start a new cluster, if all preconditions are met and `yes` is
+/// set. Returns false if a precondition fails.
 pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
     let old = data.state()?;
@@ -30,15 +30,14 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     }
     let has_raft_data = data.has_raft_data()?;
     let node_id = data.node_id()?.filter(|_| has_raft_data);
-    // With data of a server that was never part of a cluster, Consul 1.22.6 refuses `peers.json` at
-    // every start.
+    // If the server never joined a cluster, Consul 1.22.6 rejects `peers.json` on every start.
     let was_in_cluster = old.as_ref().is_none_or(|old| old.in_cluster);
     let has_data = if node_id.is_some() && was_in_cluster {
-        Answer::Yes("this volume has the data of a Consul server".to_owned())
+        Answer::Yes("this volume contains Consul server data".to_owned())
     } else {
         Answer::No(
-            "this volume has no data of a server that was part of a cluster: mount the restored \
-             volume of such a server"
+            "this volume contains no data from a cluster member: mount the restored volume of a \
+             server that was part of a cluster"
                 .to_owned(),
         )
     };
@@ -47,8 +46,8 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     let leader = match leader {
         None => others_found(&discovery),
         Some(leader) => Answer::No(format!(
-            "there is a cluster with the leader {leader}. To join that cluster, start this server \
-             with --adopt-volume=fresh, which archives the data on this volume"
+            "a cluster with leader {leader} already exists. To join it, start this server with \
+             --adopt-volume=fresh, which archives the data on this volume"
         )),
     };
 
@@ -70,12 +69,12 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     }
     let log = replay::read(context)?;
     if let Some(hindrance) = Hindrance::of(&log, &protection) {
-        return Err(hindrance.refusal("Make a snapshot of this copy on your machine instead"));
+        return Err(hindrance.refusal("Take a snapshot of this copy on your machine instead"));
     }
     if yes {
         let node_id = node_id.unwrap_or_default();
         let snapshot = LogSnapshot::make(context, &protection, &log, &node_id, &[]).await?;
-        // First forget the addresses of the original cluster.
+        // Drop the gossip state first, so that the agent cannot rejoin the original cluster.
         data.delete_directory("serf")?;
         let id = new_id();
         let recorded = try_record(context, marker, |ledger| ledger.adopt(&id));
@@ -84,7 +83,7 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
         {
             return Err(Failure::new(
                 Reason::ClusterMarkerExists,
-                "another server has changed the cluster marker: try again",
+                "another server modified the cluster marker concurrently: try again",
             ));
         }
     }
@@ -100,8 +99,8 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     Ok(true)
 }
 
-/// Checks in the cluster marker that no other volume of this StatefulSet has the data of a cluster,
-/// so that only one copy is adopted.
+/// Uses the cluster marker to check that no other volume of this StatefulSet holds cluster data, so
+/// that at most one copy is adopted.
 async fn only_copy(context: &Context, marker: Option<&Marker>) -> Answer {
     let Some(marker) = marker else {
         return Answer::Yes(
@@ -117,20 +116,17 @@ async fn only_copy(context: &Context, marker: Option<&Marker>) -> Answer {
         .filter(|_| marker.formed)
         .find(|owner| claim.is_none_or(|claim| claim.uid != owner.uid));
     match other {
-        None => {
-            Answer::Yes("no other volume of this StatefulSet has the data of a cluster".to_owned())
-        }
+        None => Answer::Yes("no other volume of this StatefulSet holds cluster data".to_owned()),
         Some(other) => Answer::No(format!(
-            "another volume already has the data of a cluster: PersistentVolumeClaim {0}. To join \
-             that cluster, start this server with --adopt-volume=fresh, which archives the data \
-             on this volume. Only if you do not need the data of {0}, delete that claim, and run \
-             this command again",
+            "PersistentVolumeClaim {0} already holds cluster data. To join that cluster, start \
+             this server with --adopt-volume=fresh, which archives the data on this volume. Only \
+             if you do not need the data on {0}, delete that PVC and run this command again",
             other.name
         )),
     }
 }
 
-/// Whether the volume is known to be on another claim than at its last start.
+/// Whether the volume is known to be bound to a different PVC than at its last start.
 fn has_new_claim(old: &State, claim_uid: Option<&String>) -> bool {
     old.claim_uid
         .as_ref()

@@ -1,5 +1,4 @@
-//! The facts for the preconditions of a recovery: this server's data, and the state of the other
-//! servers.
+//! Gathers the input to the recovery preconditions: the state of this server and of its peers.
 
 use super::others::{Other, Others};
 use super::this_server::{ThisServer, this_server};
@@ -17,25 +16,25 @@ use std::net::SocketAddr;
 pub struct RecoveryFacts {
     pub this: ThisServer,
     pub leader: Option<SocketAddr>,
-    /// What the leader says that another server reports.
+    /// The result of querying the leader that a peer reports.
     pub other_leader: OtherLeader,
-    /// Whether this server was ready in a cluster before.
+    /// Whether this server has ever been ready in a cluster.
     pub has_data: bool,
-    /// The other servers of the Raft configuration, and those that joined while this server was
+    /// The other servers in the Raft configuration, plus any that joined while this server was
     /// down.
     pub others: Vec<Other>,
     pub discovery: Discovery,
 }
 
-/// A server that others call the leader may have failed seconds ago. Only the leader itself proves
-/// that it leads.
+/// The status of a leader that a peer reports. It may have failed seconds ago, so only its own
+/// response confirms it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum OtherLeader {
     #[default]
     Unconfirmed,
-    /// It leads the cluster of this server's data.
+    /// It leads the cluster that this server's data belongs to.
     OfThisCluster,
-    /// It leads a cluster, which may be another one.
+    /// It leads a cluster that is not known to be this server's.
     OfAnotherCluster,
 }
 
@@ -73,13 +72,13 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
     })
 }
 
-/// Finds the other servers, even if they now belong to another cluster: while that has a leader, a
-/// recovery is not allowed.
+/// Discovers the other servers, including any that now belong to another cluster. Recovery is
+/// refused while such a cluster has a leader.
 pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     let state = context.state();
     let mut config = context.config.clone();
-    // This number of servers is used if the StatefulSet was scaled to 0, or cannot be read. Outside
-    // of a Pod, DNS does not know their names.
+    // The fallback server count, for a StatefulSet that is unreadable or scaled to 0. Outside a Pod
+    // the servers' DNS names do not resolve, so the Raft peers are not counted there.
     let saved = state.raft_peers.map(|peers| peers.len());
     let listed = is_in_pod().then_some(raft_peers.len() + 1);
     config.expect = saved.max(listed).unwrap_or_default().try_into().ok();
@@ -94,8 +93,8 @@ pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     discover(&config, &context.kube, &context.own_addresses()).await
 }
 
-/// Returns the leader that this server's agent names, unless the agent is a candidate. Asks for its
-/// state last, since it may have won an election a moment ago.
+/// Returns the leader that the local agent reports, unless the agent is a candidate. The Raft state
+/// is queried last, because the agent may have just won an election.
 async fn own_leader(agent: &AgentClient) -> Option<SocketAddr> {
     let leader = agent.leader().await.ok().flatten()?;
     let described = agent.describe().await;

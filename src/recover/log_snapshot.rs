@@ -1,12 +1,13 @@
-//! Puts the whole log into a snapshot, for a server that `convene run` does not start.
+//! Compacts the whole Raft log into a snapshot, for a server that is not started by `convene run`.
 //!
-//! Such an agent applies `peers.json` without convene, and would drop entries of its log. With this
-//! snapshot, it has no entry to apply. A second agent makes the snapshot of a copy of the log.
+//! Such an agent applies `peers.json` without convene's help, and would drop entries while
+//! replaying its log. With this snapshot there is nothing left to replay. A second agent takes the
+//! snapshot from a copy of the log.
 //!
-//! `snapshot-log.sh` of a rescue and the runbook's "Use saved data" take the same steps, but cannot
-//! call this code. The first runs in a container without convene. The second runs on a person's
-//! machine, which may have no Linux, and has only an archive. This code needs no shell, and its
-//! stand-in saves the memory of a third agent.
+//! `convene rescue` (`snapshot-log.sh`) and the runbook's "Use saved data" follow the same steps
+//! but cannot share this code. The script runs in a container without convene, and the runbook's
+//! steps run on an archive, on a workstation that may not be Linux. This version needs no shell,
+//! and its stub HTTP API saves the memory of a third agent.
 
 use super::replay::lacks_memory;
 use crate::server::cluster::peers_json::{self, SNAPSHOTS};
@@ -24,18 +25,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// What keeps the recovery from dropping entries.
+/// How log entries are protected from being dropped during the recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Protection {
-    /// `convene run` starts the server, or its version of Consul drops nothing.
+    /// The server is started by `convene run`, or its Consul version drops nothing.
     NotNeeded,
-    /// This program, which is Consul, makes a snapshot first.
+    /// The Consul binary at this path takes a snapshot first.
     SnapshotBy(PathBuf),
-    /// There is no Consul here.
+    /// No Consul binary is available in this container.
     Missing,
 }
 
-/// A snapshot of the whole log that Consul does not see yet. The copy is deleted with this value.
+/// A staged snapshot of the whole log, not yet visible to Consul. Dropping it deletes the log copy.
 pub struct LogSnapshot<'a> {
     data: &'a DataDir,
     /// The snapshot's directory within the copy.
@@ -43,7 +44,7 @@ pub struct LogSnapshot<'a> {
 }
 
 impl Protection {
-    /// `state` is the state file of the volume's last start.
+    /// Determines the protection needed. `state` is the state file from the volume's last start.
     pub fn of(context: &Context, state: Option<&State>) -> Self {
         if state.is_some_and(|state| state.node_name.is_some() && !state.by_init) {
             return Self::NotNeeded;
@@ -62,8 +63,9 @@ impl Protection {
         }
     }
 
-    /// Returns the program that must make a snapshot of this log, if any. A copy also shows
-    /// whether Consul can recover the log, so only a lack of memory spares an optional one.
+    /// Returns the Consul binary that should snapshot this log, if any. Replaying a copy also
+    /// proves that Consul can recover the log, so an optional snapshot is skipped only if memory is
+    /// short.
     pub fn consul_for(&self, log: &Replay) -> Option<&Path> {
         match self {
             Self::SnapshotBy(consul)
@@ -75,13 +77,13 @@ impl Protection {
         }
     }
 
-    /// What a person must know before they agree to the recovery.
+    /// Returns the data loss warning to show before the user confirms the recovery, if any.
     pub fn warning(&self) -> Option<String> {
         (*self == Self::Missing).then(|| {
             format!(
-                "{}: `convene run` does not start this server, and this container has no Consul. \
-                 So Consul 1.22 and later drops the intentions, proxies and configuration entries \
-                 since its last snapshot. To keep them, see \
+                "{}: this server is not started by `convene run`, and this container has no \
+                 Consul binary. Consul 1.22 and later will drop the intentions, proxies and \
+                 configuration entries written since its last snapshot. To keep them, see \
                  docs/recovery.md#the-servers-own-container-does-not-run",
                 Reason::RecoveryDropsEntries
             )
@@ -90,8 +92,9 @@ impl Protection {
 }
 
 impl<'a> LogSnapshot<'a> {
-    /// Makes the snapshot, if the protection needs one. It lists `peers`, so it changes no voters
-    /// without `peers.json`. With no peers, it lists only this server.
+    /// Takes the snapshot if `protection` requires one. It records `peers` as its Raft
+    /// configuration, so it changes no voters without `peers.json`. If `peers` is empty, it records
+    /// only this server.
     pub async fn make(
         context: &'a Context,
         protection: &Protection,
@@ -115,15 +118,15 @@ impl<'a> LogSnapshot<'a> {
         }
         let words = agent_command(consul, &copy).map_err(failed)?;
         if let Recovery::Failed(code) = apply_peers_json(&[], &words, &copy, config).await? {
-            return Err(failed(format!("Consul has ended with exit code {code}")));
+            return Err(failed(format!("Consul exited with code {code}")));
         }
         let directory = peers_json::last_snapshot(&copy)?;
-        this.directory = Some(directory.ok_or_else(|| failed("Consul has written none"))?);
+        this.directory = Some(directory.ok_or_else(|| failed("Consul wrote no snapshot"))?);
         Ok(this)
     }
 
-    /// Moves the snapshot to Consul's own ones, and runs `record`, which writes `peers.json`. If
-    /// that file is missing afterwards, deletes the snapshot again.
+    /// Moves the snapshot into Consul's snapshot directory and runs `record`, which writes
+    /// `peers.json`. Rolls the snapshot back if that file does not exist afterwards.
     pub async fn install_with<T>(self, record: impl Future<Output = T>) -> Result<T, Failure> {
         let data = self.data;
         if let Some(directory) = &self.directory {
@@ -147,7 +150,7 @@ impl Drop for LogSnapshot<'_> {
     }
 }
 
-/// Returns the command of a server for the copy, at a free port of the loopback address.
+/// Returns the command line of a server agent that runs on the copy, on a free loopback port.
 fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
@@ -163,9 +166,9 @@ fn agent_command(consul: &Path, copy: &DataDir) -> io::Result<Vec<OsString>> {
 
 fn failed(why: impl std::fmt::Display) -> Failure {
     let message = format!(
-        "nothing was changed, since the log could not be put into a snapshot: {why}. The same \
-         could happen to the server itself. Give it space and memory for a second copy of its \
-         data. {ELECT_INSTEAD}"
+        "nothing was changed, because taking a snapshot of the Raft log failed: {why}. The real \
+         recovery could fail in the same way. Give the server enough disk space and memory for a \
+         second copy of its data. {ELECT_INSTEAD}"
     );
     Failure::new(Reason::RecoveryDropsEntries, message)
 }

@@ -1,4 +1,4 @@
-//! What happened to each of the other servers.
+//! Determines whether each of the other servers still has its data.
 
 use super::this_server::ThisServer;
 use crate::server::cluster::marker::Marker;
@@ -14,13 +14,11 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::net::{IpAddr, SocketAddr};
 
-/// Another server of the cluster. Its `name` is the name of its Pod, or its address if the name is
-/// unknown.
+/// Another server in the cluster. `name` is its Pod name, or its address if the name is unknown.
 #[derive(Debug)]
 pub struct Other {
     pub name: String,
-    /// The node ID. For a server that joined while this server was down, the UID of its
-    /// PersistentVolumeClaim.
+    /// The node ID, or the PVC's UID for a server that joined while this server was down.
     pub id: String,
     pub voter: bool,
     pub data: DataStatus,
@@ -28,13 +26,13 @@ pub struct Other {
 
 #[derive(Debug, Clone)]
 pub enum DataStatus {
-    /// The server answers, and has its data. `None` if the end of its Raft log is unknown.
+    /// The server responds and has its data. Holds its last log term and index, if known.
     Remains(Option<LogEnd>),
-    /// The server's data is permanently lost: its claim was deleted, or its volume is empty.
+    /// The data is permanently lost: the PVC was deleted, or the volume is empty.
     Lost,
-    /// The user says that the server's data is permanently lost, but this claim still exists.
+    /// The user declared the data lost, but this PVC still exists.
     GivenUp { claim: String },
-    /// The server may still have its data, but does not answer. The text says more.
+    /// The server may still have data, but that cannot be verified. Holds the explanation.
     Unclear(String),
 }
 
@@ -44,21 +42,21 @@ impl Other {
     }
 }
 
-/// What is known of the other servers.
+/// The information from which the other servers' status is derived.
 pub struct Others<'a> {
     pub context: &'a Context,
     pub this: &'a ThisServer,
     pub discovery: &'a Discovery,
-    /// The gossip members that this server's agent knows. They have the servers' node IDs.
+    /// The local agent's gossip members, which map node IDs to names.
     pub members: &'a [Member],
     pub remembered: &'a Remembered,
-    /// The servers whose data is permanently lost, according to the user.
+    /// The servers whose data the user has declared permanently lost.
     pub stopped: &'a [String],
 }
 
 impl Others<'_> {
-    /// Finds out what happened to each of the other servers. `listed` are those in this server's
-    /// Raft configuration.
+    /// Returns the status of every other server. `listed` holds the peers in this server's Raft
+    /// configuration.
     pub async fn find(&self, listed: &[&RaftPeer]) -> Result<Vec<Other>, Failure> {
         let mut others = Vec::new();
         for (raft, peer) in self.identify(listed) {
@@ -71,7 +69,7 @@ impl Others<'_> {
                 voter: raft.voter,
             });
         }
-        // Other servers may have joined while this server was down. Some of them answer.
+        // Add servers that joined while this one was down: first those that respond,
         for (peer, _) in self.discovery.in_cluster() {
             if others.iter().all(|other| other.name != peer.name) {
                 others.push(Other {
@@ -82,7 +80,7 @@ impl Others<'_> {
                 });
             }
         }
-        // The others have a PersistentVolumeClaim in the cluster marker.
+        // then those known only by their PVC in the cluster marker.
         let marker = if_allowed(Marker::read(self.context).await)
             .map_err(|error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error))?;
         let prefix = claim_prefix(self.context).await;
@@ -103,16 +101,16 @@ impl Others<'_> {
         Ok(others)
     }
 
-    /// Finds the server behind each Raft peer. A Pod without a Service of its own has a new address
-    /// after each restart, so the node ID counts, and the address only if the ID is unknown.
+    /// Matches each Raft peer to a discovered server. Without a per-Pod Service a Pod's address
+    /// changes on every restart, so the node ID takes precedence and the address is a fallback.
     fn identify<'a>(&'a self, listed: &[&'a RaftPeer]) -> Vec<(&'a RaftPeer, Option<&'a Peer>)> {
         let peers = &self.discovery.peers;
         let mut found: Vec<_> = listed
             .iter()
             .map(|raft| (*raft, self.behind(raft)))
             .collect();
-        // If as many servers of the StatefulSet are left as Raft peers, they belong together. It
-        // does not matter which one is which.
+        // If equally many StatefulSet servers and Raft peers remain unmatched, pair them up. The
+        // order does not matter.
         let unknown = found.iter().filter(|(_, peer)| peer.is_none()).count();
         let left: Vec<_> = peers
             .iter()
@@ -128,19 +126,19 @@ impl Others<'_> {
         let mut left = left.into_iter().filter(|_| fits);
         for (raft, peer) in &mut found {
             *peer = peer.or_else(|| left.next());
-            // The server may answer at its address, but nobody knows its name.
+            // Fall back to a server that responds at this address but has no known name.
             *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft.address.ip())));
         }
         found
     }
 
-    /// Returns the server with a Raft peer's node ID, or else one at its address that is known or
-    /// answers, or else the one that had this address.
+    /// Finds the server for a Raft peer. In order of preference: the server with its node ID, a
+    /// named or responsive server at its address, or the server that previously had that address.
     fn behind(&self, raft: &RaftPeer) -> Option<&Peer> {
         let peers = &self.discovery.peers;
         let named = |name: &String| peers.iter().find(|peer| peer.name == *name);
         let by_id = self.name_of(raft, None).and_then(named);
-        // A server that answers with data may have replaced the one that had this address.
+        // Skip a server that responds with data: it may have replaced the address's previous owner.
         let by_memory = (self.name_of(raft, Some(self.remembered)).and_then(named))
             .filter(|peer| peer.view().is_none());
         by_id
@@ -171,8 +169,8 @@ impl Others<'_> {
         )
     }
 
-    /// Finds out whether a server still has its data. Without proof that the data is lost, the user
-    /// must say so. `listed` is the server's address in the Raft configuration.
+    /// Determines whether a server still has its data. Unless the loss can be proven, the user has
+    /// to declare it. `listed` is the server's address in the Raft configuration.
     async fn data_status(
         &self,
         name: &str,
@@ -195,25 +193,26 @@ impl Others<'_> {
             (Some(Status::InCluster(view)), Some(address)) => {
                 return self.with_data(view, address).await;
             }
-            // The person's word counts at once only for an empty server. Any other may still run.
+            // Trust `--stopped` outright only for an empty server. Any other may still be running.
             _ if is_lost(volume, is_empty, is_stopped && is_empty) => return DataStatus::Lost,
             (status, _) if !is_stopped => {
                 let status =
                     status.map_or_else(|| "has no known address".to_owned(), ToString::to_string);
                 format!(
-                    "{status}: bring its volume back. Only if that is permanently lost, set \
-                    --stopped={name}"
+                    "{status}: restore access to its volume. Only if the volume is permanently \
+                     lost, set --stopped={name}"
                 )
             }
             (_, address) => match is_ready(context, name).await {
                 Err(error) => {
-                    format!("Kubernetes does not say whether this server is ready: {error}")
+                    format!(
+                        "has an unknown readiness, because the Kubernetes API request failed: \
+                         {error}"
+                    )
                 }
-                Ok(true) => {
-                    "is ready according to Kubernetes, so only the network connection to it is \
-                     down: a recovery now would create a second cluster"
-                        .to_owned()
-                }
+                Ok(true) => "is ready according to Kubernetes, so it is only unreachable from \
+                             here: a recovery now would create a second cluster"
+                    .to_owned(),
                 Ok(false) => match (address, claim) {
                     (Some(address), _) if runs_agent(context, address).await => {
                         "still accepts connections: a recovery now would create a second \
@@ -228,11 +227,11 @@ impl Others<'_> {
         DataStatus::Unclear(problem)
     }
 
-    /// Whether the user has named this server by its name, or by one of its addresses.
+    /// Whether `--stopped` lists this server, by name or by any of its addresses.
     fn is_stopped(&self, name: &str, listed: Option<IpAddr>, peer: Option<&Peer>) -> bool {
         let is_at = |ip: IpAddr| listed == Some(ip) || peer.is_some_and(|peer| peer.is_at(ip));
         self.stopped.iter().any(|stopped| {
-            // The user may write the names that `consul members` shows.
+            // Also accept the node names that `consul members` prints.
             let mut members = self.members.iter().filter(|member| member.name == *stopped);
             stopped == name
                 || stopped.parse().is_ok_and(is_at)
@@ -240,18 +239,17 @@ impl Others<'_> {
         })
     }
 
-    /// Returns the status of a server that answers with data.
+    /// Returns the status of a server that responds and has data.
     async fn with_data(&self, view: &View, address: SocketAddr) -> DataStatus {
         let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
         else {
             return DataStatus::Remains(None);
         };
         let log_end = server.log_end().await.ok();
-        // The logs of two clusters cannot be compared.
+        // Log positions from different clusters are not comparable.
         match self.this.is_in_cluster_of(&mut server, view).await {
             Some(false) => DataStatus::Unclear(
-                "has the data of another cluster: save the data of both, and decide which one you \
-                 need"
+                "has data from another cluster: back up both, and decide which one to keep"
                     .to_owned(),
             ),
             _ => DataStatus::Remains(log_end),
@@ -259,13 +257,14 @@ impl Others<'_> {
     }
 }
 
-/// A peer whose name is unknown is called by its address.
+/// Whether the peer's name is known. If not, its address serves as its name.
 fn has_name(peer: &Peer) -> bool {
     peer.name.parse::<IpAddr>().is_err()
 }
 
-/// Whether an agent may run at this address. Where convene still prepares a server, the cluster
-/// marker keeps that server from starting with data that the user has given up.
+/// Whether an agent may be running at this address. A greeting means that convene has not started
+/// the agent yet, and the cluster marker will keep it from starting with abandoned data. That
+/// guarantee requires a PVC.
 async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
     let Ok(greeted) = greeting(address).await else {
         return false;
@@ -274,15 +273,15 @@ async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
     !is_prepared || matches!(context.try_claim().await, Ok(None))
 }
 
-/// A server's PersistentVolumeClaim.
+/// The state of a server's PVC.
 enum ClaimStatus {
     Exists(String),
     Deleted,
     Unknown,
 }
 
-/// Returns whether a server's claim was deleted. A Pod that waits for its volume is no proof of
-/// that.
+/// Looks up a server's PVC. A Pod that is waiting for its volume does not prove that the PVC was
+/// deleted.
 async fn claim(context: &Context, server: &str) -> ClaimStatus {
     let (Ok((kube, stateful_set)), Some(prefix)) =
         (context.stateful_set_api(), claim_prefix(context).await)
@@ -300,8 +299,8 @@ async fn claim(context: &Context, server: &str) -> ClaimStatus {
     }
 }
 
-/// The text before the Pod's name in the names of the servers' PersistentVolumeClaims, such as
-/// `data-`. `None` if this server has no claim.
+/// Returns the part of the servers' PVC names that precedes the Pod name, such as `data-`. `None`
+/// if this server has no PVC.
 async fn claim_prefix(context: &Context) -> Option<&str> {
     context
         .claim()
@@ -310,8 +309,9 @@ async fn claim_prefix(context: &Context) -> Option<&str> {
         .strip_suffix(&context.config.pod_name)
 }
 
-/// Whether Kubernetes reports a server as ready. A ready server sees a leader, even if this server
-/// cannot reach it. Without any rights in Kubernetes, the user's word counts.
+/// Whether Kubernetes reports a server as ready. A ready server has a leader, even if it is
+/// unreachable from here. With no RBAC permissions at all, this returns false and `--stopped` is
+/// trusted.
 async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
     let Ok((kube, stateful_set)) = context.stateful_set_api() else {
         return Ok(false);

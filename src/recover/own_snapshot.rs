@@ -1,7 +1,7 @@
-//! Lets the running agent make a snapshot, and saves it on the volume.
+//! Takes a snapshot through the running agent's API and saves it on the volume.
 //!
-//! Consul also keeps that snapshot as one of its own, and never applies the log up to there again.
-//! It has only committed entries, so it stays if the recovery is cancelled.
+//! Consul also keeps the snapshot internally, and never replays the log up to that index again. It
+//! contains only committed entries, so it is safe to keep if the recovery is cancelled.
 
 use super::this_server::ThisServer;
 use crate::server::context::Context;
@@ -18,24 +18,25 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long it may take to save a snapshot. A snapshot has a few hundred MB at most.
+/// The timeout for saving a snapshot, which is at most a few hundred MB.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Saves a snapshot as a backup, and returns a line about it. The recovery does not need it.
+/// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
+/// does not depend on it.
 pub async fn save_if_harmless(context: &Context, this: &ThisServer, log: &Replay) -> String {
     let why = if this.log_end.is_none() {
-        "the agent does not answer"
+        "the agent does not respond"
     } else if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
-        "the recovery may need that space"
+        "the recovery may need the disk space"
     } else if log.has_droppable() == Some(true) && !has_stand_in(context) {
-        "the agent can lack intentions that its log has"
+        "the agent's state may lack intentions that are in its log"
     } else {
         return save(context, this).await;
     };
-    format!("saved no snapshot, since {why}")
+    format!("skipped the backup snapshot, because {why}")
 }
 
-/// Returns a line that says where the snapshot is, or why there is none.
+/// Saves a snapshot, and returns a message with its path or the reason for the failure.
 pub async fn save(context: &Context, this: &ThisServer) -> String {
     let (term, index) = this.log_end.unwrap_or_default();
     let path = context
@@ -49,15 +50,15 @@ pub async fn save(context: &Context, this: &ThisServer) -> String {
     };
     let _ = fs::remove_file(incomplete);
     if error.downcast_ref().is_some_and(consul::Error::is_denied) {
-        return "saved no snapshot, since that needs a management token".to_owned();
+        return "could not save a snapshot: a management token is required".to_owned();
     }
-    format!("saved no snapshot: {}", chain(&*error))
+    format!("could not save a snapshot: {}", chain(&*error))
 }
 
-/// Holds only one piece at a time, since this process shares its memory limit with the agent.
+/// Streams the snapshot to `path`, because this process shares its memory limit with the agent.
 async fn download(context: &Context, path: &Path) -> Result<(), Box<dyn Error>> {
     let mut snapshot = context.config.agent_client.snapshot(TIMEOUT).await?;
-    // Let only the owner read the file, since a snapshot contains secrets.
+    // Snapshots contain secrets.
     let mut file = File::options()
         .create(true)
         .write(true)
@@ -70,7 +71,7 @@ async fn download(context: &Context, path: &Path) -> Result<(), Box<dyn Error>> 
     Ok(())
 }
 
-/// Whether the agent is known to have dropped no entries at its start.
+/// Whether the agent was started with the stub HTTP API, and so dropped no entries during replay.
 fn has_stand_in(context: &Context) -> bool {
     RunningAgent::find(&context.data.path)
         .and_then(|agent| fs::read(format!("/proc/{}/environ", agent.pid)).ok())

@@ -1,4 +1,4 @@
-//! What must hold before a recovery. Pure functions of the facts.
+//! The preconditions for a recovery, as pure functions of the gathered facts.
 
 use super::facts::{OtherLeader, RecoveryFacts};
 use super::others::{DataStatus, Other};
@@ -6,16 +6,16 @@ use crate::server::peers::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 
-/// Whether a precondition holds.
+/// The result of checking a precondition.
 #[derive(Debug)]
 pub enum Answer {
-    /// These facts show that it holds.
+    /// Met. Holds the evidence.
     Yes(String),
-    /// This is wrong, and this is how to fix it.
+    /// Not met. Holds the problem and its fix.
     No(String),
 }
 
-/// A precondition's stable name, and whether it holds.
+/// A precondition's stable name and its result.
 type Precondition = (&'static str, Answer);
 
 pub fn all_hold(answers: &[Precondition]) -> bool {
@@ -24,7 +24,7 @@ pub fn all_hold(answers: &[Precondition]) -> bool {
         .all(|(_, answer)| matches!(answer, Answer::Yes(_)))
 }
 
-/// Prints the preconditions, and returns whether all of them hold.
+/// Prints each precondition, and returns whether all are met.
 pub fn tell_all(answers: &[Precondition], tell: &impl Fn(String)) -> bool {
     for (number, (precondition, answer)) in (1..).zip(answers) {
         tell(match answer {
@@ -38,10 +38,10 @@ pub fn tell_all(answers: &[Precondition], tell: &impl Fn(String)) -> bool {
 pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
     let servers = facts.this.raft_peers.len();
     if servers == 0 {
-        // convene saves the names of the others a while after the server has become ready.
+        // convene persists the peer list only some time after the server becomes ready.
         let fix = if facts.has_data {
-            "this volume has data, but does not say which other servers the cluster has: start \
-             this server, and run `convene recover` in its own container"
+            "this volume has data but no record of the other servers: start this server, and run \
+             `convene recover` in its own container"
         } else {
             "this server was never part of a cluster: run `convene recover` on a server that has \
              data. If no server has data, a new cluster forms without a recovery"
@@ -52,7 +52,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
         (
             "ClusterData",
             Answer::Yes(format!(
-                "this volume has the data of a cluster of {servers} servers"
+                "this volume has data from a cluster of {servers} servers"
             )),
         ),
         ("NoLeader", no_leader(facts)),
@@ -66,20 +66,17 @@ fn no_leader(facts: &RecoveryFacts) -> Answer {
     let mut views = facts.discovery.in_cluster();
     let reported = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
     let problem = match (facts.leader, reported, &facts.other_leader) {
-        (Some(leader), ..) => format!("this server sees leader {leader} again"),
+        (Some(leader), ..) => format!("this server reports leader {leader} again"),
         (None, Some((_, leader)), OtherLeader::OfThisCluster) => {
-            format!(
-                "there is a cluster with the leader {leader}: restart this server to join that \
-                 cluster"
-            )
+            format!("this cluster has a leader at {leader}: restart this server to rejoin it")
         }
         (None, Some((_, leader)), OtherLeader::OfAnotherCluster) => format!(
-            "{leader} leads a cluster that may be another one. Do not restart this server: it \
-             could join that cluster, and lose its own data. First save the data of both servers"
+            "{leader} leads what may be a different cluster. Do not restart this server: it could \
+             join that cluster and lose its own data. Back up both servers first"
         ),
-        (None, Some((peer, leader)), OtherLeader::Unconfirmed) => format!(
-            "{peer} sees the leader {leader}, which may have just failed: try again in 10 s"
-        ),
+        (None, Some((peer, leader)), OtherLeader::Unconfirmed) => {
+            format!("{peer} reports leader {leader}, which may have just failed: try again in 10 s")
+        }
         (None, None, _) => return others_found(&facts.discovery),
     };
     Answer::No(problem)
@@ -88,7 +85,7 @@ fn no_leader(facts: &RecoveryFacts) -> Answer {
 pub fn others_found(discovery: &Discovery) -> Answer {
     match discovery.failures.first() {
         Some(failure) => Answer::No(format!("could not find the other servers: {failure}")),
-        None => Answer::Yes("no other server sees a leader".to_owned()),
+        None => Answer::Yes("no other server reports a leader".to_owned()),
     }
 }
 
@@ -97,9 +94,9 @@ fn describe(Other { name, data, .. }: &Other) -> String {
         DataStatus::Remains(_) => format!("{name} still has its data"),
         DataStatus::Lost => format!("{name} has permanently lost its data"),
         DataStatus::GivenUp { claim } => format!(
-            "{name} has permanently lost its data, according to --stopped. But its \
-             PersistentVolumeClaim {claim} still exists: if it has data, start that server \
-             instead, or you lose the writes that only it has"
+            "{name} is declared lost by --stopped, but its PersistentVolumeClaim {claim} still \
+             exists: if it has data, start that server instead, or you lose the writes that exist \
+             only there"
         ),
         DataStatus::Unclear(problem) => format!("{name} {problem}"),
     }
@@ -132,8 +129,8 @@ fn quorum_lost(facts: &RecoveryFacts) -> Answer {
     let text = format!("{} of {voters} voters still have their data", voters - lost);
     if is_majority(voters - lost, voters) {
         Answer::No(format!(
-            "{text}, which is enough to elect a leader without a recovery. To see why there is no \
-             leader, read the logs of these servers"
+            "{text}, which is enough to elect a leader without a recovery. Check their logs to \
+             find out why there is none"
         ))
     } else {
         Answer::Yes(text)
@@ -150,16 +147,16 @@ fn latest_data(facts: &RecoveryFacts) -> Answer {
             Some(newest) if newest == own => {}
             Some(_) => {
                 return Answer::No(format!(
-                    "{name} has newer data, or the same data: run `convene recover` on that server"
+                    "{name} has the same or newer data: run `convene recover` on that server"
                 ));
             }
             None => {
                 return Answer::No(format!(
-                    "cannot compare this server's data with the data of {name}: the agents of both \
-                     servers must run, and the token needs agent:read"
+                    "cannot compare this server's Raft log with that of {name}: both agents must \
+                     be running, and the token needs agent:read"
                 ));
             }
         }
     }
-    Answer::Yes("no other server has more data".to_owned())
+    Answer::Yes("no other server has newer data".to_owned())
 }

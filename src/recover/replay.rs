@@ -1,4 +1,4 @@
-//! Looks whether a recovery would harm this server, before anything is written or ended.
+//! Checks that this server can safely replay its Raft log, before anything is written or stopped.
 
 use super::log_snapshot::Protection;
 use super::own_snapshot;
@@ -11,10 +11,12 @@ use convene_report::{Failure, Reason};
 use std::fs;
 use std::path::Path;
 
-/// What forbids a recovery, until the agent's own snapshot covers the log.
+/// A problem that blocks recovery until a snapshot by the running agent covers the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hindrance {
+    /// The log contains a chunked entry, which crashes Consul when it applies `peers.json`.
     SplitWrite,
+    /// The container has too little memory for the second agent that would snapshot the log.
     LittleMemory,
 }
 
@@ -32,17 +34,18 @@ impl Hindrance {
         lacks_memory(log).then_some(Self::LittleMemory)
     }
 
-    /// Says what [`Self::remove`] does.
+    /// Describes what [`Self::remove`] will do.
     pub fn plan(self) -> String {
         format!(
-            "OwnSnapshot: this server {}. So its log is first copied to convene/archive, and its \
-             agent makes a snapshot. With ACLs, that needs a management token. If Consul dropped \
-             intentions at this server's last start, only the copy keeps them",
+            "OwnSnapshot: this server {}. Its log will first be copied to convene/archive, and \
+             its agent will take a snapshot. With ACLs, that needs a management token. If Consul \
+             dropped intentions at this server's last start, only the copy preserves them",
             self.text()
         )
     }
 
-    /// Saves the log, and lets the agent make a snapshot. Returns what then remains to be applied.
+    /// Archives the log and has the agent take a snapshot. Returns the part of the log that remains
+    /// to be replayed.
     pub async fn remove(
         self,
         context: &Context,
@@ -52,26 +55,26 @@ impl Hindrance {
     ) -> Result<Replay, Failure> {
         if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
             return Err(self.refusal(
-                "The volume has no space to save the log before a snapshot. `convene rescue` saves \
-                 it on your machine",
+                "The volume has no space to archive the log before a snapshot. `convene rescue` \
+                 saves it on your machine instead",
             ));
         }
         let before = read(context)?;
         let copy = context.data.archive_copy()?;
         tell(own_snapshot::save(context, this).await);
-        // Only the files count: Consul can make a snapshot, and then fail to send it.
+        // Check the files, not the response: Consul can take a snapshot and then fail to send it.
         let log = read(context)?;
         if log == before {
             let _ = fs::remove_dir_all(copy);
         } else {
-            tell(format!("{} has a copy of the log", copy.display()));
+            tell(format!("archived the Raft log in {}", copy.display()));
         }
         match Self::of(&log, protection) {
             None => Ok(log),
             Some(hindrance) => Err(hindrance.refusal(
-                "The agent has made no snapshot that covers the log. With ACLs, set \
+                "The agent did not take a snapshot that covers the log. With ACLs, set \
                  CONSUL_HTTP_TOKEN to a management token, and unset CONSUL_HTTP_TOKEN_FILE. A \
-                 server that has restarted since its last leader can make no such snapshot",
+                 server that has restarted since it last had a leader cannot take such a snapshot",
             )),
         }
     }
@@ -82,7 +85,7 @@ impl Hindrance {
             Self::LittleMemory => Reason::RecoveryDropsEntries,
         };
         let message = format!(
-            "no recovery has begun, since this server {}. {why}. {ELECT_INSTEAD}",
+            "recovery was not started, because this server {}. {why}. {ELECT_INSTEAD}",
             self.text()
         );
         Failure::new(reason, message)
@@ -92,13 +95,14 @@ impl Hindrance {
         match self {
             Self::SplitWrite => SPLIT_CRASHES,
             Self::LittleMemory => {
-                "has too little memory for a second agent that would keep its newest intentions"
+                "has too little memory for the second agent that is needed to preserve recent \
+                 intentions"
             }
         }
     }
 }
 
-/// Whether this container is known to be too small for a second agent with this log.
+/// Whether this container is known to have too little memory for a second agent with this log.
 pub fn lacks_memory(log: &Replay) -> bool {
     let text: String = MEMORY_FILES
         .iter()

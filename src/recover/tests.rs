@@ -18,8 +18,7 @@ fn raft(number: u8) -> RaftPeer {
     }
 }
 
-/// Returns the facts that server 0 has about its cluster. Each item of `statuses` stands for one of
-/// the other servers.
+/// Returns server 0's facts about a cluster with one other server for each of `statuses`.
 fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
     let other = |(number, data): (u8, &DataStatus)| {
         let name = number.to_string();

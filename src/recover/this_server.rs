@@ -1,4 +1,4 @@
-//! What the server knows in whose container the recovery runs.
+//! Reads the Raft state of the server in whose container the recovery runs.
 
 use crate::server::context::Context;
 use crate::server::observe::vote::check_name;
@@ -10,26 +10,26 @@ use convene_consul::{AgentClient, AgentSelf, Error, RaftPeer};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
-/// How often to query this server's agent, up to 2 s each. Without a leader, `/v1/agent/self` can
-/// take 40 s (1.22.6).
+/// The number of attempts to query the local agent, each with a 2 s timeout. Without a leader,
+/// `/v1/agent/self` can take 40 s (Consul 1.22.6).
 const TRIES: u32 = 20;
 
 #[derive(Debug, Default)]
 pub struct ThisServer {
     pub node_id: String,
-    /// Whether this server's agent runs.
+    /// Whether the agent is running.
     pub runs: bool,
-    /// The end of this server's Raft log. `None` if this server's agent does not tell.
+    /// The last log term and index. `None` if the agent does not report them.
     pub log_end: Option<LogEnd>,
-    /// The Raft configuration that this server knows, including this server itself. Empty if this
-    /// server was never part of a cluster.
+    /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
+    /// cluster.
     pub raft_peers: Vec<RaftPeer>,
     pub cluster_id: Option<String>,
 }
 
 impl ThisServer {
-    /// Whether another server has data of the same cluster. `None` if that is unknown. Do not use
-    /// the connection afterwards.
+    /// Whether another server's data belongs to the same cluster, or `None` if unknown. The
+    /// connection must not be reused afterwards.
     pub async fn is_in_cluster_of(&self, server: &mut Connection, view: &View) -> Option<bool> {
         let own = Membership {
             cluster_id: self.cluster_id.as_deref(),
@@ -43,13 +43,13 @@ impl ThisServer {
     }
 }
 
-/// Returns what this server's agent says, or else its data. `None` if there is no data.
+/// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
 pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let Context { config, data, .. } = context;
     let (described, runs) = match describe(&config.agent_client).await {
         Ok(described) => (Some(described), true),
         Err(error) if error.is_refused() => (None, false),
-        // The agent runs. Without a token, convene reads its facts from the volume.
+        // The agent is running, but ACLs deny the request. Fall back to the volume.
         Err(error) if error.is_denied() => (None, true),
         Err(error) => return Err(Failure::from_error(Reason::AgentUnavailable, &error)),
     };
@@ -66,7 +66,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
             (described.raft_peers(), log_end)
         }
         None if data.has_raft_data()? => {
-            // After `convene init`, the state file can be five minutes older than the log.
+            // Prefer the Raft files: with `convene init`, the state file can lag by five minutes.
             let saved = data.state()?.and_then(|state| state.raft_peers);
             let peers = match (saved, &files) {
                 (_, Ok(files)) if !files.peers.is_empty() => files.peers.clone(),
@@ -104,7 +104,7 @@ async fn describe(agent: &AgentClient) -> Result<AgentSelf, Error> {
     agent.describe().await
 }
 
-/// Asks this server at its server port, which needs no token.
+/// Queries the last log term and index over the server RPC port, which needs no ACL token.
 async fn own_log_end(context: &Context) -> Option<LogEnd> {
     for ip in context.own_addresses() {
         let address = SocketAddr::new(ip, context.config.server_port);

@@ -1,4 +1,4 @@
-//! What each action runs. The plan prints these commands, and `execute.rs` runs the same ones.
+//! Translates actions into commands. The plan prints exactly the commands that `execute.rs` runs.
 
 use super::action::Action;
 use super::history::{History, Request};
@@ -19,40 +19,43 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The agent's process ID, for a shell.
+/// A shell expression that expands to the agent's PID.
 const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
-/// Between two commands of a script, so that each has a line of its own in the plan.
+/// Joins the commands of a script, placing each on its own line in the plan.
 const AND: &str = " &&\n       ";
-/// The container of a Pod that mounts a server's disk.
+/// The container name in a helper Pod, which mounts a server's volume.
 const HELPER: &str = "rescue";
-/// How many seconds such a Pod may run to change a file, and to save the data.
+/// The deadlines of a helper Pod in seconds: for changing a file, and for saving the data.
 const CHANGE_S: u32 = 60;
 const SAVE_S: u32 = 3600;
-/// Prints the directory `raft`. `gzip` would be several times slower, most of all under a CPU limit.
-/// GNU tar ends with 1 if a file grew meanwhile, as the log does. Consul ignores an incomplete end.
+/// Writes the `raft` directory to stdout as a tar archive. It is not compressed, because `gzip` is
+/// several times slower, especially under a CPU limit. GNU tar exits with 1 if a file grows while
+/// being read, as the log does. That is harmless: Consul ignores a truncated last entry.
 ///
-/// `kubectl exec` can lose what is still on its way when the command ends
-/// (kubernetes/kubernetes#124571). So `cat` waits until its input is closed.
+/// `kubectl exec` can drop output that is still in flight when the command exits
+/// (kubernetes/kubernetes#124571), so `cat` keeps the command running until stdin is closed.
 const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
-/// Leaves a snapshot of the whole log in the directory `raft.snapshot`, with the [`SNAPSHOT_MARK`].
+/// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with
+/// [`SNAPSHOT_MARK`].
 const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
 
+/// One operation within a step. The `String` vectors are `kubectl` arguments.
 #[derive(Debug, Clone)]
 pub enum Command {
-    /// `kubectl`, with the file for its standard input.
+    /// Runs `kubectl`, optionally with a file as stdin.
     Kubectl {
         arguments: Vec<String>,
         input: Option<PathBuf>,
     },
-    /// Saves the data of servers, all at the same time.
+    /// Downloads the data of several servers concurrently.
     Save(Vec<Archive>),
-    /// `kubectl` pauses the program that manages the StatefulSet. The rescue goes on if it may not.
+    /// Pauses the GitOps controller that manages the StatefulSet. A failure is not fatal.
     Pause(Vec<String>),
-    /// `kubectl` prepares a Pod that mounts the disk of a stopped server.
+    /// Prepares a helper Pod that mounts a stopped server's volume.
     Mount(Vec<String>),
-    /// `kubectl` deletes that Pod, also after a command has failed.
+    /// Deletes the helper Pod. Runs even if an earlier command failed.
     CleanUp(Vec<String>),
-    /// Something that only the person can do.
+    /// An instruction that the operator has to carry out manually.
     Hint(String),
     /// Writes a file for the next command.
     Write {
@@ -60,25 +63,25 @@ pub enum Command {
         about: String,
         content: Value,
     },
-    /// A call of a server's HTTP API, with the person's token.
+    /// Calls a server's HTTP API with the operator's token.
     Call {
         server: String,
         method: Method,
         path: String,
         body: String,
     },
-    /// Saves a snapshot of a server.
+    /// Downloads a snapshot from a server.
     Snapshot {
         server: String,
         path: &'static str,
         file: PathBuf,
     },
-    /// Sends a snapshot to a server.
+    /// Uploads a snapshot to a server.
     Restore { server: String, file: PathBuf },
-    /// Reads the gossip keys of one server, and installs them on another one. They are never shown.
+    /// Installs one server's gossip keys on another, without printing them.
     CopyKeys { from: String, to: String },
-    /// Asks for a management token. If there was one, `reset` runs first, with Consul's reset index
-    /// as its last argument.
+    /// Bootstraps a management token. If ACLs were already bootstrapped, first runs `reset` with
+    /// Consul's reset index as the last argument.
     NewToken {
         server: String,
         reset: Vec<String>,
@@ -86,18 +89,18 @@ pub enum Command {
     },
 }
 
-/// A file for one server's data.
+/// The local backup file for one server's Raft data.
 #[derive(Debug, Clone)]
 pub struct Archive {
     pub server: String,
-    /// The arguments of the `kubectl` that prints the file's content.
+    /// The `kubectl` arguments that stream the archive to stdout.
     pub arguments: Vec<String>,
     pub file: PathBuf,
     /// The size of the data in bytes.
     pub size: Option<u64>,
 }
 
-/// What the commands are made from. `directory` gets the files of this rescue.
+/// The context for building commands. `directory` receives this run's output files.
 pub struct Commands<'a> {
     pub view: &'a ClusterView,
     pub request: &'a Request,
@@ -106,21 +109,22 @@ pub struct Commands<'a> {
 }
 
 impl Command {
-    /// Whether the command changes nothing in the cluster, so that Ctrl-C can end it at once.
+    /// Whether the command leaves Consul unchanged, so that Ctrl-C may abort it immediately.
     pub fn only_reads(&self) -> bool {
         matches!(self, Self::Save(_) | Self::Snapshot { .. } | Self::Mount(_))
     }
 }
 
 impl Archive {
-    /// Where the data is until it is known to be complete.
+    /// The temporary path used until the download is verified to be complete.
     pub fn incomplete(&self) -> PathBuf {
         self.file.with_added_extension("incomplete")
     }
 }
 
 impl Commands<'_> {
-    /// Returns `None` if the view lacks a server or a fact that the action needs.
+    /// Returns the commands for `action`, or `None` if the view lacks a server or fact that it
+    /// needs.
     pub fn of(&self, action: &Action) -> Option<Vec<Command>> {
         let view = self.view;
         let set = &format!("statefulset/{}", view.name);
@@ -210,13 +214,13 @@ impl Commands<'_> {
                 vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
             }
             Action::CorrectExpect => {
-                // A rollout would replace the leader, whether or not the others vote.
+                // A rolling update would replace the leader even if the others are not voters yet.
                 let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
                 let correct = match with_expect(view) {
                     Some(template) => self.apply(
                         &["patch", set, "--type=merge", "--patch-file"],
                         "expect",
-                        "has the new template of the Pods",
+                        "contains the new Pod template",
                         json!({"spec": {"template": template}}),
                     ),
                     None => vec![self.kubectl(&["rollout", "undo", set])],
@@ -257,8 +261,8 @@ impl Commands<'_> {
         run(self.view.kubectl.arguments(words))
     }
 
-    /// A kuberc file can make `kubectl delete` ask first. Without an answer, it deletes nothing, and
-    /// ends with exit code 0.
+    /// Returns the arguments for a non-interactive `kubectl delete`. A kuberc file can enable a
+    /// confirmation prompt, and without input kubectl then deletes nothing but exits with 0.
     fn delete(&self, objects: &[&str]) -> Vec<String> {
         let mut words = [&["delete"], objects].concat();
         if self.view.kubectl.knows_interactive {
@@ -267,7 +271,8 @@ impl Commands<'_> {
         self.view.kubectl.arguments(&words)
     }
 
-    /// Returns the arguments that run commands in a server's data directory, until one fails.
+    /// Returns the arguments that run `commands` in a server's data directory, stopping at the
+    /// first failure.
     fn script(&self, server: &str, commands: &[&str]) -> Vec<String> {
         let container = &self.view.objects.container.name;
         self.view
@@ -283,7 +288,7 @@ impl Commands<'_> {
         format!("cd {}{AND}{}", quoted(&data), commands.join(AND))
     }
 
-    /// Writes a file, and runs `kubectl` with these words and that file.
+    /// Writes `content` to a file, and runs `kubectl` with `words` followed by its path.
     fn apply(&self, words: &[&str], name: &str, about: &str, content: Value) -> Vec<Command> {
         let file = self.directory.join(format!("{name}.json"));
         let kubectl = self.kubectl(&[words, &[&file.to_string_lossy()]].concat());
@@ -298,7 +303,7 @@ impl Commands<'_> {
         ]
     }
 
-    /// Changes the StatefulSet, after the program that would change it back is paused.
+    /// Prefixes StatefulSet changes with a pause of the GitOps controller that would revert them.
     fn change(&self, mut commands: Vec<Command>) -> Vec<Command> {
         if let Some(manager) = Manager::of(self.view) {
             commands.insert(
@@ -317,7 +322,7 @@ impl Commands<'_> {
         self.kubectl(&["patch", &set, "-p", &change.to_string()])
     }
 
-    /// Returns the name of a file that a rescue may write more than once.
+    /// Returns the path for the `number`th version of a file that may be written repeatedly.
     fn numbered(&self, name: &str, number: usize, extension: &str) -> PathBuf {
         self.directory.join(match number {
             ..=1 => format!("{name}.{extension}"),
@@ -339,8 +344,8 @@ impl Commands<'_> {
         }
     }
 
-    /// The snapshot has the writes since the disks were saved. A restore that has failed may still
-    /// have replaced the data, so each try has its own file.
+    /// Takes a snapshot before restoring, to capture writes made since the disks were saved. Each
+    /// attempt gets its own file, because a failed restore may still have replaced the data.
     fn restore(&self, leader: &str) -> Option<Vec<Command>> {
         let number = self.history.tries(&Action::Restore).count() + 1;
         Some(vec![
@@ -356,8 +361,8 @@ impl Commands<'_> {
         ])
     }
 
-    /// First copies the data, which is slow and changes nothing. Then stops agents, and only then
-    /// replaces their data.
+    /// Stages the copy first, which is slow but harmless. Then suspends the agents in `stopped`,
+    /// and only then swaps in the new data.
     fn adopt(
         &self,
         servers: &[String],
@@ -382,7 +387,7 @@ impl Commands<'_> {
             .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT}")])));
         let replace = servers.iter().map(|server| {
             let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
-            // A process that is stopped reacts to no other signal.
+            // A suspended process only reacts to SIGKILL.
             let end = if stopped.contains(server) {
                 format!("kill -KILL {AGENT}")
             } else {
@@ -393,8 +398,8 @@ impl Commands<'_> {
         copy.chain(stop).chain(replace).collect()
     }
 
-    /// Calls `convene recover`, which sees less than a rescue. So a lost voter is also named by its
-    /// address in the Raft configuration, which every version of that command understands.
+    /// Runs `convene recover`, which has less information than `convene rescue`. Lost voters are
+    /// therefore also identified by their Raft address, which every version accepts.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> Command {
         let (view, container) = (self.view, &self.view.objects.container);
         let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
@@ -429,18 +434,18 @@ impl Commands<'_> {
         let script = format!("{{ {}; }}", lines.join("\n         "));
         let mut make = self.script(&server.name, &[&script]);
         make.push(alone(server)?);
-        // A lack of memory can end the container, and `kubectl` then seems to have succeeded.
+        // An OOM kill can terminate the container while `kubectl` appears to succeed.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
         Some(vec![run(make), run(check)])
     }
 
     fn lead(&self, server: &Server, lost: &[String], uses_snapshot: bool) -> Option<Command> {
-        // With convene, only `convene recover` also changes the cluster marker.
+        // With convene, the cluster marker must be updated too, which only `convene recover` does.
         if server.uses_convene() {
             return Some(self.recover(server, lost, &["--yes"]));
         }
         let end = end();
-        // Without peers.info, Consul deletes peers.json unread.
+        // Without peers.info, Consul deletes peers.json without reading it.
         let mut script = vec![r#"touch raft/peers.info && echo "$0" >raft/peers.new"#];
         if uses_snapshot {
             script.push("mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot");
@@ -451,8 +456,9 @@ impl Commands<'_> {
         Some(run(arguments))
     }
 
-    /// Runs a command in a server's data directory, and restarts the server. If its container does
-    /// not run, a second Pod mounts the disk. Kubernetes deletes that one with the server's Pod.
+    /// Runs a command in a server's data directory and restarts the server. If its container is not
+    /// running, a helper Pod mounts the volume. The server's Pod owns the helper, so both are
+    /// deleted together.
     fn on_disk(&self, name: &str, command: &str) -> Option<Vec<Command>> {
         let server = self.view.server(name)?;
         if server.disk.get().is_some() {
@@ -484,7 +490,7 @@ impl Commands<'_> {
         Some(commands)
     }
 
-    /// Saves a claim before its server starts, since a leader could then overwrite the data.
+    /// Saves a PVC's data before its server starts, because a leader could then overwrite it.
     fn save_stopped(&self, server: &str) -> Option<Vec<Command>> {
         let (view, helper) = (self.view, format!("rescue-{server}"));
         let owner = json!({
@@ -507,7 +513,7 @@ impl Commands<'_> {
                 about: format!("is a Pod that only mounts the disk of {server}"),
                 content,
             },
-            // A rescue that was killed leaves this Pod behind.
+            // Remove any helper Pod left behind by a run that was killed.
             Command::Mount(delete.clone()),
             Command::Mount(create),
             Command::Mount(view.kubectl.arguments(&wait)),
@@ -522,8 +528,8 @@ impl Commands<'_> {
         ])
     }
 
-    /// Returns a Pod that mounts the data volume of `spec`, and runs a script for at most so many
-    /// seconds. It has no labels, so that no Service and no StatefulSet takes it for a server.
+    /// Returns a Pod that mounts the data volume of `spec` and runs `script` for at most `seconds`.
+    /// It has no labels, so that no Service or StatefulSet selects it.
     fn helper_pod(
         &self,
         name: &str,
@@ -534,14 +540,15 @@ impl Commands<'_> {
     ) -> Option<Value> {
         let container = &self.view.objects.container;
         let (mount, volume) = self.view.objects.data_volume(spec)?;
-        // A LimitRange allows the server's own resources. But a small Pod also fits onto a full node.
+        // Minimal resources fit on a full node, but a LimitRange may reject them. The server's own
+        // resources are known to be accepted.
         let resources = match self.view.objects.has_limit_range {
             Some(false) => {
                 json!({"requests": {"cpu": "1m"}, "limits": {"cpu": "100m", "memory": "64Mi"}})
             }
             Some(true) | None => json!(container.resources),
         };
-        // A sidecar would keep this Pod from ending.
+        // An injected sidecar would keep this Pod from completing.
         let no_sidecars: BTreeMap<_, _> = SIDECARS
             .iter()
             .map(|(_, annotation, value)| (annotation, value))
@@ -553,7 +560,7 @@ impl Commands<'_> {
                 "nodeName": spec.node_name, "nodeSelector": spec.node_selector,
                 "tolerations": spec.tolerations, "volumes": [volume],
                 "securityContext": spec.security_context,
-                // The ServiceAccount can have more Secrets for the registry.
+                // The ServiceAccount may provide additional image pull secrets.
                 "imagePullSecrets": spec.image_pull_secrets,
                 "serviceAccountName": spec.service_account_name,
                 "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
@@ -632,8 +639,8 @@ fn alone(server: &Server) -> Option<String> {
     Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
 }
 
-/// Ends Consul without a leave, also if it is the container's first process. Then Kubernetes starts
-/// the container again, in the same Pod.
+/// Returns a shell command that terminates Consul without a leave, even as PID 1. Kubernetes then
+/// restarts the container in the same Pod.
 fn end() -> String {
     format!("kill -QUIT {AGENT}")
 }
@@ -654,7 +661,7 @@ fn call(server: &str, method: Method, path: &str, body: &str) -> Command {
     }
 }
 
-/// Writes the entry that the leader itself would write for a server, but only within a minute.
+/// Replaces a server's catalog entry. The leader would do the same, but can take up to a minute.
 fn register(server: &Server, leader: &str) -> Option<Vec<Command>> {
     let name = &server.node_name;
     let entry = json!({
