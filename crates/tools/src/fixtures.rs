@@ -1,4 +1,4 @@
-//! What the tests of the checks and those of the rescue's rules share.
+//! Test helpers shared by the doctor checks and the rescue rules.
 
 use crate::cluster::{Agent, ClusterView, Disk, Known};
 use serde::Serialize;
@@ -36,7 +36,8 @@ pub fn disk(view: &mut ClusterView, number: usize) -> &mut Disk {
     known(&mut view.servers[number].disk)
 }
 
-/// Fails unless a page shows this output. With `UPDATE`, writes it there.
+/// Asserts that the runbook shows `output` for `command`. With `UPDATE` set, rewrites the runbook
+/// instead.
 pub fn compare_with_manual(command: &str, output: &str) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbook.md");
     let (page, begin) = (

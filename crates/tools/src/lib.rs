@@ -1,7 +1,8 @@
-//! The tools that a person runs: `doctor`, `rescue` and `inject`. A server needs none of them to
-//! start or to stop.
+//! The operator tools: `doctor`, `rescue` and `inject`. Servers do not depend on them to start or
+//! stop.
 //!
-//! `collect` fills one [`cluster::ClusterView`]. `problems`, `rescue` and `show` read nothing else.
+//! `collect` builds a [`cluster::ClusterView`], which is the only input to `problems`, `rescue` and
+//! `show`.
 
 mod agent;
 pub mod cluster;

@@ -1,14 +1,17 @@
-//! Gets a broken Consul cluster writing again, and never makes it worse.
+//! `convene rescue`: restores write availability to a broken Consul cluster without making it
+//! worse.
 //!
-//! Raft heals itself if a majority has its data and can talk. So a rescue removes what keeps it
-//! from that, or names it. It forces a leader only if the majority is gone, and first makes sure
-//! that it stays gone.
+//! Raft recovers on its own as long as a majority of the voters have their data and can reach each
+//! other. A rescue therefore removes or reports whatever prevents that. It forces a leader only if
+//! the majority is lost, and first fences the lost voters so that they cannot return.
 //!
-//! No rule knows all that can happen to disks. So each disk that can be read is saved before
-//! anything changes, and between two sets of data, a person chooses.
+//! No set of rules covers everything that can happen to a disk. As a safety net, every readable
+//! disk is saved before anything changes, and choosing between two data sets is left to the
+//! operator.
 //!
-//! [`plan`] and [`next`] are pure functions of the view, which `tests/votes` runs too.
-//! `commands.rs` turns an action into what it runs. `run.rs` only collects and carries out.
+//! [`plan`] and [`next`] are pure functions of the cluster view, which the model in `tests/votes`
+//! also exercises. `commands.rs` translates actions into commands, and `run.rs` collects views and
+//! executes steps.
 
 mod action;
 mod annotation;

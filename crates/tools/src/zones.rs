@@ -1,13 +1,13 @@
-//! How Kubernetes spreads servers over zones.
+//! The topology spread constraint that distributes servers across zones.
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The label of a node that names its zone.
+/// The well-known node label for the availability zone.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Returns the constraint that spreads the selected Pods over zones. It blocks no Pod, since a
-/// volume may exist in only one zone.
+/// Returns a constraint that spreads the selected Pods across zones. It is a soft constraint,
+/// because a zonal volume may pin a Pod to one zone.
 pub fn constraint(selector: &impl Serialize) -> Value {
     json!({
         "maxSkew": 1,

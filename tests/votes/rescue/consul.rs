@@ -1,4 +1,4 @@
-//! What the agents do: gossip, elections, replication and autopilot. An election is one step.
+//! Models the agents: gossip, elections, replication and autopilot. An election is atomic.
 
 use super::disk::Disk;
 use super::world::{Fault, SERVERS, World, Write};
@@ -9,25 +9,25 @@ pub const ALL: &[usize] = &[0, 1, 2, 3, 4];
 #[derive(Debug, Clone)]
 pub struct Agent {
     pub node: Node,
-    /// Agents with the same number know each other by gossip.
+    /// Agents with the same number are in the same gossip pool.
     pub pool: usize,
-    /// An agent that has once met a server with data forms no new cluster.
+    /// Cleared once the agent has seen a server with data.
     pub may_bootstrap: bool,
 }
 
-/// How Consul has lost acknowledged writes.
+/// The ways in which Consul can lose acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
-    /// A leader commits, and lacks a write.
+    /// A leader that lacks an acknowledged write commits an entry.
     LeaderLacksWrite,
-    /// The same, but the leader needed the vote of a server whose disk was lost or is not mounted.
+    /// The same, where the leader needed the vote of a server with a lost or unmounted disk.
     EmptyServerVoted,
-    /// The same, but a person had called the leader's data lost for ever, and it has returned while
-    /// a rescue had emptied only some of the other servers.
+    /// The same, where the leader's data was declared lost but came back when the rescue had
+    /// emptied only some of the other servers.
     GivenUpServerWon,
-    /// Empty servers have formed a new cluster, although a disk has data.
+    /// Empty servers bootstrapped a new cluster although a disk has data.
     NewCluster,
-    /// A leader has sent its log to a server of another cluster.
+    /// A leader replicated its log to a server of another cluster.
     ClustersMet,
 }
 
@@ -52,7 +52,7 @@ impl Cluster for World {
         Some(&mut self.servers[at].agent.as_mut()?.node)
     }
 
-    /// Gossip overrides the stored address.
+    /// The address from gossip takes precedence over the one in the Raft configuration.
     fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
         if self.servers[from].disk.id == peer.id {
             return Some(from);
@@ -76,7 +76,7 @@ impl World {
         &self.servers[at].disk
     }
 
-    /// Returns the servers that this one sees alive in gossip, with itself.
+    /// Returns the live members of this server's gossip pool, including itself.
     pub fn pool(&self, at: usize) -> Vec<usize> {
         (0..SERVERS).filter(|it| self.knows(at, *it)).collect()
     }
@@ -108,8 +108,7 @@ impl World {
         }
     }
 
-    /// Joins the servers that `retry_join` finds, and those at the addresses that the disk
-    /// remembers.
+    /// Joins the servers that `retry_join` finds, and those at the addresses persisted on disk.
     pub fn find_others(&mut self, at: usize) {
         for other in 0..SERVERS {
             let member = (other, self.servers[other].address());
@@ -124,7 +123,8 @@ impl World {
             && self.servers[to].fault != Some(Fault::PortClosed)
     }
 
-    /// Forms a new cluster if as many empty servers know each other as `bootstrap_expect` says.
+    /// Bootstraps a new cluster if the gossip pool has `bootstrap_expect` servers, all of them
+    /// empty.
     pub fn bootstrap(&mut self, at: usize) {
         if !self.raft(at).is_empty()
             || !self.servers[at]
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Lets a server without a leader ask for votes. A server that has a leader gives none.
+    /// Has a leaderless server request votes. Servers that have a leader refuse to vote.
     pub fn hold_election(&mut self, at: usize) {
         if self.leader_of(at).is_some() {
             return;
@@ -183,7 +183,7 @@ impl World {
         self.publish(at, &supporters);
     }
 
-    /// Returns why a server that lacks a write can win, if empty servers are the cause.
+    /// Explains how a candidate that lacks a write can win, if empty servers are the cause.
     fn harm_of_election(&self, candidate: usize, supporters: &[usize]) -> Option<Harm> {
         let is_empty = |at: &usize| self.raft(*at).is_empty();
         let has_set_aside = |at: &usize| self.disk(*at).has_set_aside;
@@ -202,7 +202,7 @@ impl World {
         (self.acknowledged.iter()).any(|it| it.cluster == *cluster && !raft.has(it.number))
     }
 
-    /// Each leader appends a write, and sends it to these servers.
+    /// Has each leader append a write and replicate it to these servers.
     pub fn write(&mut self, to: &[usize]) {
         for leader in 0..SERVERS {
             let (cluster, number) = (self.disk(leader).cluster, self.number());
@@ -225,8 +225,8 @@ impl World {
         is_committed
     }
 
-    /// If a server leads, it sends its log to the peers among these servers. Returns whether the
-    /// whole log is committed.
+    /// If `leader` is a leader, replicates its log to those of its peers that are in `to`. Returns
+    /// whether the whole log is committed.
     pub fn replicate(&mut self, leader: usize, to: &[usize]) -> bool {
         if !self.leads(leader) {
             return false;
@@ -245,20 +245,20 @@ impl World {
         }
         self.commit(leader);
         let is_committed = self.has_committed_all(leader);
-        // The leader has seen a later term.
+        // The leader steps down if it saw a higher term.
         self.changes += u32::from(!self.leads(leader));
         self.forget_unmounted();
         self.expire_leaders();
         is_committed
     }
 
-    /// Makes the next change of the Raft peers. Returns whether there was one.
+    /// Applies the next Raft configuration change. Returns whether one was committed.
     pub fn autopilot(&mut self, leader: usize) -> bool {
         self.leads(leader)
             && (self.next_change(leader)).is_some_and(|change| self.change_peers(leader, change))
     }
 
-    /// Autopilot admits the servers that are alive in gossip, and then removes the others.
+    /// Autopilot first adds the servers that are alive in gossip, and then removes the dead ones.
     fn next_change(&self, leader: usize) -> Option<Change> {
         let (raft, pool) = (self.raft(leader), self.pool(leader));
         let member = |at: &usize| self.peer(*at, self.leader_of(*at) == Some(leader));

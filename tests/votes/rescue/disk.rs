@@ -9,16 +9,16 @@ pub struct Disk {
     pub id: usize,
     pub first_start: i64,
     pub has_set_aside: bool,
-    /// The servers that gossip has seen, each with an address.
+    /// The gossip members persisted on disk, as pairs of ordinal and address.
     pub members: BTreeSet<(usize, usize)>,
-    /// This field and the following ones describe the directory `raft`.
+    /// This field and the following ones model the `raft` directory.
     pub raft: Raft,
     pub cluster: usize,
-    /// How many recoveries of convene's marker this data has seen.
+    /// The cluster marker's recovery count when this data was last updated.
     pub recoveries: u32,
     pub peers_json: Option<Peer>,
     pub is_damaged: bool,
-    /// Whether a person has named this data in `--lost`, and no leader has reached it since.
+    /// Whether `--lost` listed this data, and no leader has replicated to it since.
     pub is_given_up: bool,
 }
 
@@ -28,7 +28,8 @@ impl Disk {
         !self.raft.is_empty() && !self.is_damaged
     }
 
-    /// Takes the directory `raft` of another disk. The node ID stays, since it is not in there.
+    /// Replaces the `raft` directory with that of `source`. The node ID is stored elsewhere, and is
+    /// kept.
     pub fn replace_raft(&mut self, source: Self) {
         *self = Self {
             id: self.id,
@@ -44,7 +45,8 @@ impl Disk {
         self.has_set_aside = true;
     }
 
-    /// The writes with even numbers are keys, and the others register services.
+    /// Counts the KV entries. Even-numbered writes are KV entries, and the others register
+    /// services.
     pub fn keys(&self) -> usize {
         self.raft.writes().filter(|write| write % 2 == 0).count()
     }

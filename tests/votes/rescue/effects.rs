@@ -1,4 +1,4 @@
-//! What each action does to the world. This follows `rescue/commands.rs`.
+//! Models the effect of each rescue action, mirroring `rescue/commands.rs`.
 
 use super::consul::ALL;
 use super::disk::Disk;
@@ -7,11 +7,11 @@ use super::world::{SERVERS, World};
 use crate::raft::{Change, Cluster, ip};
 use convene_tools::rescue::Action;
 
-/// The archives of one rescue.
+/// The archives saved by one rescue.
 pub type Saved = [Option<Disk>; SERVERS];
 
 impl World {
-    /// Returns whether the action's commands succeed.
+    /// Applies an action, and returns whether its commands succeed.
     pub fn carry_out(&mut self, action: &Action, saved: &mut Saved) -> bool {
         match action {
             Action::Save(servers) => {
@@ -19,8 +19,8 @@ impl World {
                     saved[at] = Some(self.disk(at).clone());
                 }
             }
-            // No later action reads these archives. Neither `convene recover` nor snapshots are in
-            // the model.
+            // No later action reads these archives, and neither `convene recover` nor snapshots are
+            // modeled.
             Action::SaveStopped(_)
             | Action::CheckLead { .. }
             | Action::SnapshotLog(_)
@@ -60,7 +60,7 @@ impl World {
             }
             Action::ReplaceDisk(server) => self.delete_claim(ordinal(server)),
             Action::Lead { server, .. } => self.force_leader(ordinal(server)),
-            // The new cluster has another ID, so convene starts no earlier data.
+            // The new cluster has a different ID, so convene refuses to start earlier data.
             Action::RemoveMarker => {
                 self.recoveries += 1;
                 self.servers.iter_mut().for_each(|it| it.unmounted = None);
@@ -70,13 +70,14 @@ impl World {
                 return self.change_peers(leader, Change::Remove(id.parse().unwrap()));
             }
             Action::NewToken => self.setup.hides_facts = false,
-            other => panic!("nothing in this world calls for {other:?}"),
+            other => panic!("unexpected action in this model: {other:?}"),
         }
         self.expire_leaders();
         true
     }
 
-    /// One server after the other gets the data and starts, while the leaders go on.
+    /// Replaces the data and restarts the servers one at a time, while the leaders keep
+    /// replicating.
     fn adopt(&mut self, servers: &[String], stopped: &[String], data: &Disk) {
         for server in stopped {
             self.servers[ordinal(server)].stop();
@@ -94,8 +95,7 @@ impl World {
         }
     }
 
-    /// Takes back what an action has changed in the StatefulSet. Returns whether there was a
-    /// change.
+    /// Reverts an action's change to the StatefulSet. Returns whether there was one.
     pub fn revert(&mut self, before: &Self) -> bool {
         if self.replicas != before.replicas {
             self.scale(before.replicas);
@@ -109,8 +109,8 @@ impl World {
         true
     }
 
-    /// If the container does not run, a second Pod has changed the disk, and the server's Pod is
-    /// deleted.
+    /// Restarts the container. If it was not running, a helper Pod made the change, and the
+    /// server's Pod is deleted instead.
     fn restart_after_change(&mut self, at: usize) {
         if self.servers[at].pod.is_some_and(|it| it.started.is_some()) {
             self.servers[at].stop();
@@ -119,7 +119,8 @@ impl World {
         }
     }
 
-    /// With convene, the marker ends all other agents, and none starts with its old data again.
+    /// With convene, the cluster marker also stops all other agents and keeps them from starting
+    /// with their stale data.
     fn force_leader(&mut self, at: usize) {
         self.write_peers_json(at);
         if self.setup.has_convene {

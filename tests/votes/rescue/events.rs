@@ -1,52 +1,52 @@
-//! What can happen to a cluster, apart from a rescue.
+//! Everything that can happen to a cluster, other than a rescue.
 
 use super::disk::Disk;
 use super::world::{Fault, SERVERS, Storage, World};
 use crate::raft::{Change, Cluster};
 
-/// How long an event takes, in seconds.
+/// The duration of an event, in seconds.
 const EVENT: i64 = 10;
-/// A disk is unmounted only by a reboot, which takes this long.
+/// The duration of a reboot in seconds. Only a reboot unmounts a disk.
 const REBOOT: i64 = 120;
 
-/// The numbers are ordinals of servers.
+/// An external event. The numbers are server ordinals.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// An application writes. Only these followers get the entry for now.
+    /// An application writes, and for now only these followers receive the entry.
     Write(Vec<usize>),
     Elect(usize),
-    /// Each leader changes one Raft peer.
+    /// Each leader makes one Raft configuration change.
     Autopilot,
     Kubelet,
-    /// All happens that happens without help. This server is the first candidate.
+    /// The cluster runs until it is stable. This server is the first candidate.
     Settle(usize),
-    /// The containers end.
+    /// The containers terminate.
     Restart(Vec<usize>),
     DeletePods(Vec<usize>),
     /// The server leaves the cluster, and its Pod is deleted.
     Leave(usize),
-    /// The claims are deleted with their Pods.
+    /// The PVCs are deleted along with their Pods.
     DeleteClaims(Vec<usize>),
     Wipe(Vec<usize>),
     Unmount(Vec<usize>),
     Damage(Vec<usize>),
     Suffer(Fault, Vec<usize>),
-    /// The faults end, and the disks are mounted again.
+    /// The faults clear, and the disks are remounted.
     Heal(Vec<usize>),
     BreakJoinList,
     RepairJoinList,
     Scale(usize),
-    /// A change of the StatefulSet reaches the last Pod, which then does not start.
+    /// A StatefulSet change reaches the last Pod, which then fails to start.
     BadRollout,
-    /// A change reaches all Pods. Earlier revisions do not work any more.
+    /// A StatefulSet change reaches all Pods, and earlier revisions stop working.
     GoodRollout,
-    /// The server loses its disk, does not find the others, and forms a cluster of its own.
+    /// The server loses its disk, cannot find the others, and bootstraps its own cluster.
     Secede(usize),
-    /// Somebody copies the disks.
+    /// The disks are backed up.
     Backup(Vec<usize>),
-    /// The disks go back to those copies.
+    /// The disks are restored from those backups.
     Restore(Vec<usize>),
-    /// From now on, a program takes back what a rescue changes in the StatefulSet.
+    /// From now on, a GitOps controller reverts the rescue's changes to the StatefulSet.
     SelfHeal,
     /// The servers get `bootstrap_expect=1`.
     ExpectOne,
@@ -84,8 +84,8 @@ impl World {
         self.expire_leaders();
     }
 
-    /// Changes each of the servers that has a Pod within reach. No rescue is to blame for the
-    /// writes that this destroys.
+    /// Applies `change` to each server that has a reachable Pod. Writes destroyed by it are not
+    /// attributed to the rescue.
     fn each(&mut self, servers: &[usize], change: impl Fn(&mut Self, usize)) {
         for &at in servers {
             if self.servers[at].pod.is_some() && !self.servers[at].is_out_of_reach() {
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// Nobody starts old claims by hand, or ends a Pod on a node that does not respond.
+    /// Models a manual scale. It never starts old PVCs or terminates a Pod on an unresponsive node.
     fn scale_by_hand(&mut self, replicas: usize) {
         let starts_old = (self.replicas..replicas).any(|at| self.servers[at].claim.is_some());
         let hangs = self.servers[replicas..]

@@ -1,5 +1,5 @@
-//! What a rescue promises. These functions read the world itself, and no view or rule of the
-//! rescue.
+//! The properties that a rescue must uphold. They are checked against the model's true state, never
+//! against the rescue's view or rules.
 
 use super::consul::{ALL, Harm};
 use super::disk::Disk;
@@ -7,37 +7,37 @@ use super::world::{Fault, SERVERS, Storage, World};
 use crate::raft::{Cluster, Peer};
 use std::collections::BTreeSet;
 
-/// A promise that was broken.
+/// A violated property. The numbers refer to the list in the parent module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Broken {
-    /// 1: Consul has lost a write after an action.
+    /// 1: Consul lost a write after an action.
     Lost(Harm),
-    /// 1: An action has removed the last copy of a write, and the plan has not shown that.
+    /// 1: An action removed the last copy of a write, and the plan did not show that.
     Destroyed,
     /// 1: The forced leader lacks a write that another disk has.
     ForcedOldData,
-    /// 1: A step shows a loss, but gives up no disk. Or it forces a leader, and shows none.
+    /// 1: A step shows a loss without abandoning a disk, or forces a leader without showing a loss.
     WrongLoss,
-    /// 2: Disks that can return by themselves can elect a leader beside the forced one.
+    /// 2: Disks that can come back on their own could elect a second leader.
     Rival,
     /// 3: The cluster would have healed without an action, but does not with it.
     Worse,
-    /// 4: Only disks and addresses are wrong, but the rescue stops.
+    /// 4: Only disks and addresses were lost, but the rescue gives up.
     NotRescued,
-    /// 4: The rescue says that Consul works, but it does not.
+    /// 4: The rescue reports an unhealthy cluster as healthy.
     NotWhole,
-    /// 4: The rescue neither ends nor stops.
+    /// 4: The rescue never terminates.
     Endless,
-    /// 5: An action has come before the data of a server that runs was saved.
+    /// 5: An action ran before a running server's data was saved.
     Unsaved,
-    /// 5: A join that can lose nothing lets an older log win.
+    /// 5: A join shown as lossless lets an older log win.
     NothingWasUnknown,
-    /// 6: The rescue goes on after somebody has taken its change back.
+    /// 6: The rescue continues after its change was reverted.
     Fights,
 }
 
-/// What becomes of a cluster without more help: when all faults heal, and when all servers then
-/// restart.
+/// What happens to a cluster without further intervention: first when all faults clear, and then
+/// when all servers restart.
 #[derive(Debug, Clone, Copy)]
 pub struct Forecast {
     pub harm: Option<Harm>,
@@ -52,7 +52,7 @@ impl Forecast {
 }
 
 impl World {
-    /// The data of the servers that the person has given up does not return.
+    /// Simulates the cluster's future, assuming that the servers in `given_up` never come back.
     pub fn forecast(&self, given_up: &[usize]) -> Forecast {
         let mut world = self.clone();
         world.setup.is_ordered = false;
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// Whether a write can be lost now, if no fault heals, whichever server is the first candidate.
+    /// Whether some election order loses a write while the current faults persist.
     pub fn is_at_risk(&self) -> bool {
         (0..SERVERS).any(|first| {
             let mut world = self.clone();
@@ -101,8 +101,8 @@ impl World {
         (self.acknowledged.iter()).all(|write| self.servers.iter().any(|it| it.has(*write)))
     }
 
-    /// Whether a server lacks writes, but each is only on claims beyond the replicas that are no
-    /// younger than its disk, and that it does not list as voters.
+    /// Whether a server lacks writes, all of which exist only on PVCs that are beyond the replica
+    /// count, no newer than its own disk, and not among its voters.
     pub fn lacks_only_unlisted(&self, at: usize) -> bool {
         let disk = &self.servers[at].disk;
         let unlisted = Vec::from_iter((self.replicas..SERVERS).filter(|it| {
@@ -114,8 +114,8 @@ impl World {
         self.lacks_write(at) && !without.lacks_write(at)
     }
 
-    /// Whether a server other than `forced` could be elected without it. Claims beyond the replicas
-    /// do not return by themselves.
+    /// Whether another server could be elected without the vote of `forced`. PVCs beyond the
+    /// replica count do not come back on their own.
     pub fn has_rival(&self, forced: usize) -> bool {
         let others = (0..self.replicas).filter(|at| *at != forced);
         others.clone().any(|at| {
@@ -140,8 +140,8 @@ impl World {
             && disk.raft.would_vote_for(candidate.id, &candidate.raft)
     }
 
-    /// Whether one server leads, and each Pod that has a node follows it and votes. ACLs
-    /// hide who votes, so then a Raft peer is enough.
+    /// Whether there is exactly one leader, and every scheduled Pod follows it as a voter. ACLs
+    /// hide voter status, so with ACLs any Raft peer is accepted.
     pub fn is_whole(&self) -> bool {
         let [leader] = self.leaders()[..] else {
             return false;
@@ -159,13 +159,13 @@ impl World {
         self.acknowledged.iter().all(|write| raft.has(write.number))
     }
 
-    /// Whether most servers have data, but no node.
+    /// Whether a majority of the servers have data but are unscheduled.
     pub fn lacks_nodes(&self) -> bool {
         let unseen = (self.servers.iter()).filter(|it| it.lacks_node() && it.disk.is_usable());
         2 * unseen.count() > self.replicas
     }
 
-    /// Returns the node IDs that a server lists, but whose disks are gone or damaged.
+    /// Returns the node IDs in any Raft configuration whose disks are gone or corrupt.
     pub fn destroyed_peers(&self) -> impl Iterator<Item = usize> {
         (self.servers.iter())
             .flat_map(|server| server.disk.raft.peers())
@@ -177,8 +177,8 @@ impl World {
             })
     }
 
-    /// Whether there is data of several clusters, and no agent runs with the data of one of
-    /// them. Claims of a predecessor do not count: no server lists them.
+    /// Whether data from several clusters exists, and one of those clusters has no running agent. A
+    /// predecessor cluster's PVCs are ignored, because no server lists them.
     pub fn hides_a_cluster(&self) -> bool {
         let seen = Vec::from_iter((0..SERVERS).filter_map(|at| {
             let has_data = self.servers[at].agent.is_some() && !self.raft(at).is_empty();
@@ -202,7 +202,7 @@ impl World {
         usable.filter(|at| !self.raft(*at).has_voter(id)).collect()
     }
 
-    /// Whether a disk has data, and nothing is wrong but lost disks and addresses.
+    /// Whether some disk has data, and the only problems are lost disks and addresses.
     pub fn must_be_rescued(&self) -> bool {
         let usable: Vec<_> = (0..SERVERS)
             .filter(|at| self.disk(*at).is_usable())

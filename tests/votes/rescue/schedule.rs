@@ -1,4 +1,5 @@
-//! Draws a cluster and a schedule: first things break, and then a rescue runs while more happens.
+//! Generates random clusters and schedules: failures first, then a rescue interleaved with further
+//! events.
 
 use super::consul::ALL;
 use super::events::Event;
@@ -78,7 +79,7 @@ pub fn moves(random: &mut Rng, Setup { size, .. }: Setup) -> Vec<Move> {
     moves
 }
 
-/// Returns one server, or about half of them.
+/// Picks one server, or about half of them.
 fn some(random: &mut Rng, size: usize) -> Vec<usize> {
     if random.u8(..3) == 0 {
         return vec![random.usize(..size)];
@@ -132,8 +133,8 @@ fn accident(random: &mut Rng, size: usize) -> Event {
     }
 }
 
-/// Draws a schedule in which something rare happens too: disks go back in time, the person gives up
-/// disks that are only not mounted, chooses one of two clusters, or a program reverts steps.
+/// Generates a schedule with a rare scenario: disks are restored from older copies, the operator
+/// declares unmounted disks lost or chooses between two clusters, or a controller reverts steps.
 pub fn rare_moves(random: &mut Rng, setup: Setup) -> Vec<Move> {
     let (size, all) = (setup.size, ALL.to_vec());
     let servers = some(random, size);
@@ -149,7 +150,7 @@ pub fn rare_moves(random: &mut Rng, setup: Setup) -> Vec<Move> {
             ]);
             (events, Names::Nobody)
         }
-        // Without a claim, there is no fence for such a disk.
+        // Without a PVC, such a disk cannot be fenced.
         1 if setup.storage == Storage::Claim => (vec![Event::Unmount(servers)], Names::Empty),
         2 => {
             let stray = random.usize(..size);

@@ -1,4 +1,5 @@
-//! Runs one schedule: the loop of `rescue/run.rs`, with the properties checked at each step.
+//! Runs one schedule, mirroring the loop in `rescue/run.rs` and checking the properties at each
+//! step.
 
 use super::consul::{ALL, Harm};
 use super::effects::Saved;
@@ -13,31 +14,33 @@ use convene_tools::rescue::{
 };
 use std::collections::BTreeSet;
 
-/// A rescue has ended after so many rounds.
+/// A rescue must terminate within this many rounds.
 const MAX_ROUNDS: usize = 80;
 
-/// One item of a schedule. A person has two terminals, so that two rescues can run at once.
+/// One item of a schedule. The number selects one of two terminals, so that two rescues can run
+/// concurrently.
 #[derive(Debug, Clone)]
 pub enum Move {
     World(Event),
-    /// Begins a rescue in this terminal, and interrupts the one that runs there.
+    /// Starts a rescue in this terminal, interrupting any that is running there.
     Begin(usize, Names),
-    /// One round of the rescue: it collects a view, and acts on it.
+    /// One round of the rescue: it collects a view and acts on it.
     Round(usize),
-    /// The same, but an action fails.
+    /// Like [`Self::Round`], but the action fails.
     Fail(usize),
-    /// The rescue runs to its end.
+    /// The rescue runs to completion.
     Finish(usize),
 }
 
-/// What the person writes after `--lost`. That is never a server on a node that still runs.
+/// The servers that the operator passes to `--lost`. A server on a node that is still running is
+/// never included.
 #[derive(Debug, Clone)]
 pub enum Names {
     Nobody,
-    /// The servers whose disks are empty or damaged, or on a node that is gone.
+    /// The servers whose disks are empty or corrupt, or whose node is gone.
     Broken,
     These(Vec<usize>),
-    /// The servers that look empty. Only here, a disk is named that is only not mounted.
+    /// The servers that look empty. This is the only variant that includes merely unmounted disks.
     Empty,
 }
 
@@ -48,30 +51,31 @@ pub enum End {
     Limit(Limit),
 }
 
-/// What no rule of a rescue can prevent.
+/// A known limitation that no rescue rule can prevent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// Consul has lost a write before a rescue has changed anything.
+    /// Consul lost a write before the rescue changed anything.
     BeforeRescue,
-    /// Consul does this by itself, also after a rescue. If an action leads to it, that is
+    /// Consul does this on its own, even after a rescue. If an action causes it, that is
     /// [`Broken::Worse`].
     Consul(Harm),
-    /// A view has only the disks of servers that run. So a rescue can start a server with the
-    /// data of another cluster, or say that Consul works while such data lies on a disk.
+    /// A view includes only the disks of running servers. A rescue can therefore start a server
+    /// with another cluster's data, or report success while such data is still on a disk.
     HiddenCluster,
-    /// The rescue has only started a server, as Kubernetes or a person would. Then empty servers
-    /// have elected this one although its data is old, or have formed a new cluster with it.
+    /// The rescue merely started a server, as Kubernetes or an operator would. Empty servers then
+    /// elected it despite its stale data, or bootstrapped a new cluster with it.
     StartedBesideEmpty,
-    /// See [`Harm::GivenUpServerWon`]. The servers can only be fenced one after the other.
+    /// See [`Harm::GivenUpServerWon`]. Servers can only be fenced one at a time.
     ReturnedBeforeFence,
-    /// The forced leader lacks writes that only claims beyond the replicas have. It does not list
-    /// them as voters, and they are no younger than its own disk, so they look like those of an
+    /// The forced leader lacks writes that exist only on PVCs beyond the replica count. They are
+    /// not among its voters and are no newer than its own disk, so they look like leftovers from an
     /// earlier cluster.
     UnlistedClaim,
-    /// A majority has its data, but elects nobody: a voter has missed that the newest server has
-    /// joined. Nothing is lost. The rescue goes on only if the person names that voter too.
+    /// A majority has its data but cannot elect a leader, because one voter missed the newest
+    /// server joining. Nothing is lost. The rescue proceeds only if the operator also lists that
+    /// voter.
     StaleVoter,
-    /// A disk has gone back in time. Then only the fifth and the sixth property hold.
+    /// A disk was restored from an older copy. Only properties 5 and 6 hold in that case.
     OlderCopy,
 }
 
@@ -80,11 +84,11 @@ struct Rescue {
     request: Request,
     history: Option<History>,
     saved: Saved,
-    /// The named servers that the rescue has not yet seen empty.
+    /// The servers in `--lost` that the rescue has not yet seen empty.
     given_up: Vec<usize>,
-    /// The servers that the rescue has seen without data, or has given other data.
+    /// The servers that the rescue has seen empty, or whose data it has replaced.
     begun_again: BTreeSet<usize>,
-    /// The stopped servers whose claims the rescue has saved.
+    /// The stopped servers whose PVCs the rescue has saved.
     saved_stopped: BTreeSet<usize>,
     is_reverted: bool,
 }
@@ -94,7 +98,7 @@ pub struct Trial {
     rules: Rules,
     rescues: [Option<Rescue>; 2],
     has_acted: bool,
-    /// The kinds of all actions and ends of rescues, in their order.
+    /// The names of all actions and rescue outcomes so far, in order.
     pub reached: Vec<String>,
 }
 
@@ -122,7 +126,7 @@ impl Trial {
         Ok(())
     }
 
-    /// All faults heal. The person rescues what is still broken, and then all servers restart.
+    /// Clears all faults, rescues the cluster if it is still broken, and then restarts all servers.
     pub fn conclude(&mut self) -> Result<(), End> {
         self.rescues = [None, None];
         (self.world.setup.hides_facts, self.world.self_heals) = (false, false);
@@ -136,7 +140,7 @@ impl Trial {
         self.happen(&Event::Settle(1))
     }
 
-    /// Checks the fourth property.
+    /// Checks property 4.
     fn rescue_with_all_names(&mut self) -> Result<(), End> {
         if self.rescue_without(&[])? {
             return Ok(());
@@ -148,8 +152,8 @@ impl Trial {
         Err(End::Broken(Broken::NotRescued))
     }
 
-    /// The person names these servers, those without usable data, and the node IDs of destroyed
-    /// disks.
+    /// Runs a rescue whose `--lost` lists `servers`, the servers without usable data, and the node
+    /// IDs of destroyed disks.
     fn rescue_without(&mut self, servers: &[usize]) -> Result<bool, End> {
         let unusable = (0..SERVERS).filter(|at| !self.world.disk(*at).is_usable());
         let named = unusable.chain(servers.iter().copied()).collect();
@@ -176,7 +180,7 @@ impl Trial {
         }
     }
 
-    /// Whether the event would make untrue what the person has said in `--lost`.
+    /// Whether the event would contradict what the operator declared with `--lost`.
     fn makes_a_lie(&self, event: &Event) -> bool {
         let (Event::Unmount(servers) | Event::Suffer(Fault::KubeletOff, servers)) = event else {
             return false;
@@ -222,7 +226,7 @@ impl Trial {
         });
     }
 
-    /// Returns whether the rescue ends with a whole cluster.
+    /// Runs a rescue to completion, and returns whether the cluster is healthy.
     fn finish(&mut self, terminal: usize) -> Result<bool, End> {
         for round in 0..MAX_ROUNDS {
             if let Some(is_whole) = self.round(terminal, true)? {
@@ -233,14 +237,14 @@ impl Trial {
         Err(End::Broken(Broken::Endless))
     }
 
-    /// Collects a view, and acts on it. If the rescue has ended, returns whether the cluster is
-    /// whole.
+    /// Collects a view and acts on it. Once the rescue has terminated, returns whether the cluster
+    /// is healthy.
     fn round(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, End> {
         let Some(mut rescue) = self.rescues[terminal].take() else {
             return Ok(Some(false));
         };
         self.world.now += 1;
-        // To collect a view, the rescue tries a write, unless ACLs refuse it.
+        // Collecting a view attempts a write, unless ACLs deny it.
         for leader in self.world.leaders() {
             if !self.world.setup.hides_facts {
                 self.world.replicate(leader, ALL);
@@ -296,8 +300,7 @@ impl Trial {
         Ok(None)
     }
 
-    /// Carries out a step, and checks the last two properties. Returns whether its commands
-    /// succeed.
+    /// Executes a step and checks properties 5 and 6. Returns whether its commands succeed.
     fn take(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
         if rescue.is_reverted {
             return Err(End::Broken(Broken::Fights));
@@ -312,7 +315,7 @@ impl Trial {
         }
         match &step.action {
             Action::SaveStopped(server) => _ = rescue.saved_stopped.insert(ordinal(server)),
-            // That rule is to show a later harm.
+            // Exempt that weakened rule, which is meant to demonstrate a later violation.
             Action::Scale(replicas @ 2..) if self.rules != Rules::StartsEveryClaim => {
                 let starts_unsaved = (self.world.replicas..*replicas as usize).any(|at| {
                     self.world.disk(at).is_usable()
@@ -353,7 +356,8 @@ impl Trial {
         is_done
     }
 
-    /// Returns how a schedule ends, if only some properties can hold in its world.
+    /// Downgrades a violation to a limitation if its property cannot hold after a disk was restored
+    /// from an older copy.
     pub fn excuse(&self, end: End) -> End {
         match end {
             End::Broken(Broken::Unsaved | Broken::NothingWasUnknown | Broken::Fights) => end,
@@ -362,7 +366,7 @@ impl Trial {
         }
     }
 
-    /// Carries out a step, and checks the first three properties.
+    /// Executes a step and checks properties 1 to 3.
     fn carry_out(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
         let kind = format!("{:?}", step.action);
         self.reached
@@ -371,10 +375,10 @@ impl Trial {
             return Ok(self.world.carry_out(&step.action, &mut rescue.saved));
         }
         self.has_acted = true;
-        // A server that works goes on, even if the person has named it.
+        // A healthy server keeps running even if `--lost` lists it.
         let mut gone = rescue.given_up.clone();
         gone.retain(|at| self.world.leader_of(*at).is_none());
-        // The person has also given up the vote that such a server has with an empty directory.
+        // The operator has also given up the vote that this server casts with an empty directory.
         if let Action::ReplaceDisk(server) = &step.action {
             gone.push(ordinal(server));
         }
@@ -419,7 +423,7 @@ impl Trial {
             Action::SetAside(server) => request.lost.contains(server),
             _ => false,
         };
-        // A name ends when its server has begun again.
+        // `--lost` stops applying once its server has restarted without data.
         let must_show = may_lose && !matches!(step.action, Action::SetAside(_));
         let shows_loss = matches!(step.loss, Loss::Writes(_));
         if shows_loss && !may_lose || must_show && !shows_loss {

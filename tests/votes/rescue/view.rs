@@ -1,4 +1,4 @@
-//! Fills a view with what `tools::collect` could see of the world, and with nothing else.
+//! Builds a view containing exactly what `tools::collect` could observe of the model.
 
 use super::world::{self, Fault, SERVERS, World};
 use crate::raft::{Cluster, Peer, ip, socket};
@@ -113,7 +113,7 @@ impl World {
     fn files(&self, at: usize) -> Disk {
         let real = &self.servers[at].disk;
         let mut disk = Disk {
-            // An agent creates the directory at its start.
+            // An agent creates the directory on startup.
             has_raft: self.servers[at].agent.is_some() || !real.raft.is_empty(),
             has_set_aside: real.has_set_aside,
             has_peers_json: real.peers_json.is_some(),
@@ -131,7 +131,7 @@ impl World {
     pub fn answers(&self, at: usize) -> Agent {
         let (raft, pool) = (self.raft(at), self.pool(at));
         let leader = self.leader_of(at);
-        // A server that has seen no leader since its start may not tell.
+        // A server that has had no leader since it started may not report the cluster ID.
         let has_id = self.setup.has_connect && leader.is_some();
         let mut agent = Agent {
             leader: leader.map(|it| socket(self.servers[it].address())),

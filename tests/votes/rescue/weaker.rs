@@ -1,4 +1,5 @@
-//! Weaker rules for a rescue. Each one deceives the real rules, or replaces their step.
+//! Deliberately weakened rules, which show that the search can detect violations. Each one
+//! falsifies the view given to the production rules, or overrides their step.
 
 use super::events::Event;
 use super::trial::Move;
@@ -10,32 +11,33 @@ use convene_tools::rescue::{Action, History, Loss, Next, Request, Step, next, pl
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Rules {
     Production,
-    /// Without a leader, the newest server is forced, whatever the others have.
+    /// Without a leader, forces the newest server regardless of the others' data.
     ForcesBesideMajority,
     NoFence,
-    /// A server that does not answer counts as present, but its log is not compared.
+    /// Treats an unresponsive server as present without comparing its log.
     SkipsUnknownLog,
     EmptyIsLost,
     StartsEveryClaim,
     UndoesEndedRollout,
-    /// Data is saved before it is replaced, but not before a join or a start.
+    /// Saves data before replacing it, but not before a join or a start.
     SavesLate,
-    /// All servers join at once, wherever their logs end.
+    /// Joins all servers at once, regardless of their last log index.
     JoinsAll,
-    /// Of two clusters, the one with more keys stays.
+    /// Keeps whichever of two clusters has more KV entries.
     CountsKeys,
-    /// The servers of a cluster get other data one by one, while their leader runs.
+    /// Replaces a cluster's data one server at a time while its leader is running.
     ReplacesWhileRunning,
-    /// A server is emptied although its `bootstrap_expect` is 1.
+    /// Empties a server even though its `bootstrap_expect` is 1.
     IgnoresExpect,
-    /// A server that looks empty keeps its claim.
+    /// Keeps the PVC of a server that looks empty.
     KeepsClaims,
-    /// A change that somebody has taken back is made again.
+    /// Reapplies a change that was reverted.
     RepeatsChanges,
 }
 
 impl Rules {
-    /// Skips schedules in which a rule that seldom matters cannot matter.
+    /// Whether a schedule could trigger this rule. Filtering speeds up the search for a rule that
+    /// rarely matters.
     pub fn may_matter(self, size: usize, moves: &[Move]) -> bool {
         self != Self::SkipsUnknownLog
             || size == 5

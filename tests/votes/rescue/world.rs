@@ -1,11 +1,11 @@
-//! A StatefulSet with its Pods and claims, and what Kubernetes does with them.
+//! Models a StatefulSet with its Pods and PVCs, and how Kubernetes manages them.
 
 use super::consul::{ALL, Agent, Harm};
 use super::disk::Disk;
 use crate::raft::{Change, Cluster, Node};
 use std::collections::BTreeMap;
 
-/// The highest number of servers.
+/// The maximum number of servers.
 pub const SERVERS: usize = 5;
 const DAY: i64 = 86_400;
 
@@ -16,15 +16,16 @@ pub struct Setup {
     pub storage: Storage,
     pub past: Past,
     pub has_convene: bool,
-    /// Whether a new Pod has the address of the one that it replaces.
+    /// Whether a replacement Pod keeps its predecessor's address.
     pub keeps_addresses: bool,
-    /// Whether Kubernetes creates a Pod only when the previous one sees a leader.
+    /// Whether the policy is `OrderedReady`: a Pod is created only once the previous one has a
+    /// leader.
     pub is_ordered: bool,
     /// Whether autopilot removes failed servers.
     pub cleans_up: bool,
     /// Whether the cluster has an ID.
     pub has_connect: bool,
-    /// Whether ACLs hide all that they can.
+    /// Whether ACLs deny everything that they can.
     pub hides_facts: bool,
 }
 
@@ -35,30 +36,30 @@ pub enum Storage {
     HostPath,
 }
 
-/// Where the claims beyond the replicas come from.
+/// The origin of any PVCs beyond the replica count.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Past {
     Nothing,
-    /// The cluster had two more servers. Somebody scaled it down, and wrote a `peers.json`.
+    /// The cluster had two more servers, and was scaled down using `peers.json`.
     Shrunk,
     /// An earlier cluster had two more servers.
     Predecessor,
 }
 
-/// What is wrong with a server until it heals. None of these destroys data.
+/// A temporary fault of a server. None of these destroys data.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
     Crashes,
     /// The agent refuses to start until a file is removed.
     OffTooLong,
-    /// Anti-affinity keeps the Pod from all nodes.
+    /// Anti-affinity rules out every node.
     KeptApart,
-    /// No node can take the Pod.
+    /// The Pod is unschedulable for lack of resources.
     Pending,
     NodeOff,
     /// The kubelet does not respond, but the agent works.
     KubeletOff,
-    /// The agent works, but does not answer the rescue in time.
+    /// The agent works, but the rescue's requests to it time out.
     Slow,
     PortClosed,
 }
@@ -69,22 +70,22 @@ pub struct Pod {
     pub address: usize,
     pub revision: i64,
     pub starts: i32,
-    /// When the container started, if it runs.
+    /// When the container started, if it is running.
     pub started: Option<i64>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Server {
-    /// When the claim was created.
+    /// When the PVC was created.
     pub claim: Option<i64>,
     pub pod: Option<Pod>,
     pub agent: Option<Agent>,
     pub fault: Option<Fault>,
-    /// The directory that the container sees.
+    /// The data directory as seen by the container.
     pub disk: Disk,
     /// The real disk, while it is not mounted.
     pub unmounted: Option<Disk>,
-    /// An earlier copy of the disk, outside of the cluster.
+    /// A backup of the disk, stored outside the cluster.
     pub copy: Option<Disk>,
 }
 
@@ -113,23 +114,23 @@ pub struct World {
     /// Whether each empty server forms a cluster of its own.
     pub bootstraps_alone: bool,
     pub revisions: Revisions,
-    /// The number of each revision. It changes when the StatefulSet returns to that revision.
+    /// Each revision's number, which changes when the StatefulSet is rolled back to it.
     pub revision_numbers: BTreeMap<i64, i64>,
-    /// Whether a program takes back each change that a rescue makes to the StatefulSet.
+    /// Whether a GitOps controller reverts the rescue's changes to the StatefulSet.
     pub self_heals: bool,
-    /// Whether a disk has gone back in time. Raft promises nothing then.
+    /// Whether a disk was restored from an older copy, which voids Raft's guarantees.
     pub has_older_copy: bool,
     pub servers: [Server; SERVERS],
     /// Whether `retry_join` finds the servers.
     pub has_join_list: bool,
-    /// How many recoveries convene's marker has.
+    /// The number of recoveries recorded in the cluster marker.
     pub recoveries: u32,
-    /// The acknowledged writes that must stay.
+    /// The acknowledged writes that must be preserved.
     pub acknowledged: Vec<Write>,
     pub harm: Option<Harm>,
     /// The cluster of [`Past::Predecessor`].
     pub predecessor: Option<usize>,
-    /// Grows whenever a server starts, or a log or a term changes.
+    /// Incremented whenever a server starts, or a log or term changes.
     pub changes: u32,
     numbers: usize,
 }
@@ -147,7 +148,7 @@ impl Server {
         matches!(self.fault, Some(Fault::KeptApart | Fault::Pending))
     }
 
-    /// The disk that the server has when all faults have healed.
+    /// The disk that the server has once all faults have cleared.
     pub fn real_disk(&self) -> &Disk {
         self.unmounted.as_ref().unwrap_or(&self.disk)
     }
@@ -157,7 +158,7 @@ impl Server {
         disk.is_usable() && disk.raft.has(write.number)
     }
 
-    /// Ends the container. The Pod stays.
+    /// Terminates the container without deleting the Pod.
     pub fn stop(&mut self) {
         self.agent = None;
         if let Some(pod) = &mut self.pod {
@@ -167,7 +168,7 @@ impl Server {
 }
 
 impl World {
-    /// Returns a cluster that has worked for a day, and has acknowledged a write.
+    /// Returns a cluster that has been running for a day and has acknowledged a write.
     pub fn new(setup: Setup) -> Self {
         let mut world = Self {
             setup,
@@ -222,21 +223,21 @@ impl World {
         }
     }
 
-    /// Returns a number that nothing else has.
+    /// Returns a unique number.
     pub fn number(&mut self) -> usize {
         self.numbers += 1;
         self.numbers
     }
 
-    /// Forgets the writes that only these servers have, or that no disk has any more.
+    /// Stops tracking the writes that only these servers have, or that no disk has any more.
     pub fn give_up(&mut self, servers: &[usize]) {
         self.acknowledged.retain(|write| {
             (0..SERVERS).any(|at| !servers.contains(&at) && self.servers[at].has(*write))
         });
     }
 
-    /// A server that has joined with an empty directory keeps that one. To mount its old disk then
-    /// would roll it back, which no Raft survives.
+    /// Discards the unmounted disk of a server that has joined with an empty directory. Remounting
+    /// it would roll the server back, which Raft cannot tolerate.
     pub fn forget_unmounted(&mut self) {
         for at in 0..SERVERS {
             if !self.raft(at).is_empty() && self.servers[at].unmounted.take().is_some() {
@@ -294,7 +295,7 @@ impl World {
         });
     }
 
-    /// Kubernetes creates the Pods that are missing, and starts their containers.
+    /// Creates any missing Pods and starts their containers.
     pub fn kubelet(&mut self) {
         for at in 0..self.replicas {
             let waits = self.setup.is_ordered && (0..at).any(|it| self.leader_of(it).is_none());
@@ -344,8 +345,9 @@ impl World {
         self.find_others(at);
     }
 
-    /// Stands in for convene's rules, which the other searches run: data from before a recovery
-    /// moves aside, and an empty server starts only once a leader has removed its predecessor.
+    /// A simplified version of convene's start rules, which the other searches exercise in full:
+    /// data that predates a recovery is moved aside, and an empty server starts only after a leader
+    /// has removed its predecessor.
     fn convene_lets_start(&mut self, at: usize) -> bool {
         let disk = &mut self.servers[at].disk;
         if !disk.raft.is_empty() && disk.recoveries < self.recoveries {
@@ -362,7 +364,7 @@ impl World {
         old.is_none_or(|old| self.change_peers(leader, Change::Remove(old.id)))
     }
 
-    /// Lets all happen that happens without help. `first` is the first candidate.
+    /// Runs the cluster until it is stable. `first` is the first candidate in each election.
     pub fn settle(&mut self, first: usize) {
         self.expire_leaders();
         for _ in 0..10 {
@@ -382,7 +384,7 @@ impl World {
         }
     }
 
-    /// Only a person removes a file.
+    /// Clears a server's faults, except for one that requires removing a file.
     pub fn heal(&mut self, at: usize) {
         let server = &mut self.servers[at];
         server.fault.take_if(|it| *it != Fault::OffTooLong);

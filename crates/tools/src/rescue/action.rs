@@ -1,4 +1,5 @@
-//! What a rescue can do, what that can lose, and what can stand in its way.
+//! The vocabulary of a plan: actions, the data that they can lose, and the blockers that prevent
+//! them.
 
 use crate::cluster::Server;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
@@ -6,94 +7,97 @@ use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
 
-/// A kind of loss that a person allows.
+/// The operator's permission for one kind of loss, given by a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consent {
     LoseWrites,
-    /// The person gives up a cluster that is smaller in every kind of data.
+    /// Allows discarding a cluster that is smaller in every category of data.
     LoseSmallerCluster,
     ResetAcl,
 }
 
-/// One thing that a rescue does. The texts are names of servers, unless a field says otherwise.
+/// An operation that a rescue can perform. Strings are server names unless noted otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Copies the servers' Raft data to the person's machine.
+    /// Copies the servers' Raft data to the operator's machine.
     Save(Vec<String>),
-    /// Does the same for a server without a Pod, by a Pod that only mounts its claim.
+    /// Like [`Self::Save`], for a server without a Pod. A helper Pod mounts its PVC.
     SaveStopped(String),
-    /// Ends the agents, so that their containers start again.
+    /// Terminates the agents, so that their containers restart.
     Restart(Vec<String>),
-    /// Gives servers of another cluster the saved data of `source`. Their own moves aside. Before
-    /// that, the agents of `stopped` stop, so that no old leader appends to the new data.
+    /// Gives the servers of another cluster the saved data of `source`, moving their own data
+    /// aside. The agents in `stopped` are suspended first, so that their old leader cannot append
+    /// to the new data.
     Adopt {
         servers: Vec<String>,
         stopped: Vec<String>,
         source: String,
     },
-    /// Removes a file without data that keeps the agent from starting.
+    /// Removes a file that holds no Consul data but prevents the agent from starting.
     RemoveFile { server: String, file: &'static str },
-    /// Creates a Pod as the StatefulSet would.
+    /// Creates a Pod as the StatefulSet controller would.
     CreatePod(String),
-    /// Binds a Pod to a node.
+    /// Binds a Pod to a node, bypassing the scheduler.
     Place { server: String, node: String },
-    /// Sets the StatefulSet's replicas.
+    /// Sets the StatefulSet's replica count.
     Scale(u32),
-    /// Tells servers the address of another one.
+    /// Joins the servers to the agent at `to`.
     Join { servers: Vec<String>, to: IpAddr },
-    /// Lets each of the servers and `with` learn each other's gossip keys.
+    /// Exchanges gossip keys between each of the servers and `with`.
     ShareKeys { servers: Vec<String>, with: String },
-    /// Renames the files with the gossip keys, and restarts the server.
+    /// Renames the server's keyring files and restarts it.
     SetKeyAside(String),
-    /// Returns the StatefulSet from one revision to another one, by their numbers, and replaces the
+    /// Rolls the StatefulSet back from revision number `from` to `revision`, and recreates the
     /// servers' Pods.
     Undo {
         from: i64,
         revision: i64,
         servers: Vec<String>,
     },
-    /// Moves the data aside on its disk, and restarts the server as an empty one.
+    /// Renames the Raft directory and restarts the server without data.
     SetAside(String),
-    /// Gives a server a new claim and a new Pod. The old volume stays, but no Pod mounts it.
+    /// Gives a server a new PVC and Pod. The old volume is retained but no longer mounted.
     ReplaceDisk(String),
-    /// Asks `convene recover` whether it would carry out [`Self::Lead`].
+    /// Dry-runs `convene recover`, to check that it would accept [`Self::Lead`].
     CheckLead { server: String, lost: Vec<String> },
-    /// Makes a snapshot of a copy of the server's log, so that [`Self::Lead`] drops no entry.
+    /// Takes a snapshot from a copy of the server's log, so that [`Self::Lead`] drops no entries.
     SnapshotLog(String),
-    /// Lets the running agent make a snapshot of what it has applied. Consul does the same from time
-    /// to time, so that snapshot stays if the rescue ends.
+    /// Has the running agent take a snapshot of its applied state. Consul does this periodically
+    /// anyway, so it is safe to keep if the rescue is aborted.
     SnapshotState(String),
-    /// Makes a server the only member of its cluster. `lost` names the others.
+    /// Makes a server the only member of its cluster, using `peers.json`. `lost` lists the servers
+    /// whose data is lost.
     Lead {
         server: String,
         lost: Vec<String>,
-        /// Whether the server starts with the snapshot of [`Self::SnapshotLog`].
+        /// Whether the server starts from the snapshot taken by [`Self::SnapshotLog`].
         uses_snapshot: bool,
     },
-    /// Deletes convene's cluster marker, so that empty servers form a new cluster.
+    /// Deletes the cluster marker, so that empty servers can bootstrap a new cluster.
     RemoveMarker,
-    /// Pauses rollouts, and corrects `bootstrap_expect=1` in the StatefulSet.
+    /// Pauses rollouts and corrects `bootstrap_expect=1` in the StatefulSet.
     CorrectExpect,
-    /// Deletes a Pod, so that it returns with the newest settings.
+    /// Deletes a Pod, so that it is recreated from the latest template.
     Renew(String),
-    /// Sets the update strategy back.
+    /// Restores the StatefulSet's original update strategy.
     Resume,
-    /// Removes a `peers.json` that would change the cluster at the server's next start.
+    /// Removes a leftover `peers.json`, which would reconfigure the cluster at the server's next
+    /// start.
     RemovePeersJson(String),
     /// Removes the Raft peer with this node ID.
     RemovePeer(String),
-    /// Replaces what the catalog says of a server's predecessor.
+    /// Replaces the catalog entry left by a server's predecessor.
     Register(String),
     /// Removes a failed node from gossip.
     Prune(String),
-    /// Creates a management token in place of a lost one.
+    /// Creates a management token to replace a lost one.
     NewToken,
-    /// Replaces all data by the person's snapshot.
+    /// Replaces all data with the snapshot given by `--restore`.
     Restore,
 }
 
-/// The kinds of actions that a later run must know of. The annotation has these names, and earlier
-/// versions refuse any others.
+/// The kinds of action that are recorded in the annotation, so that a later run can resume. Their
+/// stored names are a fixed format: earlier versions reject any others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Noted {
     Adopt,
@@ -104,28 +108,31 @@ pub enum Noted {
     Expect,
 }
 
-/// What a step can lose. The person must have seen it before it happens.
+/// What a step can lose. It must be shown to the operator before the step runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Loss {
     Nothing,
-    /// Writes that only the disks of these servers have.
+    /// Writes stored only on these servers' disks.
     Writes(Vec<String>),
-    /// The same, and the entries that Consul drops when it applies its log for a `peers.json`.
+    /// Like [`Self::Writes`], plus the entries that Consul drops when it replays its log for
+    /// `peers.json`.
     WritesAndIntentions(Vec<String>),
-    /// Entries that a server has dropped at its last start, and still has in its log.
+    /// Entries that the server dropped at its last start, but still has in its log.
     DroppedAtStart,
-    /// Entries that only a minority of the logs has. The text names them.
+    /// Entries that only a minority of the logs contain. Holds their description.
     Entries(String),
-    /// Nothing in a cluster whose disks are as Consul left them. The text says why that is unknown.
+    /// Nothing, provided that no disk was restored from an older copy. Holds the reason why that
+    /// could not be verified.
     Unknown(String),
-    /// The data of the cluster of these servers.
+    /// All data of the cluster formed by these servers.
     Cluster(Vec<String>),
-    /// All data that Consul has now.
+    /// All data currently in Consul.
     Present,
-    /// The control over who may create management tokens.
+    /// Control over who can create management tokens.
     Acl,
 }
 
+/// An action in a plan, with its justification and its potential loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     pub action: Action,
@@ -133,32 +140,35 @@ pub struct Step {
     pub loss: Loss,
 }
 
-/// Why there is no step.
+/// The reason why the rescue cannot take a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
-    /// What is wrong. A rescue prints this while it waits.
+    /// The problem. Also printed while waiting.
     pub what: String,
-    /// What the person can do. Commands are lines that begin with spaces.
+    /// What the operator can do. Lines that start with a space are commands.
     pub advice: String,
     pub needs: Needs,
-    /// How long to wait, since this may still change without help.
+    /// How long to wait for the problem to clear on its own.
     pub timeout: SignedDuration,
-    /// The steps that the person can still take by hand.
+    /// The remaining steps, for the operator to run manually.
     pub by_hand: Vec<Step>,
 }
 
+/// What it would take to get past an [`Obstacle`]. Determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// Consul accepts writes, but not all servers work.
+    /// Consul accepts writes, but some servers are unhealthy.
     AllServers,
+    /// The problem may clear on its own, so a retry can help.
     Time,
-    /// The servers or the Kubernetes API could not be asked.
+    /// The servers or the Kubernetes API could not be queried.
     Access,
+    /// The operator has to decide or fix something.
     Person,
 }
 
 impl Action {
-    /// Makes a step that can lose nothing.
+    /// Wraps the action in a step that loses nothing.
     pub(super) fn because(self, reason: impl Into<String>) -> Step {
         Step {
             action: self,
@@ -167,8 +177,8 @@ impl Action {
         }
     }
 
-    /// How long the effect may take. Until then, the action is not repeated, and the rescue does
-    /// not give up.
+    /// How long the action may need to take effect. During that time it is not retried, and the
+    /// rescue does not give up.
     pub fn takes(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::Save(_)
@@ -187,7 +197,7 @@ impl Action {
         })
     }
 
-    /// Whether the action changes nothing of Consul or its servers.
+    /// Whether the action leaves Consul's data and servers unchanged.
     pub fn only_reads(&self) -> bool {
         matches!(
             self,
@@ -199,7 +209,8 @@ impl Action {
         )
     }
 
-    /// Whether the action can change who leads, or what a disk has. Then the data is saved first.
+    /// Whether the action can change the leader or a disk's contents, so that the data must be
+    /// saved first.
     pub fn needs_save(&self) -> bool {
         !self.only_reads()
             && !matches!(
@@ -208,7 +219,7 @@ impl Action {
             )
     }
 
-    /// Whether the action replaces data or Pods. If it has no effect, nothing may follow.
+    /// Whether the action replaces data or Pods. If it has no effect, later steps must not run.
     pub fn is_destructive(&self) -> bool {
         matches!(
             self,
@@ -224,7 +235,7 @@ impl Action {
         )
     }
 
-    /// What the annotation tells a later run of this action.
+    /// Returns what to record in the annotation for this action, if anything.
     pub fn noted(&self) -> Option<Noted> {
         match self {
             Self::Adopt { .. } => Some(Noted::Adopt),
@@ -239,6 +250,7 @@ impl Action {
 }
 
 impl Noted {
+    /// The name stored in the annotation.
     pub fn word(self) -> String {
         let word = match self {
             Self::Adopt => "Adopt",
@@ -261,30 +273,30 @@ impl Consent {
         }
     }
 
-    /// Asks for this consent, after a rescue has stopped at a step that needs it.
+    /// Returns the advice to print when the rescue stops at a step that needs this consent.
     pub(super) fn question(self) -> String {
         let flag = self.flag();
         let question = format!(
-            "The first plan did not show this loss, so this step was not taken. If you accept the \
-             loss, run the same command with {flag}"
+            "This step was not run, because the initial plan did not show this loss. To accept \
+             the loss, run the same command with {flag}"
         );
         match self {
             Self::LoseWrites => {
-                format!("{question}\nA later step may then lose more writes, and does not ask.")
+                format!("{question}\nLater steps may then lose more writes without confirmation.")
             }
             Self::LoseSmallerCluster => question,
             Self::ResetAcl => format!(
-                "If somebody has a management token, set CONSUL_HTTP_TOKEN. Otherwise add {flag}"
+                "If you have a management token, set CONSUL_HTTP_TOKEN. Otherwise add {flag}"
             ),
         }
     }
 }
 
 impl Loss {
-    /// What allows this loss if the plan did not show it.
+    /// Returns the consent that this loss requires if the initial plan did not show it.
     pub fn consent(&self) -> Option<Consent> {
         match self {
-            // `--restore` itself is the person's wish.
+            // Passing `--restore` is itself the consent to replace the current data.
             Self::Nothing | Self::Unknown(_) | Self::DroppedAtStart | Self::Present => None,
             Self::Writes(_) | Self::WritesAndIntentions(_) | Self::Entries(_) => {
                 Some(Consent::LoseWrites)
@@ -298,35 +310,36 @@ impl Loss {
         match self {
             Self::Nothing => "nothing".to_owned(),
             Self::Writes(servers) => format!(
-                "each write that is stored only on {}, even if Consul has confirmed it to your \
-                 application",
+                "any write stored only on {}, even if Consul acknowledged it to your application",
                 servers.join(", ")
             ),
             Self::WritesAndIntentions(servers) => format!(
-                "{}. It also loses the intentions, proxies and configuration entries that were \
-                 written since Consul's last snapshot, because no new snapshot can be made. The \
-                 saved data still has them: docs/runbook.md#intentions-are-missing-after-a-recovery",
+                "{}. It also loses the intentions, proxies and configuration entries written \
+                 since Consul's last snapshot, because no new snapshot can be taken. The saved \
+                 data still has them: docs/runbook.md#intentions-are-missing-after-a-recovery",
                 Self::Writes(servers.clone()).text()
             ),
-            Self::DroppedAtStart => {
-                "nothing that this server has now. If Consul dropped intentions \
-                at this server's last start, only the saved data keeps them: \
-                docs/runbook.md#intentions-are-missing-after-a-recovery"
-                    .to_owned()
-            }
+            Self::DroppedAtStart => "nothing in this server's current state. If Consul dropped \
+                                     intentions at this server's last start, only the saved data \
+                                     preserves them: \
+                                     docs/runbook.md#intentions-are-missing-after-a-recovery"
+                .to_owned(),
             Self::Entries(writes) => format!("{writes}. The data is saved first"),
             Self::Unknown(why) => format!(
-                "nothing, unless a disk was replaced by an older copy of itself. Then newer writes \
-                 can be lost. The rescue cannot rule that out: {why}"
+                "nothing, unless a disk was restored from an older copy, in which case newer \
+                 writes can be lost. That cannot be ruled out: {why}"
             ),
             Self::Cluster(servers) => format!(
-                "all data of the cluster of {}. That data is saved first",
+                "all data of the cluster formed by {}. That data is saved first",
                 servers.join(", ")
             ),
-            Self::Present => "all data that Consul has now, since your snapshot replaces it. The \
-                present data is saved first. Writes that arrive during the restore are not saved"
+            Self::Present => "all data currently in Consul, because your snapshot replaces it. \
+                              The current data is saved first, except for writes that arrive \
+                              during the restore"
                 .to_owned(),
-            Self::Acl => "no data. But you get a new token with all rights in Consul".to_owned(),
+            Self::Acl => {
+                "no data, but you receive a new token with full access to Consul".to_owned()
+            }
         }
     }
 }
@@ -338,7 +351,8 @@ impl Step {
 }
 
 impl Obstacle {
-    /// Only a person can help. The short timeout lets a second view confirm that.
+    /// A blocker that only the operator can resolve. The short timeout lets a second view confirm
+    /// it.
     pub(super) fn person(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             what: what.into(),
@@ -349,11 +363,13 @@ impl Obstacle {
         }
     }
 
+    /// A blocker that is expected to clear on its own.
     pub(super) fn time(what: impl Into<String>) -> Self {
         Self::person(what, "").after(180, Needs::Time)
     }
 
-    /// Kubernetes is still working on the Pods of these servers. `None` if there are none.
+    /// A blocker for Pods that Kubernetes is still starting or stopping. `None` if `servers` is
+    /// empty.
     pub(super) fn slow(servers: &[&Server]) -> Option<Self> {
         servers.first()?;
         let mut what = "Kubernetes is still working on these Pods:".to_owned();
@@ -362,13 +378,15 @@ impl Obstacle {
         }
         Some(Self {
             advice: format!(
-                "A new node, a disk or an image can take {} minutes. Try again later.",
+                "Provisioning a node or volume, or pulling an image, can take {} minutes. Try \
+                 again later.",
                 SLOW_POD_TIMEOUT.as_mins()
             ),
             ..Self::time(what)
         })
     }
 
+    /// Overrides how long to wait, and what is needed if the wait times out.
     pub(super) fn after(self, seconds: i64, needs: Needs) -> Self {
         Self {
             needs,

@@ -1,4 +1,5 @@
-//! Writes the annotation that tells other people of a rescue, and lets a later run finish it.
+//! Maintains the StatefulSet annotation that warns other operators of a rescue in progress, and
+//! lets a later run resume it.
 
 use super::action::Noted;
 use crate::cluster::{ClusterView, RescueNote};
@@ -9,13 +10,14 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
-/// After so long, another person's rescue has ended without a word.
+/// How long another operator's annotation can go without an update before it counts as abandoned.
 const ABANDONED: SignedDuration = SignedDuration::from_secs(600);
-/// How often to write the annotation, which fails if the StatefulSet changes at the same time.
+/// The number of attempts to write the annotation, which conflicts with concurrent updates to the
+/// StatefulSet.
 const TRIES: usize = 5;
 
-/// Notes who rescues the cluster, and what is about to happen. Returns the name of another person
-/// who is at it instead.
+/// Records who is rescuing the cluster, and the action about to run. If another operator's rescue
+/// is in progress, writes nothing and returns their name.
 pub async fn write(
     kube: &Kube,
     name: &str,
@@ -39,7 +41,7 @@ async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Opti
     if note.by != person() && view.is_within(ABANDONED, note.at) {
         return Ok(Some(note.by));
     }
-    // The person may have changed the strategy since an earlier run.
+    // Capture the strategy again unless it is paused: it may have changed since an earlier run.
     if view.paused_strategy().is_none() {
         note.strategy = json!(view.objects.stateful_set.update_strategy);
     }
@@ -56,7 +58,8 @@ async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Opti
     Ok(None)
 }
 
-/// Replaces this person's note by the one that was there before, or by none.
+/// Restores the annotation to its `earlier` value, or removes it. Does nothing if it belongs to
+/// another operator.
 pub async fn put_back(kube: &Kube, name: &str, earlier: Option<RescueNote>) -> Result<(), Error> {
     let Some(view) = kube.get(name).await?.map(view_of) else {
         return Ok(());
@@ -84,7 +87,7 @@ async fn patch(
         .await
 }
 
-/// Returns the person and the machine that run this program.
+/// Returns `user@host` for this process.
 fn person() -> String {
     let user = std::env::var("USER").unwrap_or_else(|_| nix::unistd::getuid().to_string());
     let host = nix::unistd::gethostname().unwrap_or_default();

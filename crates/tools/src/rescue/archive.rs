@@ -1,4 +1,4 @@
-//! Says whether a file is complete, and whether it is a snapshot or a server's saved data.
+//! Validates downloaded archives, and distinguishes Consul snapshots from saved Raft directories.
 
 use convene_consul::raft_files::{Extent, Files, Replay};
 use flate2::bufread::MultiGzDecoder;
@@ -6,22 +6,22 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The first bytes of a file that `gzip` has written.
+/// The gzip magic number.
 const GZIP: &[u8] = b"\x1f\x8b";
-/// The files in a snapshot, as `consul snapshot save` writes it.
+/// The files in an archive written by `consul snapshot save`.
 const SNAPSHOT: [&str; 3] = ["meta.json", "state.bin", "SHA256SUMS"];
-/// The size of a block of `tar`. Two empty ones end an archive.
+/// The tar block size. Two zero blocks terminate an archive.
 const BLOCK: u64 = 512;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Content {
     Snapshot,
-    /// The directory `raft` of a server, as a rescue saves it.
+    /// A server's `raft` directory, as saved by a rescue.
     SavedData,
     Other,
 }
 
-/// Reads an archive of `tar`, which may be compressed. Fails unless it has its end.
+/// Identifies the content of a tar archive, which may be gzipped. Fails if it is truncated.
 pub fn content(file: &Path) -> io::Result<Content> {
     let mut file = BufReader::new(File::open(file)?);
     let is_compressed = file.fill_buf()?.starts_with(GZIP);
@@ -31,7 +31,7 @@ pub fn content(file: &Path) -> io::Result<Content> {
         require_end(archive.into_inner())?;
         names
     } else {
-        // This reads only the headers.
+        // Seeking reads only the headers.
         let mut archive = tar::Archive::new(file);
         let names = names(archive.entries_with_seek()?)?;
         require_end(archive.into_inner())?;
@@ -47,7 +47,7 @@ pub fn content(file: &Path) -> io::Result<Content> {
     })
 }
 
-/// Reads the log in a server's saved data, without unpacking the archive.
+/// Inspects the Raft log in a server's saved data without extracting the archive.
 pub fn replay(file: &Path) -> io::Result<Replay> {
     let mut files = Files::default();
     for entry in tar::Archive::new(File::open(file)?).entries_with_seek()? {
@@ -68,7 +68,8 @@ fn names(entries: tar::Entries<impl Read>) -> io::Result<Vec<PathBuf>> {
         .collect()
 }
 
-/// The entries end at the first empty block. To read the rest also checks the sum of `gzip`.
+/// Checks for the second zero block; iterating over the entries stops at the first. Reading to the
+/// end also verifies the gzip checksum.
 fn require_end(mut rest: impl Read) -> io::Result<()> {
     if io::copy(&mut rest, &mut io::sink())? < BLOCK {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -85,7 +86,7 @@ mod tests {
         let mut archive = tar::Builder::new(Vec::new());
         for name in names {
             let mut header = tar::Header::new_ustar();
-            // A log is mostly zeros, like the end of an archive.
+            // A Raft log is mostly zeros, which look like the end of an archive.
             header.set_size(2048);
             archive
                 .append_data(&mut header, name, &[0; 2048][..])

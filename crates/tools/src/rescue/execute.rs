@@ -1,4 +1,4 @@
-//! Runs the commands of an action, exactly as they were shown.
+//! Executes an action's commands exactly as the plan printed them.
 
 use super::archive::{Content, content};
 use super::commands::{Archive, Command};
@@ -18,18 +18,20 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-/// How long a command may take that moves a server's data.
+/// The timeout for commands that transfer a server's data.
 const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How long any other command may take. `kubectl wait` for a slow Pod must end before that.
+/// The timeout for all other commands. It must outlast a `kubectl wait` for a slow Pod.
 const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as_secs() + 60);
-/// How often to save data that arrives incomplete.
+/// The number of attempts to download an archive that arrives truncated.
 const TRIES: usize = 5;
-/// The exit code of a command whose container has ended, as it does after the command has ended the
-/// agent.
+/// The exit code of `kubectl exec` when the container terminates, which is expected after a command
+/// kills the agent.
 const KILLED: i32 = 137;
-/// The exit code by which `snapshot-log.sh` says that it has not tried the copy.
+/// The exit code of `snapshot-log.sh` when it could not start an agent, and so never tried the
+/// copy.
 const NO_SECOND_AGENT: i32 = 69;
-/// After so long without data, nothing is on its way any more. A damaged archive never gets an end.
+/// How long a download may stall before it is considered over. A corrupt archive has no end marker
+/// to wait for.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -106,7 +108,7 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
                 answer = api.bootstrap_acls().await?;
             }
             let Bootstrap::Token(token) = answer else {
-                return Err(io::Error::other("Consul did not accept the reset of its ACLs").into());
+                return Err(io::Error::other("Consul rejected the ACL bootstrap reset").into());
             };
             create(file)?.write_all(token.0.as_bytes())?;
             collector.set_token(token);
@@ -140,8 +142,8 @@ async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), Failed> {
     }
 }
 
-/// Writes what `kubectl` prints into a file. Its input stays open until the archive has arrived,
-/// which keeps the command in the container running.
+/// Streams the output of `kubectl` to a file. Its stdin stays open until the whole archive has
+/// arrived, which keeps the remote command running.
 async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
     let (input, open_end) = io::pipe()?;
     let mut command = kubectl::command(arguments);
@@ -160,7 +162,7 @@ async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
     }
 }
 
-/// Waits until an archive has its end, or until no more data comes.
+/// Waits until the archive is complete or the download stalls.
 async fn until_arrived(file: &Path) {
     let (mut size, mut grown) = (0, Instant::now());
     while grown.elapsed() < SILENCE_TIMEOUT {
@@ -174,13 +176,13 @@ async fn until_arrived(file: &Path) {
     }
 }
 
-/// Saves all archives at the same time, if they fit onto this machine's disk.
+/// Downloads all archives concurrently, after checking for free space on the local disk.
 async fn save_all(archives: &[Archive]) -> io::Result<()> {
     let needed: u64 = archives.iter().filter_map(|archive| archive.size).sum();
     if let Some(free) = free_space().filter(|free| *free < needed) {
         return Err(io::Error::other(format!(
-            "the data has {} MB, but this directory has room for only {} MB. Run the rescue in \
-             another directory",
+            "saving the data needs {} MB, but the current directory has only {} MB free. Run the \
+             rescue in another directory",
             needed / 1_000_000,
             free / 1_000_000
         )));
@@ -191,20 +193,20 @@ async fn save_all(archives: &[Archive]) -> io::Result<()> {
         .collect()
 }
 
-/// Fails unless a rescue can create its directory in the current one.
+/// Fails unless the current directory is writable.
 pub fn require_writable() -> io::Result<()> {
     Ok(nix::unistd::access(".", nix::unistd::AccessFlags::W_OK)?)
 }
 
-/// Returns how many bytes fit into the current directory.
+/// Returns the free space in the current directory, in bytes.
 fn free_space() -> Option<u64> {
     let disk = nix::sys::statvfs::statvfs(".").ok()?;
-    // The types of both numbers differ between systems.
+    // The integer types of both values vary by platform.
     let bytes = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
     bytes.try_into().ok()
 }
 
-/// A file that is removed, also if Ctrl-C ends the save, unless it has been renamed.
+/// A partial download. It is deleted on drop, including after Ctrl-C, unless it was renamed.
 struct Incomplete(PathBuf);
 
 impl Incomplete {
@@ -219,7 +221,8 @@ impl Drop for Incomplete {
     }
 }
 
-/// Tries again if the connection breaks, which `kubectl exec` does not always report.
+/// Downloads an archive, retrying if the connection drops. `kubectl exec` does not always report
+/// that.
 async fn save(archive: &Archive) -> io::Result<()> {
     let incomplete = Incomplete(archive.incomplete());
     let mut cause = String::new();
@@ -236,7 +239,8 @@ async fn save(archive: &Archive) -> io::Result<()> {
         }
     }
     Err(io::Error::other(format!(
-        "{}{cause}. If the connection breaks, run the rescue on a machine near the cluster",
+        "{}{cause}. If the connection keeps dropping, run the rescue from a machine closer to the \
+         cluster",
         stays_incomplete(&archive.file)
     )))
 }
@@ -257,10 +261,10 @@ async fn content_of(file: &Path) -> io::Result<Content> {
 }
 
 fn stays_incomplete(file: &Path) -> io::Error {
-    io::Error::other(format!("{} stays incomplete", file.display()))
+    io::Error::other(format!("the download of {} is incomplete", file.display()))
 }
 
-/// Creates a file that only its owner may read, since data and tokens are secrets.
+/// Creates a file that only its owner can read, because saved data and tokens are secrets.
 fn create(file: &Path) -> io::Result<File> {
     if let Some(directory) = file.parent() {
         DirBuilder::new()

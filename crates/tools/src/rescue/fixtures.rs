@@ -1,5 +1,6 @@
-//! Clusters and mishaps for the tests beside each rule. A rule is tried on a cluster that needs it,
-//! and often on a similar one that forbids it. `tests/votes` searches for what these cases miss.
+//! Cluster views and failure scenarios for the rule tests. Each rule is tested on a cluster that
+//! needs it, and often on a similar one where it must not fire. `tests/votes` searches for cases
+//! that these tests miss.
 
 pub use super::commands::{Command, Commands};
 pub use super::*;
@@ -16,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 pub const DAY: i64 = 86_400;
 pub const MB: u64 = 1_000_000;
 
-/// Returns the time so many seconds before the view.
+/// Returns the time `seconds` before the view was collected.
 pub fn ago(seconds: i64) -> Timestamp {
     "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap() - SignedDuration::from_secs(seconds)
 }
@@ -41,7 +42,7 @@ pub fn names(numbers: &[usize]) -> Vec<String> {
     numbers.iter().map(|number| name(*number)).collect()
 }
 
-/// Healthy servers with claims. The first one leads.
+/// A healthy cluster with PVCs, led by the first server.
 pub fn healthy(size: usize) -> ClusterView {
     let container = json!({
         "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
@@ -113,6 +114,7 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
     }
 }
 
+/// Sets the agent's Raft configuration.
 pub fn lists(agent: &mut Agent, voters: &[usize]) {
     agent.peers = voters.iter().map(|voter| socket(*voter)).collect();
     agent.raft = Some(
@@ -145,7 +147,7 @@ pub fn leaderless(size: usize) -> ClusterView {
     view
 }
 
-/// A server starts in a new Pod, and finds an empty directory on its old claim.
+/// Restarts a server in a new Pod, with an empty data directory on its old PVC.
 pub fn empty(view: &mut ClusterView, number: usize) {
     let server = &mut view.servers[number];
     server.agent = Known::Is(Agent {
@@ -161,7 +163,7 @@ pub fn empty(view: &mut ClusterView, number: usize) {
     (server.created, server.started) = (Some(ago(100)), Some(ago(90)));
 }
 
-/// A server's claim was deleted with its Pod.
+/// Recreates a server's PVC and Pod.
 pub fn lose(view: &mut ClusterView, number: usize) {
     empty(view, number);
     claim(&mut view.servers[number]).created = ago(100);
@@ -189,7 +191,7 @@ pub fn silence(view: &mut ClusterView, number: usize) {
     view.servers[number].agent = Known::Unknown("no answer".into());
 }
 
-/// The StatefulSet asks only for so many servers. The claims of the others stay.
+/// Scales the StatefulSet down, keeping the PVCs of the removed servers.
 pub fn scale(view: &mut ClusterView, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
     view.extra = view.servers.split_off(replicas);
@@ -198,7 +200,7 @@ pub fn scale(view: &mut ClusterView, replicas: usize) {
         .for_each(|number| number.created = None);
 }
 
-/// These servers see only themselves in gossip.
+/// Leaves each of these servers alone in its gossip pool.
 pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
     for &number in numbers {
         let own =
@@ -207,6 +209,7 @@ pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
     }
 }
 
+/// Three servers, of which only the first still has its data.
 pub fn two_disks() -> ClusterView {
     let mut view = leaderless(3);
     lose(&mut view, 1);
@@ -214,7 +217,7 @@ pub fn two_disks() -> ClusterView {
     view
 }
 
-/// The first server leads an empty cluster of its own.
+/// A split cluster: the first server leads an empty cluster of its own.
 pub fn two_clusters() -> ClusterView {
     let mut view = healthy(3);
     (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
@@ -279,7 +282,7 @@ pub fn commands(view: &ClusterView, action: &Action) -> Vec<Command> {
     .unwrap()
 }
 
-/// The words of each `kubectl` of an action, after the flags for the cluster.
+/// Returns an action's `kubectl` commands, without the context and namespace flags.
 pub fn kubectls(view: &ClusterView, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
@@ -291,7 +294,7 @@ pub fn kubectls(view: &ClusterView, action: &Action) -> Vec<String> {
         .collect()
 }
 
-/// Lets all agents that answer tell gossip that they are Consul 1.22.6.
+/// Makes every responsive agent report Consul 1.22.6 for all gossip members.
 pub fn with_1_22(mut view: ClusterView) -> ClusterView {
     for server in &mut view.servers {
         if let Known::Is(agent) = &mut server.agent {
@@ -315,7 +318,7 @@ pub fn lead_with_snapshot() -> Action {
     }
 }
 
-/// Each way in which a Pod can be slow.
+/// Every state in which a Pod can be slow.
 pub fn waits() -> [PodState; 3] {
     [
         PodState::Unscheduled("Insufficient cpu".into()),
@@ -324,7 +327,7 @@ pub fn waits() -> [PodState; 3] {
     ]
 }
 
-/// Replaces a server's Pod by one that has been in this state for so many seconds.
+/// Replaces a server's Pod with one that has been in `state` for `seconds`.
 pub fn replace(view: &mut ClusterView, number: usize, state: &PodState, seconds: i64) {
     stop(view, number, state.clone());
     let server = &mut view.servers[number];
@@ -337,7 +340,7 @@ pub fn without_two(state: &PodState, seconds: i64) -> ClusterView {
     })
 }
 
-/// A rescue that has begun. Its cluster changes only if a test changes the view.
+/// A rescue in progress. The cluster changes only when the test modifies the view.
 pub struct Rescue {
     pub view: ClusterView,
     pub request: Request,
@@ -377,8 +380,8 @@ impl Rescue {
         self.plan().map(actions).map_err(|obstacle| obstacle.needs)
     }
 
-    /// Lets time pass until the rescue does not wait any more. Returns how long that took, and the
-    /// step or the obstacle that follows.
+    /// Advances the clock until the rescue stops waiting. Returns the elapsed seconds, and the
+    /// resulting step or blocker.
     pub fn wait(&mut self) -> (i64, Result<Step, Obstacle>) {
         let end = loop {
             match next(&self.view, &self.request, &self.history) {
@@ -392,7 +395,7 @@ impl Rescue {
         (self.view.now.duration_since(ago(0)).as_secs(), end)
     }
 
-    /// Returns the action that follows without a wait, and what it can lose.
+    /// Returns the next action and its loss, asserting that no wait precedes it.
     pub fn next_step(&mut self) -> Result<(Action, Loss), Needs> {
         let (seconds, end) = self.wait();
         let step = end.map_err(|obstacle| obstacle.needs)?;
@@ -405,7 +408,7 @@ pub fn actions(steps: Vec<Step>) -> Vec<Action> {
     steps.into_iter().map(|step| step.action).collect()
 }
 
-/// The actions of the plan, after a minute in which nothing has changed.
+/// Returns the plan's actions after a minute without changes.
 pub fn outcome_of(view: &ClusterView, request: &Request) -> Outcome {
     let mut rescue = Rescue::with(view, request);
     (rescue.history.led_at, rescue.history.acted_at) = (ago(60), ago(60));
@@ -416,13 +419,13 @@ pub fn outcome(view: &ClusterView) -> Outcome {
     outcome_of(view, &Request::default())
 }
 
-/// Returns after how many seconds a rescue stops without a step, and what it needs.
+/// Returns the seconds until the rescue gives up without taking a step, and what it needs.
 pub fn stops(view: ClusterView) -> (i64, Needs) {
     let (seconds, end) = Rescue::of(&view).wait();
     (seconds, end.unwrap_err().needs)
 }
 
-/// What the person reads if there is no step.
+/// Returns the advice that is printed when the rescue gives up.
 pub fn advice(view: &ClusterView) -> String {
     Rescue::of(view).wait().1.unwrap_err().advice
 }
@@ -434,7 +437,7 @@ pub fn allowing(consent: Option<Consent>) -> Request {
     }
 }
 
-/// Takes the last change of the StatefulSet back.
+/// The action that rolls back the last StatefulSet change.
 pub fn undo(servers: &[usize]) -> Action {
     Action::Undo {
         from: 2,
@@ -451,7 +454,7 @@ pub fn created_pod(view: &ClusterView, action: &Action) -> Value {
     }
 }
 
-/// Gives a server these lines of its log, each with its age in seconds.
+/// Sets a server's log lines, each given with its age in seconds.
 pub fn logs(view: &mut ClusterView, number: usize, lines: &[(i64, &str)]) {
     let lines = lines.iter().map(|(age, text)| LogLine {
         time: ago(*age),

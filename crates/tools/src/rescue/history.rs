@@ -1,4 +1,4 @@
-//! What the person wants, and what has happened since.
+//! The operator's request, and the record of what the rescue has done and observed since.
 
 use super::action::{Action, Consent, Loss, Needs, Noted, Obstacle};
 use crate::cluster::{ClusterView, Server};
@@ -7,18 +7,18 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// How often an action may be tried.
+/// The maximum number of attempts for each action.
 pub(super) const TRIES: usize = 2;
 
-/// What the person wants.
+/// The options of `convene rescue`.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub is_confirmed: bool,
-    /// The names, addresses or node IDs of servers whose data is lost for ever.
+    /// The names, addresses or node IDs of servers whose data is permanently lost.
     pub lost: BTreeSet<String>,
-    /// The snapshot that replaces all data at the end.
+    /// A snapshot to restore as the last step.
     pub restore: Option<PathBuf>,
-    /// The losses that flags allow, whether or not the plan shows them.
+    /// The losses accepted by flags, whether or not the plan shows them.
     pub allowed: BTreeSet<Consent>,
     pub has_token: bool,
 }
@@ -32,51 +32,52 @@ pub struct Failed {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
-    /// A server refused another one because of a gossip key.
+    /// A join was rejected because of a gossip key mismatch.
     GossipKey,
-    /// No Pod could mount the disk of a stopped server, or it has no data.
+    /// A stopped server's volume could not be mounted, or has no data.
     NotMounted,
-    /// No further agent starts in the server's container, even without data.
+    /// An additional agent cannot start in the server's container, even without data.
     NoSecondAgent,
     Other,
 }
 
+/// One attempt at an action.
 #[derive(Debug, Clone)]
 pub struct Done {
     pub action: Action,
-    /// When its commands ended.
+    /// When its commands finished.
     pub at: Timestamp,
     pub failed: Option<Failed>,
 }
 
+/// The state that a rescue carries from one view to the next.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub done: Vec<Done>,
-    /// What [`Action::noted`] says of the actions of this run, and of earlier runs that did not
-    /// end.
+    /// The [`Action::noted`] names recorded by this run and by earlier, unfinished runs.
     pub(super) noted: BTreeSet<String>,
-    /// The losses that the person has allowed by a flag.
+    /// The losses that the operator accepted with a flag.
     pub(super) allowed: BTreeSet<Consent>,
-    /// The losses of the first plan, which `--yes` allows.
+    /// The losses shown in the initial plan, which `--yes` accepts.
     pub(super) shown: Vec<Loss>,
-    /// The servers that were empty at some time, or got other data. `--lost` does not give up the
-    /// data that they have received since.
+    /// The servers that were seen empty or had their data replaced. `--lost` does not apply to data
+    /// that they received afterwards.
     pub(super) emptied: BTreeSet<String>,
-    /// The voters in the last two views without a leader. A new leader at once removes the voters
-    /// that do not run, and that can happen while the last view is being collected.
+    /// The voters in the last two leaderless views. Two are kept because a new leader immediately
+    /// removes dead voters, possibly while the last view is still being collected.
     pub(super) voted: [BTreeSet<String>; 2],
-    /// What the saved data of each server shows, and when it was saved.
+    /// A summary of each server's saved log, and when it was saved.
     pub(super) logs: BTreeMap<String, (Replay, Timestamp)>,
-    /// When this run began, or a server last saw a leader.
+    /// When a server last reported a leader, or else when this run started.
     pub(super) led_at: Timestamp,
-    /// When this run began, or its last action ended.
+    /// When the last action finished, or else when this run started.
     pub(super) acted_at: Timestamp,
-    /// The kind of obstacle that the rescue waits at, and since when.
+    /// The kind of blocker being waited on, and when the wait started.
     pub(super) waiting: Option<((Needs, SignedDuration), Timestamp)>,
 }
 
 impl History {
-    /// Returns the consent that a loss needs, and that the person has not given.
+    /// Returns the consent that `loss` requires, unless the operator has already given it.
     pub(super) fn missing_consent(&self, loss: &Loss) -> Option<Consent> {
         let consent = loss.consent()?;
         let was_shown = match loss {
@@ -88,14 +89,14 @@ impl History {
         (!was_shown && !self.allowed.contains(&consent)).then_some(consent)
     }
 
-    /// Whether the first plan gave up the disk of this server.
+    /// Whether the initial plan showed the loss of this server's disk.
     fn has_shown_disk(&self, server: &String) -> bool {
         self.shown.iter().any(|loss| {
             matches!(loss, Loss::Writes(servers) | Loss::WritesAndIntentions(servers) if servers.contains(server))
         })
     }
 
-    /// Notes what a new view shows.
+    /// Updates the history from a new view.
     pub fn see(&mut self, view: &ClusterView) {
         let empty = view.all().filter(|server| server.is_empty());
         self.emptied.extend(empty.map(|server| server.name.clone()));
@@ -106,7 +107,7 @@ impl History {
         }
     }
 
-    /// Whether a server was a voter just before the cluster got its leader.
+    /// Whether a server was a voter just before the current leader was elected.
     pub(super) fn has_voted(&self, server: &Server) -> bool {
         self.voted.iter().any(|names| names.contains(&server.name))
     }
@@ -141,12 +142,12 @@ impl History {
         }
     }
 
-    /// Whether this run, or an earlier one, has done an action of this kind.
+    /// Whether this run or an earlier one performed an action of this kind.
     pub(super) fn has(&self, noted: Noted) -> bool {
         self.noted.contains(&noted.word())
     }
 
-    /// Whether this run has tried actions, and none of them changes anything.
+    /// Whether this run attempted at least one action, and only read-only ones.
     pub(super) fn has_only_read(&self) -> bool {
         !self.done.is_empty() && self.done.iter().all(|done| done.action.only_reads())
     }
@@ -159,19 +160,19 @@ impl History {
         self.tries(action).count() >= TRIES
     }
 
-    /// Whether an action has succeeded, and no server has seen a leader since.
+    /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
     pub(super) fn is_done_since_leader(&self, action: &Action) -> bool {
         let last = self.tries(action).next_back();
         last.is_some_and(|done| done.failed.is_none() && done.at >= self.led_at)
     }
 
-    /// The actions of this run that succeeded.
+    /// This run's successful actions, in order.
     pub(super) fn successes(&self) -> impl DoubleEndedIterator<Item = &Action> {
         let done = self.done.iter().filter(|done| done.failed.is_none());
         done.map(|done| &done.action)
     }
 
-    /// How often a server's data was saved.
+    /// How many times a server's data has been saved.
     pub(super) fn saves(&self, server: &String) -> usize {
         self.successes()
             .filter(|action| matches!(action, Action::Save(servers) if servers.contains(server)))
@@ -180,7 +181,7 @@ impl History {
 }
 
 impl Done {
-    /// Whether the action may still have its effect.
+    /// Whether the action succeeded recently and may still take effect.
     pub(super) fn is_under_way(&self, view: &ClusterView) -> bool {
         self.failed.is_none() && view.is_within(self.action.takes(), self.at)
     }

@@ -1,4 +1,5 @@
-//! The program that manages the StatefulSet, and would undo the changes of a rescue.
+//! Detects and pauses the GitOps controller that would revert a rescue's changes to the
+//! StatefulSet.
 
 use crate::cluster::ClusterView;
 
@@ -32,14 +33,13 @@ impl<'a> Manager<'a> {
         }
     }
 
-    /// Returns the arguments of the `kubectl` that pauses the manager, or else what the person must
-    /// do.
+    /// Returns the `kubectl` arguments that pause the controller, or else instructions for the
+    /// operator.
     pub fn pause(&self, view: &ClusterView) -> Result<Vec<String>, String> {
         match *self {
             Self::ArgoCd { application } => Err(format!(
-                "Argo CD may undo this. Note its sync policy, and pause it: argocd app set \
-                 {application} \
-                 --sync-policy=none"
+                "Argo CD may revert this. Note its sync policy, and pause it: argocd app set \
+                 {application} --sync-policy=none"
             )),
             Self::FluxKustomization => Ok(view.kubectl.arguments(&[
                 "annotate",
@@ -47,7 +47,7 @@ impl<'a> Manager<'a> {
                 &format!("{FLUX_RECONCILE}=disabled"),
                 "--overwrite",
             ])),
-            // The later namespace counts.
+            // The last `--namespace` flag takes precedence.
             Self::FluxHelmRelease { namespace, name } => Ok(view.kubectl.arguments(&[
                 "patch",
                 &format!("helmreleases.helm.toolkit.fluxcd.io/{name}"),
@@ -59,7 +59,7 @@ impl<'a> Manager<'a> {
         }
     }
 
-    /// Returns the command that ends the pause.
+    /// Returns the command that resumes the controller.
     pub fn resume(&self, view: &ClusterView) -> String {
         match self {
             Self::ArgoCd { application } => format!(

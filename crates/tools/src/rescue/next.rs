@@ -1,4 +1,5 @@
-//! What a rescue does next: consent and timeouts. Pure functions of the view and the history.
+//! Decides what a rescue does next, by applying consent and timeouts to the plan. These are pure
+//! functions of the view and the history.
 
 use super::action::{Consent, Needs, Obstacle, Step};
 use super::history::{History, Request};
@@ -7,22 +8,22 @@ use crate::cluster::ClusterView;
 use crate::problems::{Problem, causes, known_cause, last_errors};
 use k8s_openapi::jiff::SignedDuration;
 
-/// After so long without an action, a rescue gives up, even if its obstacles keep changing.
+/// How long to go without an action before giving up, even if the blockers keep changing.
 const MAX_IDLE: SignedDuration = SignedDuration::from_secs(300);
-/// A rescue gives up after so many actions, since another program must be undoing them.
+/// The maximum number of actions in one run. Reaching it means that something is reverting them.
 const MAX_ACTIONS: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     Do(Step),
-    /// Collect a new view, after [`History::note_wait`].
+    /// Call [`History::note_wait`], then collect a new view.
     Wait(Obstacle),
     Healthy,
     Stop(Obstacle),
 }
 
-/// Begins a rescue. `--yes` allows the losses that the plan shows now, and `--lost` those of lost
-/// disks.
+/// Creates the initial history. `--yes` accepts the losses in the current plan, and `--lost`
+/// implies `--lose-writes`.
 pub fn begin(view: &ClusterView, request: &Request) -> History {
     let mut history = History {
         noted: view
@@ -44,6 +45,7 @@ pub fn begin(view: &ClusterView, request: &Request) -> History {
     history
 }
 
+/// Returns the next step, or whether to wait or stop.
 pub fn next(view: &ClusterView, request: &Request, history: &History) -> Next {
     let obstacle = match plan(view, request, history).and_then(|steps| first(steps, view, history))
     {
@@ -56,8 +58,8 @@ pub fn next(view: &ClusterView, request: &Request, history: &History) -> Next {
     };
     let has_time = view.is_within(obstacle.timeout, history.waits_since(&obstacle, view.now))
         && view.is_within(MAX_IDLE, history.acted_at);
-    // After an action, the cluster can seem broken for a moment, so wait. But a healthy cluster
-    // that only needs a person's consent gains nothing from a wait.
+    // The cluster can look broken briefly after an action, so keep waiting. That does not apply to
+    // a healthy cluster that only needs the operator's consent.
     let is_under_way = history
         .done
         .last()
@@ -70,7 +72,8 @@ pub fn next(view: &ClusterView, request: &Request, history: &History) -> Next {
     }
 }
 
-/// Returns the first step of a plan, if it may happen now. That needs consent to the whole plan.
+/// Returns the plan's first step if it may run now. That requires consent to every step in the
+/// plan.
 fn first(
     steps: Vec<Step>,
     view: &ClusterView,
@@ -86,27 +89,27 @@ fn first(
         return Ok(None);
     };
     if history.done.len() >= MAX_ACTIONS {
-        let what = format!("{MAX_ACTIONS} steps have not helped");
+        let what = format!("the cluster is still unhealthy after {MAX_ACTIONS} steps");
         return Err(Obstacle::person(
             what,
-            "Does another program change the servers?",
+            "Check whether a controller or script is modifying the servers.",
         ));
     }
     if history
         .tries(&step.action)
         .any(|done| done.is_under_way(view))
     {
-        return Err(Obstacle::time("the last step has had no effect yet"));
+        return Err(Obstacle::time("the last step has not taken effect yet"));
     }
     Ok(Some(step))
 }
 
-/// Says what is wrong if no step applies.
+/// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
 pub(super) fn not_healthy(view: &ClusterView, history: &History) -> Option<Obstacle> {
     let missing = missing(view, history);
     missing.first()?;
     let causes = causes(view);
-    // A slow Pod can be reported as one that does not run.
+    // A Pod that is merely slow may be reported as `PodNotRunning`.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
         && let Some(obstacle) = Obstacle::slow(&view.slow())
     {
@@ -124,19 +127,19 @@ pub(super) fn not_healthy(view: &ClusterView, history: &History) -> Option<Obsta
         let crashed = crashed.filter(|_| view.accepts_writes());
         let hint = crashed.map(|server| {
             format!(
-                " If a server's data is damaged, --lost={} lets it join as an empty one.",
+                " If a server's data is corrupt, --lost={} lets it rejoin without data.",
                 server.name
             )
         });
         let advice = format!(
-            "No step of a rescue helps against the cause above.{}",
+            "A rescue cannot fix the cause above.{}",
             hint.unwrap_or_default()
         );
         Obstacle { advice, ..obstacle }.after(10, Needs::Person)
     } else if view.accepts_writes() {
         obstacle.after(180, Needs::AllServers)
     } else {
-        // No leader is forced beside a majority.
+        // A leader is never forced while a majority exists.
         obstacle.after(60, Needs::Person)
     })
 }

@@ -1,17 +1,17 @@
-//! Shows how far a save is: as a bar on a terminal, or else as a line now and then.
+//! Reports the progress of a save: as a bar on a terminal, otherwise as periodic lines.
 
 use super::commands::Archive;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// How often to draw the bar.
+/// How often to redraw the bar.
 pub const TICK: Duration = Duration::from_millis(200);
-/// How often to print a line, without a terminal.
+/// How often to print a line when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
 const WIDTH: u64 = 30;
 const MEGABYTE: u64 = 1_000_000;
-/// Returns to the start of a terminal's line, and empties it.
+/// Moves the cursor to the start of the line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
 pub struct Progress<'a> {
@@ -62,7 +62,7 @@ fn saved_bytes(archive: &Archive) -> u64 {
 
 fn line(saved: u64, total: Option<u64>) -> String {
     let megabytes = saved / MEGABYTE;
-    // An archive has headers too, and the log grows meanwhile.
+    // The archive can exceed the estimate: tar adds headers, and the log keeps growing.
     let Some(total) = total.map(|total| total.max(saved).max(1)) else {
         return format!("   {megabytes} MB");
     };

@@ -1,6 +1,6 @@
-//! The rules that choose the next steps of a rescue. The first rule that applies decides.
+//! The rules that plan a rescue. The first rule that applies wins.
 //!
-//! A rule returns no steps if it does not apply, and an obstacle if nothing after it may happen.
+//! A rule returns no steps if it does not apply, and a blocker if no later rule may run.
 
 mod adopt;
 mod finish;
@@ -20,7 +20,8 @@ use super::history::{History, Request, TRIES};
 use crate::cluster::{ClusterView, names};
 use situation::{Plan, Situation};
 
-/// The least harmful first. But nothing may happen while there are two clusters.
+/// Ordered from least to most invasive, except that a split cluster must be resolved before
+/// anything else.
 const RULES: [fn(&Situation) -> Plan; 22] = [
     reverted::reverted,
     adopt::adopt,
@@ -46,7 +47,7 @@ const RULES: [fn(&Situation) -> Plan; 22] = [
     finish::last,
 ];
 
-/// Returns the steps that fit now, in their order. What follows them depends on their effect.
+/// Returns the steps that apply now, in order. Further steps depend on their effect.
 pub fn plan(
     view: &ClusterView,
     request: &Request,
@@ -67,7 +68,7 @@ pub fn plan(
                 .find_map(|done| done.failed.clone());
             let obstacle = Obstacle::person(
                 format!(
-                    "this step was tried {TRIES} times, and nothing may follow without it: {}",
+                    "a required step did not succeed in {TRIES} attempts: {}",
                     step.reason
                 ),
                 failed.map(|failed| failed.message).unwrap_or_default(),
@@ -84,12 +85,12 @@ pub fn plan(
     Ok(Vec::new())
 }
 
-/// Whether nothing may follow if this step has no effect.
+/// Whether later steps must not run unless this one takes effect.
 fn is_needed(step: &Step) -> bool {
     step.action.is_destructive() || step.action.only_reads()
 }
 
-/// Puts the saves before steps that need them.
+/// Prepends the saves that `steps` require.
 fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
     if !steps.iter().any(|step| step.action.needs_save()) {
         return steps;
@@ -99,10 +100,11 @@ fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
     running.into_iter().chain(stopped).chain(steps).collect()
 }
 
-/// Saves each server once.
+/// Returns a step that saves every server not yet saved in this run.
 fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
     let mut unsaved = situation.unsaved();
-    // A join must also work without a shell. And a follower that was empty has only a copy.
+    // For non-destructive steps, skip unreadable disks, because a join must also work in images
+    // without a shell. Also skip followers that were empty, which hold only a copy.
     if !steps.iter().any(|step| step.action.is_destructive()) {
         unsaved.retain(|server| {
             let is_copy = server.sees_leader() && situation.history.emptied.contains(&server.name);
@@ -111,7 +113,7 @@ fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
     }
     unsaved.first()?;
     let reason = format!(
-        "before anything can be lost, save the data of {}",
+        "save the data of {} before anything can be lost",
         names(unsaved.clone())
     );
     Some(Action::Save(situation::server_names(unsaved)).because(reason))

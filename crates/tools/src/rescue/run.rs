@@ -1,4 +1,5 @@
-//! Carries out a rescue: collect, do what [`next`] says, collect again. This loop has no rules.
+//! The main loop: collect a view, do what [`next`] returns, repeat. The decisions are made
+//! elsewhere.
 
 use super::action::{Loss, Noted, Obstacle, Step};
 use super::archive::{Content, content, replay};
@@ -22,11 +23,11 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The pause between two views.
+/// The delay between two views.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the Kubernetes API may fail in the middle of a rescue.
+/// How long to retry a failing Kubernetes API in the middle of a rescue.
 const API_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often to say again what the rescue waits for.
+/// How often to repeat an unchanged "waiting" message.
 const REPEAT: Duration = Duration::from_secs(20);
 
 struct Rescue<'a> {
@@ -39,7 +40,7 @@ struct Rescue<'a> {
     tell: &'a dyn Fn(&str),
 }
 
-/// Collects a view of the cluster, and prints a plan. If the person has confirmed it, carries it out.
+/// Inspects the cluster and prints a plan, or executes it if the operator has confirmed.
 pub async fn rescue(
     mut collector: Collector,
     request: &Request,
@@ -66,7 +67,9 @@ pub async fn rescue(
     if is_healthy && !(request.is_confirmed && rescue.view.rescue.is_some()) {
         tell("Consul works: there is nothing to rescue.");
         if let Some(waiting) = text::without_node(&rescue.view) {
-            tell(&format!("But find a node for {waiting}."));
+            tell(&format!(
+                "However, these servers still need a node: {waiting}."
+            ));
         }
         return Ok(Code::Done);
     }
@@ -75,13 +78,15 @@ pub async fn rescue(
     }
     let earlier = rescue.view.rescue.clone();
     let ended = rescue.carry_out().await;
-    // A rescue that has changed nothing must not keep another person waiting.
+    // A rescue that changed nothing must not lock out other operators.
     if !matches!(ended, Ok(Code::Done))
         && rescue.history.has_only_read()
         && let Err(error) =
             annotation::put_back(rescue.collector.kube(), &rescue.view.name, earlier).await
     {
-        tell(&format!("The annotation of this rescue stays: {error}"));
+        tell(&format!(
+            "Could not remove this rescue's annotation: {error}"
+        ));
     }
     for line in text::left_behind(&rescue.commands()) {
         tell(&line);
@@ -89,28 +94,29 @@ pub async fn rescue(
     ended
 }
 
-/// Says why a file cannot be restored. A damaged snapshot can crash the leader.
+/// Returns the reason why `file` cannot be restored, if any. A corrupt snapshot can crash the
+/// leader.
 fn why_no_snapshot(file: &Path) -> Option<String> {
     let why = match content(file) {
         Ok(Content::Snapshot) => return None,
-        Ok(Content::SavedData) => format!("It has a server's saved data. {}", text::WAY_BACK),
-        Ok(Content::Other) => "`consul snapshot save` writes one.".to_owned(),
-        // The error can quote the file, which may have secrets.
-        Err(_) => "It is incomplete, or `consul snapshot save` has not written it.".to_owned(),
+        Ok(Content::SavedData) => format!("It contains a server's saved data. {}", text::WAY_BACK),
+        Ok(Content::Other) => "Create one with `consul snapshot save`.".to_owned(),
+        // Omit the error, because it can quote secrets from the file.
+        Err(_) => "It is truncated, or was not written by `consul snapshot save`.".to_owned(),
     };
     let file = file.display();
     Some(format!(
-        "{file} is no snapshot, so nothing was changed. {why}"
+        "{file} is not a Consul snapshot, so nothing was changed. {why}"
     ))
 }
 
-/// Refuses names that no server has: a misspelt name must not look like a decision.
+/// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
 fn check_names(view: &ClusterView, lost: &BTreeSet<String>) -> Result<(), Failure> {
     let mut known: BTreeSet<_> = view.all().flat_map(Server::labels).collect();
     for voter in view.all().flat_map(|server| view.voters_of(server)) {
         known.extend(voter.labels());
     }
-    // After a rescue, nobody lists the lost voters any more.
+    // Skip the check when resuming: the lost voters may already have been removed.
     match lost
         .difference(&known)
         .next()
@@ -174,12 +180,15 @@ impl Rescue<'_> {
                     }
                     let (kube, noted) = (self.collector.kube(), step.action.noted());
                     if let Some(other) = annotation::write(kube, &self.view.name, noted).await? {
-                        (self.tell)(&format!("\n{other} rescues this cluster. Wait, or ask."));
+                        (self.tell)(&format!(
+                            "\n{other} is already rescuing this cluster. Wait, or contact them."
+                        ));
                         return Ok(Code::TryAgain);
                     }
                     let only_reads = step.action.only_reads();
                     self.take(step, &mut signals).await;
-                    // After a change, the next view shows what the rescue leaves behind.
+                    // After a change, collect one more view, to report what the rescue leaves
+                    // behind.
                     if only_reads && signals.has_come() {
                         return Ok(self.stop_by_signal());
                     }
@@ -209,17 +218,21 @@ impl Rescue<'_> {
     }
 
     fn stop_by_signal(&self) -> Code {
-        (self.tell)("\nStopped. No change is half done, and the same command goes on from here.");
+        (self.tell)(
+            "\nInterrupted. No change is partially applied; run the same command to resume.",
+        );
         Code::TryAgain
     }
 
-    /// Runs the commands of a step until one fails, and notes the result.
+    /// Runs a step's commands until one fails, and records the result.
     async fn take(&mut self, step: Step, signals: &mut Signals) {
         let commands = self.commands().of(&step.action).unwrap_or_default();
         (self.tell)(&text::step(self.history.done.len() + 1, &step, &commands));
-        let mut failed = commands
-            .is_empty()
-            .then(|| Failed::from(io::Error::other("a fact for this step is unknown")));
+        let mut failed = commands.is_empty().then(|| {
+            Failed::from(io::Error::other(
+                "information required for this step is unavailable",
+            ))
+        });
         for command in &commands {
             if failed.is_some() && !matches!(command, Command::CleanUp(_)) {
                 continue;
@@ -236,7 +249,7 @@ impl Rescue<'_> {
             .note_action(step.action, failed, Timestamp::now());
     }
 
-    /// Notes what the logs show that these commands have saved.
+    /// Inspects the Raft logs that these commands saved, and records the results.
     fn read_logs(&mut self, commands: &[Command]) -> Result<(), Failed> {
         if let [Command::Save(archives)] = commands {
             for archive in archives {
@@ -247,7 +260,7 @@ impl Rescue<'_> {
         Ok(())
     }
 
-    /// Runs a command, and shows its progress. A signal ends only a command that changes nothing.
+    /// Runs a command and shows its progress. Signals abort only read-only commands.
     async fn run(&mut self, command: &Command, signals: &mut Signals) -> Result<(), Failed> {
         let mut progress = Progress::new(match command {
             Command::Save(archives) => archives,
@@ -259,7 +272,7 @@ impl Rescue<'_> {
                 ended = &mut work => return ended,
                 () = sleep(TICK) => progress.show(self.tell),
                 () = signals.next() => if !command.only_reads() {
-                    (self.tell)("   The rescue stops as soon as this step has ended.");
+                    (self.tell)("   The rescue will stop when this step finishes.");
                 },
             }
         }
@@ -268,7 +281,7 @@ impl Rescue<'_> {
 
     async fn collect_again(&mut self, signals: &mut Signals) -> Result<(), Failure> {
         let (since, wrote) = (Instant::now(), self.view.accepts_writes());
-        // Kubernetes needs a moment until it shows the effect of an action. A save has none.
+        // Give Kubernetes time to reflect an action. A save has no effect to wait for.
         let has_saved = self.history.waiting.is_none()
             && self
                 .history
@@ -315,15 +328,15 @@ impl Rescue<'_> {
     }
 }
 
-/// A step that starts stopped servers can come before the first save. So it must know that their
-/// data can be saved afterwards.
+/// Checks that the working directory is writable before starting stopped servers. Such a step can
+/// precede the first save, and must not run if that save is bound to fail.
 fn why_not_saved_later(step: &Step) -> Option<Obstacle> {
     if step.action.noted() != Some(Noted::Start) || step.loss == Loss::Nothing {
         return None;
     }
     let error = require_writable().err()?;
     Some(Obstacle::person(
-        format!("no data can be saved in this directory: {error}"),
+        format!("cannot save data in the current directory: {error}"),
         "Run the rescue in another directory.",
     ))
 }

@@ -1,4 +1,4 @@
-//! The signals by which a person ends a rescue.
+//! Handles the signals that interrupt a rescue, so that it can stop between steps.
 
 use futures_util::FutureExt;
 use std::future::poll_fn;
@@ -11,7 +11,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// From now on, these signals no longer end the process by themselves.
+    /// Installs the handlers. From then on, these signals no longer terminate the process.
     pub fn catch() -> Self {
         let kinds = [
             SignalKind::interrupt(),
@@ -37,7 +37,7 @@ impl Signals {
         self.has_come = true;
     }
 
-    /// Whether a signal has come at any time.
+    /// Whether any signal has been received so far.
     pub fn has_come(&mut self) -> bool {
         self.next().now_or_never();
         self.has_come

@@ -1,4 +1,4 @@
-//! Tests what holds for all rules of a rescue: saves, consent, commands and the printed plan.
+//! Tests behavior common to all rescue rules: saves, consent, commands and the printed plan.
 
 use super::fixtures::*;
 use super::text;
@@ -50,7 +50,7 @@ fn a_loss_that_the_plan_did_not_show_needs_a_flag() {
         })
     });
     let flag = Some(Consent::LoseWrites);
-    // The view of the first plan, a later view, and the flag.
+    // The view for the initial plan, a later view, the consent flag, and the expected result.
     for (first, later, allowed, expected) in [
         (&scaled_down, &two_disks(), None, Err(Needs::Person)),
         (&scaled_down, &two_disks(), flag, Ok(())),

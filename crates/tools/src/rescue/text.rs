@@ -1,4 +1,4 @@
-//! What a rescue prints.
+//! Formats the output of `convene rescue`.
 
 use super::action::{Consent, Loss, Noted, Obstacle, Step};
 use super::commands::{Command, Commands};
@@ -10,12 +10,12 @@ use crate::problems::causes;
 use crate::show::{self, COLUMNS, wrapped};
 use std::path::Path;
 
-/// Where a person finds out how to use saved data.
-pub const WAY_BACK: &str = "To make a snapshot of it, see docs/runbook.md#use-saved-data";
-/// What begins a line that a shell does not run.
+/// Points to the instructions for restoring from saved data.
+pub const WAY_BACK: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
+/// The prefix of a shell comment in the plan.
 const COMMENT: &str = "   # ";
 
-/// Returns the picture, and the causes that `doctor` names too.
+/// Appends the causes that `doctor` would report to the cluster overview.
 pub fn with_causes(picture: String, view: &ClusterView) -> String {
     let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
     format!("{picture}\n\n{}", causes.join("\n"))
@@ -35,25 +35,26 @@ fn heading(number: usize, step: &Step) -> String {
     format!("{}\n{}", wrapped(&reason, "   "), wrapped(&loss, "   "))
 }
 
-/// Asks for `--yes` below a plan, and says which losses the person accepts with it.
+/// Returns the text below a plan, which explains `--yes` and the losses that it accepts.
 pub fn confirmation(steps: &[Step], history: &History) -> String {
-    let mut text = "\nNothing was changed. To carry this out, add --yes".to_owned();
+    let mut text = "\nNothing was changed. To run this plan, add --yes".to_owned();
     let can_lose = |step: &Step| !matches!(step.loss, Loss::Nothing | Loss::Acl);
     if steps.iter().any(can_lose) {
-        text += "\nWith --yes, you accept what the steps above can lose.";
+        text += "\nWith --yes, you accept the losses listed above.";
     }
     let loses_writes = |step: &Step| step.loss.consent() == Some(Consent::LoseWrites);
     if history.allowed.contains(&Consent::LoseWrites) {
-        text += "\nBecause of --lost or --lose-writes, a later step may lose more writes, and does \
-                 not ask.";
+        text += "\nBecause of --lost or --lose-writes, later steps may lose more writes without \
+                 confirmation.";
     } else if steps.iter().any(loses_writes) {
-        text += "\nA later step may also lose the newest writes, if most servers have not stored \
-                 them.\nIf one more disk turns out to be lost, the rescue stops and asks you.";
+        text += "\nLater steps may also lose recent writes that a majority of servers has not \
+                 persisted.\nIf another disk turns out to be lost, the rescue stops for \
+                 confirmation.";
     }
     text
 }
 
-/// Returns the steps that remain, and then their commands as one block that a person can paste.
+/// Lists the remaining steps, followed by their commands as one block to paste into a shell.
 pub fn by_hand(steps: &[Step], commands: &Commands) -> String {
     let mut lines = vec!["\nThese steps remain:".to_owned()];
     lines.extend((1..).zip(steps).map(|(number, step)| heading(number, step)));
@@ -62,12 +63,13 @@ pub fn by_hand(steps: &[Step], commands: &Commands) -> String {
         .map_while(|step| commands.of(&step.action))
         .flatten()
         .collect();
-    lines.push("\nThis block ends at its first failure. To take the steps by hand:".to_owned());
+    lines.push("\nThis block stops at the first failure. To run the steps by hand:".to_owned());
     lines.push(block(&all));
     lines.join("\n")
 }
 
-/// Chains commands by `&&`. From the first one that a shell cannot run, all are only comments.
+/// Chains commands with `&&`. The first command that a shell cannot run, and everything after it,
+/// is commented out.
 pub fn block(commands: &[Command]) -> String {
     let (mut hints, mut chain, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for one in commands {
@@ -78,7 +80,7 @@ pub fn block(commands: &[Command]) -> String {
             _ if !rest.is_empty() => {
                 rest.extend(text.lines().map(|line| format!("{COMMENT}{}", line.trim())));
             }
-            // `kubectl exec` can lose the end of an archive without an error.
+            // Verify each archive: `kubectl exec` can truncate output without reporting an error.
             Command::Save(archives) => {
                 chain.push(text);
                 let files = archives.iter().map(|archive| path(&archive.file));
@@ -96,7 +98,7 @@ fn path(file: &Path) -> String {
     quoted(&file.to_string_lossy())
 }
 
-/// Writes a command so that `kubectl` can be pasted into a shell. The rest is a comment.
+/// Formats `kubectl` commands for pasting into a shell, and all others as comments.
 fn command(command: &Command) -> String {
     let comment = match command {
         Command::Kubectl { arguments, input } => {
@@ -142,7 +144,7 @@ fn command(command: &Command) -> String {
             reset,
             file,
         } => format!(
-            "{server}: PUT /v1/acl/bootstrap, into {}. If that names a reset index, again after \
+            "{server}: PUT /v1/acl/bootstrap, into {}. If that returns a reset index, retry after \
              this:\n{}",
             path(file),
             kubectl(reset, ["INDEX".to_owned()])
@@ -151,7 +153,7 @@ fn command(command: &Command) -> String {
     wrapped(format!("{COMMENT}{comment}").trim_end(), "   #   ")
 }
 
-/// Continues a long command on further lines, as a shell allows.
+/// Formats a `kubectl` command, wrapping it with shell line continuations.
 fn kubectl(arguments: &[String], unquoted: impl IntoIterator<Item = String>) -> String {
     let mut text = "   kubectl".to_owned();
     for word in arguments.iter().map(|word| quoted(word)).chain(unquoted) {
@@ -183,7 +185,7 @@ pub fn obstacle(obstacle: &Obstacle) -> String {
     lines.join("\n")
 }
 
-/// Returns a text with a capital letter at its start, unless that is a server's name.
+/// Capitalizes the first letter, unless the text starts with a server name.
 fn sentence(text: &str) -> String {
     let is_name = text
         .split(' ')
@@ -195,7 +197,7 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// Names the servers that no node takes, although Kubernetes has had its time. Consul works
+/// Returns the names of the servers that remain unscheduled past the slow Pod timeout. Consul works
 /// without them.
 pub fn without_node(view: &ClusterView) -> Option<String> {
     let waiting = names(
@@ -207,14 +209,15 @@ pub fn without_node(view: &ClusterView) -> Option<String> {
     (!waiting.is_empty()).then_some(waiting)
 }
 
-/// Says what to change in the manifest, so that the same does not happen again.
+/// Returns the manifest changes that would prevent a recurrence, if any.
 pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
     let undo = match view.objects.label("meta.helm.sh/release-name") {
         Some(release) => format!(
-            "take back your last change in Helm too, with its ConfigMaps: helm rollback {release}"
+            "roll back your last change in Helm too, including its ConfigMaps: helm rollback \
+             {release}"
         ),
-        None => "take back your last change of the StatefulSet in your manifest too".to_owned(),
+        None => "revert the last StatefulSet change in your manifest too".to_owned(),
     };
     let waiting = without_node(view).unwrap_or_default();
     let is_parallel =
@@ -228,18 +231,18 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
         (
             history.has(Noted::Expect),
             format!(
-                "set bootstrap_expect to {replicas}: with 1, an empty server starts a cluster of \
-                 its own"
+                "set bootstrap_expect to {replicas}: with 1, an empty server bootstraps its own \
+                 cluster"
             ),
         ),
         (
             history.has(Noted::Keyring),
-            "all servers know all gossip keys: see `consul keyring -use` before you remove one"
+            "all servers now have all gossip keys: see `consul keyring -use` before you remove one"
                 .into(),
         ),
         (
             !view.objects.keeps_data(),
-            "add volumeClaimTemplates: the data is lost with its Pod".into(),
+            "add volumeClaimTemplates: without them, the data is lost with the Pod".into(),
         ),
         (
             history.has(Noted::Start) && !is_parallel,
@@ -249,8 +252,8 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
         (
             !view.extra.is_empty(),
             format!(
-                "delete the claims of {} before you scale up: their old data could elect a leader \
-                 of its own",
+                "delete the PVCs of {} before you scale up: their stale data could elect a second \
+                 leader",
                 names(&view.extra)
             ),
         ),
@@ -259,18 +262,18 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
     let lines: String = lines
         .map(|(_, text)| wrapped(&format!("\n  - {text}"), "    "))
         .collect();
-    (!lines.is_empty()).then(|| format!("So that it does not happen again:{lines}"))
+    (!lines.is_empty()).then(|| format!("To prevent a recurrence:{lines}"))
 }
 
-/// Says what a rescue leaves behind, however it ends.
+/// Describes the files and paused automation that a rescue leaves behind, whatever its outcome.
 pub fn left_behind(commands: &Commands) -> Vec<String> {
     let (view, mut lines) = (commands.view, Vec::new());
     if commands.directory.exists() {
         let directory = commands.directory.display();
         lines.push(wrapped(
             &format!(
-                "{directory} has the files of this rescue. Saved data is as secret as a token. \
-                 {WAY_BACK}"
+                "The files from this rescue are in {directory}. Saved data contains secrets, so \
+                 protect it like a token. {WAY_BACK}"
             ),
             "",
         ));
@@ -278,8 +281,8 @@ pub fn left_behind(commands: &Commands) -> Vec<String> {
     if let Some(strategy) = view.paused_strategy() {
         let resume = command(&commands.strategy(strategy));
         lines.push(format!(
-            "Rollouts are paused. The next rescue ends that, or this, when all \
-            servers vote:\n{resume}"
+            "Rollouts are paused. The next rescue resumes them, or run this once all servers are \
+             voters:\n{resume}"
         ));
     }
     if let Some(manager) = Manager::of(view).filter(|_| {
@@ -288,7 +291,7 @@ pub fn left_behind(commands: &Commands) -> Vec<String> {
             .any(|noted| commands.history.has(noted))
     }) {
         lines.push(format!(
-            "When your manifest is right, let it be managed again:\n   {}",
+            "Once your manifest is corrected, resume reconciliation:\n {}",
             manager.resume(view)
         ));
     }

@@ -1,6 +1,7 @@
-//! Servers with data of several clusters may never meet: the leader with the newer term would take
-//! the others as followers, and cut their logs. So one cluster stays, and the others get a copy of
-//! its data. A person chooses which one, unless nothing is stored in the others.
+//! The rule for servers that hold data from different clusters. They must never be joined: the
+//! leader with the higher term would make the others its followers and truncate their logs.
+//! Instead, one cluster is kept, and the other servers receive a copy of its data. The operator
+//! chooses which, unless the other clusters are empty.
 
 use super::situation::{Plan, Situation, server_names};
 use crate::cluster::{RaftRole, Server, Storage, Stored, names};
@@ -11,7 +12,7 @@ pub fn adopt(situation: &Situation) -> Plan {
     let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
         let what = format!(
-            "it is unknown whether {} has data of the same cluster as the others",
+            "cannot determine whether {} belongs to the same cluster as the others",
             server.name
         );
         Obstacle::person(what, "Set CONSUL_HTTP_TOKEN to a token with operator:read.")
@@ -25,13 +26,14 @@ pub fn adopt(situation: &Situation) -> Plan {
         .map(|cluster| names(cluster.iter().copied()))
         .collect();
     let what = format!(
-        "the servers have data of several clusters ({})",
+        "the servers have data from several clusters ({})",
         groups.join("; ")
     );
     if view.all().any(Server::uses_convene) {
         return Err(Obstacle::person(
             what,
-            "They run with convene, so choose by hand: see docs/recovery.md#two-clusters",
+            "They are managed by convene, so choose one manually: see \
+             docs/recovery.md#two-clusters",
         ));
     }
     situation.require_known(
@@ -39,13 +41,14 @@ pub fn adopt(situation: &Situation) -> Plan {
             .iter()
             .filter(|server| server.agent.get().is_none()),
     )?;
-    // Even if the person has given it up, such a server may lead the servers that get other data.
+    // An unresponsive server may lead the servers whose data is replaced, even if it was declared
+    // lost.
     if let Some(server) = view
         .all()
         .find(|server| server.agent.get().is_none() && !server.is_down())
     {
         let what = format!("{what}, and {} {}", server.name, view.role_text(server));
-        let advice = "It is unknown to which cluster this server belongs. Restart it.";
+        let advice = "Cannot determine which cluster this server belongs to. Restart it.";
         return Err(Obstacle::person(what, advice).after(60, Needs::Person));
     }
     let Some(kept) = choose(situation, &clusters) else {
@@ -62,13 +65,13 @@ pub fn adopt(situation: &Situation) -> Plan {
         .find(|server| view.role(server) == RaftRole::Leader);
     let source = leader.map_or_else(|| situation.newest(&main), |leader| Ok(*leader))?;
     if let Some(size) = source.disk.get().and_then(|disk| disk.raft_size) {
-        let why = format!("it gets a copy of the data of {}", source.name);
+        let why = format!("it receives a copy of the data of {}", source.name);
         for server in &foreign {
             require_space(server, size, &why)?;
         }
     }
     let reason = format!(
-        "{what}. The others get a copy of the data of {}, and keep their own in a directory beside it",
+        "{what}. The others receive a copy of the data of {}, and their own data is moved aside",
         source.name
     );
     let (servers, source) = (server_names(foreign), source.name.clone());
@@ -84,8 +87,8 @@ pub fn adopt(situation: &Situation) -> Plan {
     ])
 }
 
-/// Returns the position of the cluster that stays, if all others may go. Of empty clusters, the one
-/// with the most servers stays.
+/// Returns the index of the cluster to keep, if all others may be discarded. If all are empty,
+/// keeps the one with the most servers.
 fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
     let is_given_up =
         |cluster: &[&Server]| cluster.iter().all(|server| situation.is_given_up(server));
@@ -101,9 +104,9 @@ fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
     Some(kept)
 }
 
-/// Whether a cluster may go although the person has not named its servers.
+/// Whether a cluster may be discarded even though `--lost` does not list its servers.
 fn may_go(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
-    // After a recovery, two clusters have the same ID. The emptier one may be the one that went on.
+    // After a recovery, two clusters share an ID, and the emptier one may be the current one.
     if id(cluster).is_some() && id(cluster) == id(main) {
         return false;
     }
@@ -128,19 +131,18 @@ fn stored(cluster: &[&Server]) -> Option<Stored> {
     cluster.iter().find_map(|server| server.stored)
 }
 
-/// Shows each cluster, with the command that keeps it.
+/// Returns a blocker that describes each cluster, with the command that keeps it.
 fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacle {
-    let mut advice =
-        "Only you know which data you need. Each command prints a plan that keeps one \
-        cluster, and first saves all:"
-            .to_owned();
+    let mut advice = "Only you can decide which data to keep. Each command prints a plan that \
+                      saves all clusters and then keeps one:"
+        .to_owned();
     for (kept, cluster) in clusters.iter().enumerate() {
         let content = match stored(cluster) {
             Some(stored) => stored.to_string(),
             None if cluster.iter().any(|server| server.sees_leader()) => {
-                "its content is unknown. With ACLs, that needs its management token".to_owned()
+                "contents unknown; with ACLs, reading them needs its management token".to_owned()
             }
-            None => "its content is unknown, since it has no leader".to_owned(),
+            None => "contents unknown, because it has no leader".to_owned(),
         };
         let mut others = clusters.to_vec();
         others.remove(kept);
@@ -151,13 +153,13 @@ fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> O
             server_names(others.concat()).join(",")
         );
     }
-    // A cluster that has just started needs a moment until it has a leader that can be asked.
+    // A cluster that has just started needs time to elect a leader that can be queried.
     let is_counted = clusters.iter().all(|cluster| stored(cluster).is_some());
     Obstacle::person(what, advice).after(if is_counted { 2 } else { 15 }, Needs::Person)
 }
 
-/// Returns the servers that must stop before any of them gets other data: their leader would append
-/// its own entries to that data.
+/// Returns the servers that must be suspended before any of them receives new data. Otherwise their
+/// leader would append its own entries to it.
 fn to_stop(
     situation: &Situation,
     what: &str,
@@ -169,24 +171,24 @@ fn to_stop(
         return Ok(server_names(servers));
     }
     let advice = format!(
-        "The agents of {} must all stop before one gets other data. A rescue cannot stop an agent \
-         that is its container's first process. Save a snapshot of each cluster. Make sure that \
-         bootstrap_expect is {}. Then delete the claims of these servers, and all of their Pods \
-         with one command. They join as empty servers.",
+        "The agents of {} must all stop before any receives new data, but a rescue cannot suspend \
+         an agent that runs as PID 1. Save a snapshot of each cluster. Make sure that \
+         bootstrap_expect is {}. Then delete these servers' PVCs, and all of their Pods in a \
+         single command. They rejoin as empty servers.",
         names(servers),
         situation.view.servers.len()
     );
     Err(Obstacle::person(what, advice))
 }
 
-/// Fails unless the server's data survives a restart of its container.
+/// Fails unless the server's files are accessible and survive a container restart.
 pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
     if server.storage != Storage::Container && server.disk.get().is_some() {
         return Ok(());
     }
     Err(match server.disk.why_unknown() {
         Some(why) => Obstacle::person(
-            format!("the files of {} cannot be reached: {why}", server.name),
+            format!("cannot access the files of {}: {why}", server.name),
             "",
         )
         .after(30, Needs::Access),
@@ -200,7 +202,7 @@ pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
     })
 }
 
-/// Fails if the server's disk is known to have fewer free bytes than a step may need.
+/// Fails if the server's disk is known to have fewer than `needed` bytes free.
 pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Obstacle> {
     let free = server.disk.get().and_then(|disk| disk.free);
     let Some(free) = free.filter(|free| *free < needed) else {
@@ -212,7 +214,7 @@ pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Obst
         free / 1_000_000,
         needed.div_ceil(1_000_000)
     );
-    let advice = "Make space, and run the rescue again: docs/runbook.md#the-disk-is-full";
+    let advice = "Free up space, and run the rescue again: docs/runbook.md#the-disk-is-full";
     Err(Obstacle::person(what, advice))
 }
 
@@ -238,7 +240,7 @@ mod tests {
             |view| agent(view, 0).log_end = Some((9, 999)),
             |view| agent(view, 0).cluster_id = None,
             |view| view.servers[1].stored = None,
-            // Of two empty clusters, the one with more servers stays.
+            // If both clusters are empty, the one with more servers is kept.
             |view| view.servers[1].stored = stored(0, 0),
         ] {
             assert_eq!(
@@ -246,7 +248,7 @@ mod tests {
                 adopt(&[0], &[], 1)
             );
         }
-        // Old disks have returned after a recovery, and all keys may have been deleted since.
+        // Old disks came back after a recovery, and all KV entries may have been deleted since.
         let returned = changed(two_clusters(), |view| {
             agent(view, 0).cluster_id = Some("c1".into())
         });
@@ -293,7 +295,7 @@ mod tests {
         assert_eq!((last_stop, first_move), (Some(3), Some(4)));
         view.servers[2].is_first_process = true;
         assert_eq!(outcome_of(&view, &request), Err(Needs::Person));
-        // A server that is a cluster by itself need not wait for another one.
+        // A single-server cluster has no peers that must be suspended first.
         view.servers[0].is_first_process = true;
         assert_eq!(outcome(&view), adopt(&[0], &[], 1));
     }
@@ -306,7 +308,7 @@ mod tests {
         }
         for number in 1..3 {
             let server = &mut rescue.view.servers[number];
-            // Of equal logs, the lowest node ID would lead.
+            // With equal logs, the lowest node ID would be chosen.
             (server.node_id, server.addresses) =
                 (Some(format!("-{number}")), vec![ip(number + 10)]);
             server.settings.bootstraps_alone = true;

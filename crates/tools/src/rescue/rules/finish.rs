@@ -1,4 +1,5 @@
-//! What remains to be done once Consul accepts writes, and when a cluster is healthy.
+//! The definition of a healthy cluster, the full disk check, and the cleanup rules that run once
+//! Consul accepts writes.
 
 use super::situation::{Plan, Situation, server_names};
 use super::start::can_restart;
@@ -9,9 +10,9 @@ use crate::rescue::history::History;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::OldVolume;
 
-/// Serf's status of a member that has failed.
+/// The Serf status of a failed member.
 const FAILED: u8 = 4;
-/// With these causes, Consul can work for a moment, and then fail again.
+/// Problems with which Consul may work briefly and then fail again.
 const RELAPSES: [Problem; 4] = [
     Problem::DiskFull,
     Problem::LogSealed,
@@ -19,14 +20,14 @@ const RELAPSES: [Problem; 4] = [
     Problem::DataDiverged,
 ];
 
-/// Returns what is missing until applications can rely on Consul. Empty if the cluster is healthy.
-/// An unscheduled Pod does not count, unless most Pods are unscheduled and may have data.
+/// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
+/// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
 pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
     let mut missing = Vec::from_iter(match view.writes() {
         Writes::Accepted => None,
-        Writes::Refused => Some("no server leads".to_owned()),
-        Writes::SeveralLeaders => Some("several servers lead".to_owned()),
-        Writes::Unknown => Some("it is unknown whether a server leads".to_owned()),
+        Writes::Refused => Some("there is no leader".to_owned()),
+        Writes::SeveralLeaders => Some("there are multiple leaders".to_owned()),
+        Writes::Unknown => Some("cannot determine whether there is a leader".to_owned()),
     });
     if view.accepts_writes() {
         let unseen = view.servers.iter().filter(|server| {
@@ -44,13 +45,13 @@ pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
     }
     missing.extend(
         replaced_voters(view)
-            .map(|voter| format!("a lost server at {} still votes", voter.address)),
+            .map(|voter| format!("the lost server at {} is still a voter", voter.address)),
     );
     missing.extend(
         RELAPSES
             .iter()
             .filter(|cause| is_found(view, **cause))
-            .map(|cause| format!("{cause:?} is found")),
+            .map(|cause| format!("{cause:?} was detected")),
     );
     missing
 }
@@ -59,7 +60,7 @@ fn is_unscheduled(server: &Server) -> bool {
     matches!(server.state, PodState::Unscheduled(_))
 }
 
-/// Says why applications cannot rely on a server yet, although Consul accepts writes.
+/// Returns the reason why a server is unhealthy even though Consul accepts writes, if any.
 fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String> {
     let never_votes = server.tag("read_replica").or(server.tag("nonvoter"));
     if !view.votes(server) && never_votes.is_none() {
@@ -69,11 +70,11 @@ fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String
         .leader()
         .and_then(|leader| leader.agent.get()?.catalog.as_ref());
     let address = server.addresses.first().map(ToString::to_string);
-    // After its own change, a rescue waits until Kubernetes has replaced the remaining Pods.
+    // After changing the template, wait for Kubernetes to roll out the remaining Pods.
     let rolls_out =
         history.has(Noted::Expect) && !view.rollout.is_manual && !view.rollout.has_partition;
     let text = if server.agent.get()?.commits != Some(true) {
-        "fails to write"
+        "cannot commit writes"
     } else if !server.is_ready || server.state != PodState::Running {
         "is not ready"
     } else if catalog.is_some_and(|all| {
@@ -82,9 +83,9 @@ fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String
     }) {
         "is not in Consul's DNS"
     } else if view.agents().any(|(_, agent)| has_failed(agent, server)) {
-        "has failed, according to the gossip of another server"
+        "is listed as failed in another server's gossip pool"
     } else if rolls_out && server.revision != view.rollout.newest {
-        "has old settings"
+        "runs an outdated revision"
     } else {
         return None;
     };
@@ -96,7 +97,7 @@ fn has_failed(agent: &Agent, server: &Server) -> bool {
     members.any(|member| member.name == server.node_name && member.status == FAILED)
 }
 
-/// Returns the voters in whose place a server follows the leader with another node ID.
+/// Returns the voters that were replaced by a follower with a different node ID.
 fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
         view.server_of(voter)
@@ -104,8 +105,8 @@ fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
     })
 }
 
-/// Whether the leader keeps a majority without a lost voter. The new server at that voter's address
-/// answers in its place, and the leader may need those answers.
+/// Whether the leader keeps quorum without a lost voter. The new server at that voter's address
+/// responds in its place, and the leader may depend on those responses.
 fn can_spare(view: &ClusterView, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
@@ -121,7 +122,8 @@ fn is_other(server: &Server, id: Option<&String>) -> bool {
         .is_some_and(|(id, own)| id != own && !id.is_empty())
 }
 
-/// No step helps against a full disk, and most would write onto it. So only save the data.
+/// Saves the data and stops if a disk is full. No action fixes that, and most would write to the
+/// disk.
 pub fn full_disk(situation: &Situation) -> Plan {
     let is_given_up = situation
         .view
@@ -137,9 +139,10 @@ pub fn full_disk(situation: &Situation) -> Plan {
     if unsaved.is_empty() {
         let obstacle = Obstacle::person(
             "a disk is full",
-            "Make space as above. Then run the rescue again: it restarts the agents that need it.",
+            "Free up space as described above. Then run the rescue again: it restarts the agents \
+             that need it.",
         );
-        // A line in the log counts for a minute, also if the person has made space since.
+        // A logged error counts for a minute, even if space has been freed since. Wait it out.
         let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
         if disks.all(|disk| disk.and_then(Disk::has_room) == Some(true)) {
             return Err(obstacle.after(70, Needs::Person));
@@ -150,8 +153,9 @@ pub fn full_disk(situation: &Situation) -> Plan {
     Ok(vec![Action::Save(unsaved).because(reason)])
 }
 
-/// Removes what lost servers left behind: otherwise Consul's DNS returns them, and an old
-/// `peers.json` would change the cluster at the next start.
+/// Removes what lost servers left behind: stale catalog entries that Consul's DNS would return,
+/// Raft peers and gossip members. Also removes a leftover `peers.json`, which would reconfigure the
+/// cluster at the next start.
 pub fn clean(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     let Some(leader) = view.leader().and_then(|leader| leader.agent.get()) else {
@@ -164,7 +168,7 @@ pub fn clean(situation: &Situation) -> Plan {
             .get()
             .is_some_and(|disk| disk.has_peers_json && !disk.has_convene)
         {
-            let reason = format!("remove an old peers.json of {name}");
+            let reason = format!("remove a leftover peers.json from {name}");
             steps.push(Action::RemovePeersJson(name.clone()).because(reason));
         }
         let mut catalog = leader.catalog.iter().flatten();
@@ -174,7 +178,7 @@ pub fn clean(situation: &Situation) -> Plan {
         }
     }
     for Voter { id, address, .. } in replaced_voters(view).filter(|voter| can_spare(view, voter)) {
-        let reason = format!("remove the vote of the lost server at {address}");
+        let reason = format!("remove the lost server at {address} from the Raft configuration");
         steps.extend(id.map(|id| Action::RemovePeer(id).because(reason)));
     }
     for member in leader.members.iter().flatten() {
@@ -198,15 +202,15 @@ pub fn untracked(situation: &Situation) -> Plan {
         .find(|server| !view.votes(server) || view.may_fail() > Some(0));
     Ok(Vec::from_iter(found.map(|server| {
         Action::Restart(vec![server.name.clone()]).because(format!(
-            "{} cannot forward requests to the leader: restart Consul there",
+            "{} cannot forward requests to the leader: restart its agent",
             server.name
         ))
     })))
 }
 
-/// After a server was replaced, Consul's DNS still returns the old one. Where ACLs hide that, and
-/// nobody has a token, the leader's disk allows a new one. convene itself removes what lost servers
-/// left behind.
+/// Creates a management token, through a reset file on the leader's disk, if none was provided.
+/// Consul's DNS keeps returning a replaced server, and ACLs prevent checking for that. Not needed
+/// with convene, which cleans up after lost servers itself.
 pub fn token(situation: &Situation) -> Plan {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)
@@ -222,20 +226,18 @@ pub fn token(situation: &Situation) -> Plan {
     {
         return Ok(Vec::new());
     }
-    let reason =
-        "ACLs hide whether Consul's DNS still returns lost servers: create a management token";
+    let reason = "ACLs prevent checking whether Consul's DNS still returns lost servers: create a \
+                  management token";
     Ok(vec![Action::NewToken.because(reason).loses(Loss::Acl)])
 }
 
-/// Once all servers work, sets the update strategy back, and then restores the person's snapshot.
+/// Once all servers are healthy, restores the update strategy and then the `--restore` snapshot.
 pub fn last(situation: &Situation) -> Plan {
     if !missing(situation.view, situation.history).is_empty() {
         return Ok(Vec::new());
     }
     if situation.view.paused_strategy().is_some() {
-        return Ok(vec![
-            Action::Resume.because("let Kubernetes replace Pods again"),
-        ]);
+        return Ok(vec![Action::Resume.because("resume rollouts")]);
     }
     let is_restored = situation
         .history

@@ -1,7 +1,7 @@
-//! Forces a leader if the majority is lost, and first fences all other data.
+//! Rules that force a leader when the majority is lost, after fencing all other data.
 //!
-//! Consul has no fence of its own. If old disks return and elect a leader, the forced one follows
-//! it, and all writes since the rescue vanish.
+//! Consul has no fencing of its own. If old disks come back and elect a leader, the forced leader
+//! follows it, and every write since the rescue is lost.
 
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
@@ -28,10 +28,10 @@ pub fn force(situation: &Situation) -> Plan {
         } else {
             scale_by_hand(situation)
         };
-        return Err(Obstacle::person("no server that runs has data", advice));
+        return Err(Obstacle::person("no running server has data", advice));
     }
     let chosen = situation.newest(&present)?;
-    // If the newest log is a copy of a voter's log, that voter leads.
+    // If the newest log is a copy of a voter's log, choose that voter instead.
     let original = present.iter().find(|other| {
         is_copy(situation, chosen, other)
             && situation
@@ -77,8 +77,8 @@ pub fn force(situation: &Situation) -> Plan {
         .count();
     let (server, all) = (chosen.name.clone(), voters.len());
     let reason = format!(
-        "only {count} of {all} voters have their data. {server} has the newest: make it the only \
-         member. The others join it{warning}"
+        "only {count} of {all} voters have their data, and {server} has the newest: make it the \
+         only member, so that the others can rejoin it{warning}"
     );
     steps.splice(..0, check_lead(situation, chosen, &steps, &lost));
     let (preparation, entries) = replay::prepare(situation, chosen)?;
@@ -103,16 +103,17 @@ pub fn force(situation: &Situation) -> Plan {
     }
 }
 
-/// A forced leader that cannot write its snapshot crashes at each start.
+/// Checks that the chosen server has room for its recovery snapshot. Without it, Consul crashes on
+/// every start.
 fn lack_of_space(chosen: &Server) -> Option<Obstacle> {
     let disk = chosen.disk.get()?;
     let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
-    let what = "to lead alone, it first writes a snapshot of all data";
+    let what = "the recovery first writes a snapshot of all data";
     require_space(chosen, needed, what).err()
 }
 
-/// Returns the step that checks the preconditions of `convene recover`, before good data moves
-/// aside. There is none while given-up data is still in place, since that command would count it.
+/// Returns a step that checks the preconditions of `convene recover` before intact data is moved
+/// aside. Skipped while data declared lost is still in place, because that command would count it.
 fn check_lead(
     situation: &Situation,
     chosen: &Server,
@@ -128,12 +129,11 @@ fn check_lead(
         return None;
     }
     let (server, lost) = (chosen.name.clone(), lost.to_vec());
-    let reason = format!("before data moves aside, check that convene lets {server} lead alone");
+    let reason = format!("before moving data aside, check that `convene recover` accepts {server}");
     Some(Action::CheckLead { server, lost }.because(reason))
 }
 
-/// Fails if a voter may be alive somewhere else, or if a server may have joined while `chosen` was
-/// away.
+/// Fails if a voter may be alive elsewhere, or if a server may have joined while `chosen` was down.
 fn require_all_accounted_for(
     situation: &Situation,
     chosen: &Server,
@@ -147,7 +147,8 @@ fn require_all_accounted_for(
     let unknown: Vec<_> = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == Data::Unknown)
-        // The name of a server that runs with other data would give up that data too.
+        // If a server with that name has other data, `--lost` with the name would discard that data
+        // too.
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
             if is_taken {
@@ -162,17 +163,17 @@ fn require_all_accounted_for(
     }
     Err(Obstacle::person(
         format!(
-            "this cluster has voters that do not run here, and may be alive: {}",
+            "this cluster has voters outside this StatefulSet's running Pods that may be alive: {}",
             unknown.join(", ")
         ),
         format!(
-            "Only if their data is lost for ever, name them: --lost={}",
+            "Only if their data is permanently lost, set --lost={}",
             unknown.join(",")
         ),
     ))
 }
 
-/// Returns the steps after which only `chosen` has data that can start.
+/// Returns the steps that leave `chosen` as the only server able to start with data.
 fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
     let view = situation.view;
     let has_marker = has_marker(situation, chosen);
@@ -189,21 +190,22 @@ fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
         && view.is_within(ELECTION, situation.history.led_at)
     {
         return Err(Obstacle::time(
-            "servers that you gave up answer with data, and may still elect a leader",
+            "servers declared lost still respond with data, and may yet elect a leader",
         ));
     }
-    // An empty server votes for anybody. So the oldest data goes first, and cannot win those votes.
+    // An empty server votes for any candidate. Fence the oldest data first, so that it cannot win
+    // those votes.
     others.sort_by_key(|server| (server.log_end().is_none(), server.log_end()));
     let mut steps = Vec::new();
     for server in others {
         match fence(situation, server)? {
             Some(step) => steps.push(step),
             None if has_marker => {}
-            // Nobody knows which voters this data lists, and empty servers would vote for it.
+            // Its Raft configuration is unknown, and empty servers would vote for it.
             None => {
                 return Err(Obstacle::person(
                     format!(
-                        "the data of {} is out of reach, and could return with a majority",
+                        "the data of {} is unreachable, and could come back and win an election",
                         server.name
                     ),
                     "Let its Pod start on another node, with an empty directory.",
@@ -214,13 +216,14 @@ fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
     Ok(steps)
 }
 
-/// Whether convene's marker is the fence: convene starts no data from before a recovery.
+/// Whether the cluster marker serves as the fence: convene never starts data that predates a
+/// recovery.
 fn has_marker(situation: &Situation, chosen: &Server) -> bool {
     chosen.uses_convene() && situation.view.has_marker == Some(true)
 }
 
-/// Whether a server has the same log as `original`, but is none of its voters. Such a server can
-/// neither be elected nor vote.
+/// Whether a server has the same log as `original` without being one of its voters. Such a server
+/// can neither vote nor be elected.
 fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
     let voters = situation.view.voters_of(original);
     server.log_end().is_some()
@@ -229,9 +232,9 @@ fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
         && !voters.iter().any(|voter| voter.reaches(server))
 }
 
-/// Gives new claims to the servers whose data was given up, but cannot be moved aside: it may only
-/// not be mounted, or is beyond the replicas. Returns these steps, and a warning about the servers
-/// for which that is impossible.
+/// Replaces the PVCs of servers whose data was declared lost but cannot be moved aside, because the
+/// volume may just be unmounted or its ordinal is beyond the replica count. Returns those steps,
+/// and a warning about any servers whose PVC cannot be replaced.
 fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
     let (view, mut steps, mut unfenced) = (situation.view, Vec::new(), Vec::new());
     if has_marker(situation, chosen) {
@@ -242,7 +245,7 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
         .iter()
         .filter(|server| server.is_empty() && view.old_volume(server) == OldVolume::Unknown)
         .map(|server| (server, server.claim().is_some_and(|it| it.is_replaceable)));
-    // No Pod waits for a new volume there.
+    // These PVCs can always be deleted, because no Pod would be left waiting for a new volume.
     let beyond = view
         .extra
         .iter()
@@ -258,8 +261,8 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
             continue;
         }
         let step = action.because(format!(
-            "you gave up the data of {name}, which may still be on its volume: keep the volume, \
-             but delete its claim, so that the data cannot return"
+            "you declared the data of {name} lost, but it may still be on its volume: retain the \
+             volume and delete its PVC, so that the data cannot come back"
         ));
         steps.push(step.loses(Loss::Writes(vec![name.clone()])));
     }
@@ -267,14 +270,15 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
         return (steps, String::new());
     }
     let warning = format!(
-        ". Take care: if the old data of {} returns, it can erase all writes since this rescue. \
-         To prevent that, delete the directory raft from those disks before they are mounted again",
+        ". Warning: if the stale data of {} comes back, it can erase all writes since this \
+         rescue. To prevent that, delete the raft directory from those disks before they are \
+         mounted again",
         names(unfenced)
     );
     (steps, warning)
 }
 
-/// Fails if the server would form a cluster of its own once it has no data.
+/// Fails if the server would bootstrap its own cluster once its data is removed.
 fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obstacle> {
     let view = situation.view;
     let has_setting = if server.disk.get().is_some() {
@@ -282,18 +286,18 @@ fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obs
     } else {
         view.all().any(|other| other.settings.bootstraps_alone)
     };
-    // convene takes this setting back while a cluster exists.
+    // convene overrides this setting while a cluster exists.
     if view.all().any(Server::uses_convene) || !has_setting && with_expect(view).is_none() {
         return Ok(());
     }
     let what = format!(
-        "{} must begin again without data, but has bootstrap_expect=1, and would form a cluster \
-         of its own",
+        "{} must restart without data, but has bootstrap_expect=1 and would bootstrap its own \
+         cluster",
         server.name
     );
     let advice = format!(
-        "Set bootstrap_expect to {}, and delete the Pod {} so that it gets this setting. Then run \
-         the rescue again.",
+        "Set bootstrap_expect to {}, and delete the Pod {} to apply the setting. Then run the \
+         rescue again.",
         view.servers.len(),
         server.name
     );
@@ -304,10 +308,11 @@ fn may_have_data(situation: &Situation, server: &Server) -> bool {
     !server.is_empty() && situation.view.old_volume(server) != OldVolume::Deleted
 }
 
-/// Returns the step that keeps a server's data from starting. `None` if there is no way.
+/// Returns the step that prevents a server from starting with its data, or `None` if that is
+/// impossible.
 fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
     let name = server.name.clone();
-    // Wait for a Pod that starts or stops, unless it is slow and the person has given it up.
+    // Wait for a Pod that is starting or stopping, unless it is slow and was declared lost.
     let is_overdue = situation.is_given_up(server)
         && situation.view.is_slow(server)
         && (server.created).is_some_and(|time| !situation.view.is_within(START_TIME, time));
@@ -319,14 +324,15 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
     if !situation.is_given_up(server) {
         require_restartable(server)?;
         let reason = format!(
-            "{name} has no newer data, but could be elected beside the leader: move its data aside"
+            "{name} has no newer data, but could be elected as a second leader: move its data \
+             aside"
         );
         return Ok(Some(aside.because(reason)));
     }
     let step = if can_reach_disk(situation.view, server) && !situation.history.is_exhausted(&aside)
     {
         aside.because(format!(
-            "you gave up the data of {name}: move it aside, so that it cannot return"
+            "you declared the data of {name} lost: move it aside, so that it cannot come back"
         ))
     } else if matches!(server.storage, Storage::Volume | Storage::Unknown) {
         return Ok(None);
@@ -335,17 +341,17 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
             .node
             .as_ref()
             .filter(|_| server.state == PodState::OutOfReach);
-        let node = node.map(|node| format!(". Make sure that the node {node} is switched off"));
+        let node = node.map(|node| format!(". Make sure that node {node} is powered off"));
         Action::ReplaceDisk(name.clone()).because(format!(
-            "you gave up the data of {name}, which is out of reach: give the server a new disk, \
-             so that the old one cannot return{}",
+            "you declared the data of {name} lost, and it is unreachable: give the server a new \
+             volume, so that the old one cannot come back{}",
             node.unwrap_or_default()
         ))
     };
     Ok(Some(step.loses(Loss::Writes(vec![name]))))
 }
 
-/// Beside a majority that works, a server that the person has given up joins as an empty one.
+/// While a healthy majority exists, makes the servers declared lost rejoin without data.
 pub fn fence_named(situation: &Situation) -> Plan {
     let view = situation.view;
     if !view.accepts_writes() {
@@ -366,14 +372,15 @@ pub fn fence_named(situation: &Situation) -> Plan {
         })
         .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
-    // An empty server would vote for old data that returns.
+    // An empty server would vote for stale data that comes back.
     if !steps.is_empty() {
         situation.require_known(&view.servers)?;
     }
     Ok(steps)
 }
 
-/// With convene, empty servers form no cluster while the marker says that there is one.
+/// Deletes the cluster marker if all data was declared lost. Empty servers with convene do not
+/// bootstrap while the marker records an existing cluster.
 pub fn new_cluster(situation: &Situation) -> Plan {
     let view = situation.view;
     let all_wait = view
@@ -391,8 +398,8 @@ pub fn new_cluster(situation: &Situation) -> Plan {
         return Ok(Vec::new());
     }
     let step = Action::RemoveMarker.because(
-        "you gave up all data, but the cluster marker says that a cluster exists: delete the \
-         marker, so that a new cluster forms",
+        "you declared all data lost, but the cluster marker still records a cluster: delete the \
+         marker, so that a new cluster can bootstrap",
     );
     Ok(vec![step.loses(Loss::Writes(server_names(&view.servers)))])
 }

@@ -1,4 +1,4 @@
-//! Servers that do not know each other learn an address, and each other's gossip keys.
+//! Rules that reconnect servers in separate gossip pools, and fix mismatched gossip keys.
 
 use super::situation::{Plan, Situation, server_names};
 use super::start::can_restart;
@@ -10,7 +10,8 @@ use crate::rescue::history::FailureKind;
 use convene_consul::quorum::is_majority;
 use std::cmp::Reverse;
 
-/// Consul keeps a gossip key on the disk, also after the setting is gone.
+/// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
+/// the `encrypt` setting is removed.
 pub fn left_over_key(situation: &Situation) -> Plan {
     let Some(split) = refused_split(situation) else {
         return Ok(Vec::new());
@@ -21,14 +22,15 @@ pub fn left_over_key(situation: &Situation) -> Plan {
         .filter(|server| can_restart(server))
         .map(|server| {
             Action::SetKeyAside(server.name.clone()).because(format!(
-                "{} still uses a gossip key that no setting has: move it aside",
+                "{} still uses a gossip key that is no longer configured: move it aside",
                 server.name
             ))
         })
         .collect())
 }
 
-/// In all other cases, only a person knows whether the cluster is to have a key.
+/// Stops at any other mix of servers with and without a gossip key. Only the operator knows whether
+/// the cluster should use encryption.
 pub fn missing_key(situation: &Situation) -> Plan {
     match refused_split(situation) {
         Some(split) => Err(Obstacle::person(
@@ -39,7 +41,8 @@ pub fn missing_key(situation: &Situation) -> Plan {
     }
 }
 
-/// While a key is introduced step by step, servers with and without it work together.
+/// Returns the servers with and without a gossip key, but only if that has caused a rejected
+/// connection. Both kinds interoperate while encryption is being rolled out.
 fn refused_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     let view = situation.view;
     let split = KeySplit::of(view)?;
@@ -49,6 +52,7 @@ fn refused_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     is_refused.then_some(split)
 }
 
+/// Joins isolated servers to the hub, which is the server with the best data.
 pub fn join(situation: &Situation) -> Plan {
     let view = situation.view;
     let Some((hub, _)) = view.best().or(view.agents().next()) else {
@@ -68,7 +72,7 @@ pub fn join(situation: &Situation) -> Plan {
         (harmless, loss(situation, hub))
     } else if has_majority(view, &met(view, hub, &[])) && !situation.is_election_over() {
         return Err(Obstacle::time(format!(
-            "{} has the newest log, and is to be elected before older logs join",
+            "{} has the newest log, and should be elected before servers with older logs join",
             hub.name
         )));
     } else {
@@ -77,7 +81,7 @@ pub fn join(situation: &Situation) -> Plan {
     let both = format!("{} and {}", names(first.iter().copied()), hub.name);
     let later = if first.len() < alone.len() {
         format!(
-            ". The others join once there is a leader, since their older logs could overrule {}",
+            ". The others join once there is a leader, because their older logs could outvote {}",
             hub.name
         )
     } else {
@@ -90,22 +94,22 @@ pub fn join(situation: &Situation) -> Plan {
         .last()
         .and_then(|done| done.failed.as_ref());
     let is_refused = failed.is_some_and(|failed| failed.kind == FailureKind::GossipKey);
-    // An agent without a key has no keyring that could learn one.
+    // Keys can only be shared if every agent already has a keyring.
     let step = if is_refused && KeySplit::of(view).is_none() {
         let with = hub.name.clone();
         Action::ShareKeys { servers, with }.because(format!(
-            "{both} have different gossip keys: each learns the keys of the other"
+            "{both} have different gossip keys: exchange their keys"
         ))
     } else {
         Action::Join { servers, to }.because(format!(
-            "{both} do not know each other: tell the address{later}"
+            "{both} are not in the same gossip pool: join them{later}"
         ))
     };
     Ok(vec![step.loses(loss)])
 }
 
-/// Returns as many of the servers as can join, while only a log as new as that of `hub` can win an
-/// election. Raft itself ensures that only as long as no disk goes back in time.
+/// Returns as many servers as can join without letting a log older than the hub's win an election.
+/// Raft guarantees that on its own only if no disk was restored from an older copy.
 fn harmless<'a>(view: &'a ClusterView, hub: &'a Server, alone: &[&'a Server]) -> Vec<&'a Server> {
     if hub.sees_leader() {
         return alone.to_vec();
@@ -123,7 +127,7 @@ fn harmless<'a>(view: &'a ClusterView, hub: &'a Server, alone: &[&'a Server]) ->
     joined
 }
 
-/// Returns the servers that know each other after these have joined `hub`.
+/// Returns the gossip pool that results from these servers joining `hub`.
 fn met<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
     view.all()
         .filter(|other| {
@@ -141,8 +145,7 @@ fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
     is_majority(present.count(), voters.len())
 }
 
-/// Whether one of the servers can get the votes of a majority, although its log is older than that
-/// of `hub`.
+/// Whether any of the servers could win an election despite having an older log than `hub`.
 fn can_overrule(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
     let mut older = servers
         .iter()
@@ -159,7 +162,7 @@ fn can_overrule(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
     })
 }
 
-/// Names the entries that the older logs lack.
+/// Describes the entries that the older logs lack.
 fn newest_entries(view: &ClusterView, hub: &Server) -> String {
     let oldest = view.all().filter_map(Server::log_end).min();
     let newest = view.all().filter(|it| it.log_end() == hub.log_end());
@@ -170,8 +173,8 @@ fn newest_entries(view: &ClusterView, hub: &Server) -> String {
     )
 }
 
-/// Says what is lost if all servers follow the log of `hub`. That is known to be nothing only if
-/// their logs are a part of that one.
+/// Returns what is lost if all servers follow the hub's log. That is provably nothing only if each
+/// of their logs is a prefix of it.
 fn loss(situation: &Situation, hub: &Server) -> Loss {
     let view = situation.view;
     let others = view
@@ -183,8 +186,8 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
         match server.log_end().zip(hub.log_end()) {
             Some(((term, index), (newest, end))) if term != newest && index > end => {
                 return Loss::Entries(format!(
-                    "the writes that {name} has stored and {} has not, up to Raft index {index} of \
-                     term {term}",
+                    "the writes that {name} has persisted and {} has not, up to Raft index \
+                     {index} of term {term}",
                     hub.name
                 ));
             }
@@ -206,8 +209,9 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
     Loss::Unknown(unknown.join(", "))
 }
 
-/// An empty server in a voter's place votes for anybody, also for a server with old data. So it
-/// joins only a leader, or forms a new cluster if all data is lost.
+/// Whether a server can safely be joined. An empty server in a voter's place votes for any
+/// candidate, even one with stale data. It may therefore only join a cluster that has a leader, or
+/// bootstrap a new one if all data is lost.
 fn may_join(situation: &Situation, server: &Server) -> bool {
     let view = situation.view;
     if view.accepts_writes() {

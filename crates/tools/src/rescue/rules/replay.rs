@@ -1,9 +1,9 @@
-//! What must happen before a forced leader applies its log, so that it neither crashes nor drops
-//! entries. A snapshot leaves it nothing to apply.
+//! Prepares a forced leader so that replaying its log neither crashes it nor drops entries. A
+//! snapshot achieves both by leaving nothing to replay.
 //!
-//! A snapshot of a copy of the log is best, since it has every entry. The server's own snapshot has
-//! only what the running agent has applied. But it needs no memory for further agents, and it joins
-//! split writes.
+//! A snapshot of a copy of the log is preferred, because it contains every entry. The running
+//! agent's own snapshot contains only what it has applied, but needs no memory for additional
+//! agents, and it reassembles chunked entries.
 
 use super::situation::{Plan, Situation};
 use crate::cluster::Server;
@@ -14,19 +14,20 @@ use convene_consul::log::Logged;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 use convene_consul::survivors::{self, recovery_drops_entries};
 
-/// What becomes of the intentions, proxies and configuration entries in the forced leader's log.
+/// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entries {
     Kept,
-    /// The leader must start with the snapshot of [`Action::SnapshotLog`].
+    /// Preserved, provided that the leader starts from the snapshot of [`Action::SnapshotLog`].
     InCopy,
     Dropped,
 }
 
-/// The step that comes first, if any, and what is expected afterwards.
+/// The preparatory step, if one is needed, and the expected outcome of the replay.
 type Preparation = Result<(Option<Step>, Entries), Obstacle>;
 
-/// The log is unknown until it is saved. No step comes before that, so the plan can still change.
+/// Chooses the preparation for `chosen`. Its log is unknown until it has been saved, but saving is
+/// always the first step, so the plan can still change afterwards.
 pub fn prepare(situation: &Situation, chosen: &Server) -> Preparation {
     let name = &chosen.name;
     let saved = situation.history.logs.get(name);
@@ -65,7 +66,7 @@ pub fn prepare(situation: &Situation, chosen: &Server) -> Preparation {
     if let Some(why) = hindrance.filter(|_| newer_snapshot.is_none()) {
         return own_snapshot(situation, name, why);
     }
-    // `convene recover` makes the copy by itself, or refuses.
+    // `convene recover` takes the snapshot itself, or refuses to proceed.
     if chosen.uses_convene() {
         return Ok((None, Entries::Kept));
     }
@@ -73,14 +74,14 @@ pub fn prepare(situation: &Situation, chosen: &Server) -> Preparation {
         return Ok((None, Entries::Dropped));
     }
     let step = copy.because(format!(
-        "as a forced leader, {name} would drop its newest intentions, proxies and configuration \
-         entries: first make a snapshot of a copy of its log. Its own snapshot can lack some, so \
-         that is used only if the saved log needs it"
+        "as a forced leader, {name} would drop its most recent intentions, proxies and \
+         configuration entries: first take a snapshot from a copy of its log. The agent's own \
+         snapshot can lack some of them, so it is used only if the saved log requires it"
     ));
     Ok((Some(step), Entries::InCopy))
 }
 
-/// `convene run` keeps the entries without a copy.
+/// Whether a snapshot from a log copy is needed. `convene run` preserves the entries without one.
 fn needs_copy(situation: &Situation, server: &Server) -> bool {
     let objects = &situation.view.objects;
     let mut containers = objects.pod_spec.init_containers.iter().flatten();
@@ -88,45 +89,49 @@ fn needs_copy(situation: &Situation, server: &Server) -> bool {
         && (!server.uses_convene() || containers.any(|it| is_convenes_init(objects, &it.name)))
 }
 
-/// Fails if Consul could not recover the copy. The same would happen to the original.
+/// Fails if Consul could not recover the copy, because the original would fail in the same way.
 fn require_no_crash(situation: &Situation, name: &str) -> Result<(), Obstacle> {
     let copy = Action::SnapshotLog(name.to_owned());
     match last_failure(situation, &copy) {
         Some(failed) if failed.kind != FailureKind::NoSecondAgent => Err(Obstacle::person(
             format!(
-                "the recovery has failed on a copy of the log of {name}, so it is not done to the \
+                "the recovery failed on a copy of the log of {name}, so it was not applied to the \
                  original: {}",
                 failed.message
             ),
-            format!("If you can remove that cause, run the rescue again.\n{ELECT_INSTEAD}"),
+            format!("If you can fix that cause, run the rescue again.\n{ELECT_INSTEAD}"),
         )),
         _ => Ok(()),
     }
 }
 
-/// Says why no further agents can run in the server's container.
+/// Returns the reason why additional agents cannot run in the server's container, if any.
 fn why_no_agents(situation: &Situation, server: &Server, log: &Replay) -> Option<&'static str> {
     if last_failure(situation, &Action::SnapshotLog(server.name.clone())).is_some() {
-        return Some("cannot start the further agents that would keep its newest intentions");
+        return Some("cannot start the additional agents needed to preserve its recent intentions");
     }
     (!server.disk.get()?.memory?.holds_copy(log.size)).then_some(
-        "has too little memory for the further agents that would keep its newest intentions",
+        "has too little memory for the additional agents needed to preserve its recent intentions",
     )
 }
 
 fn own_snapshot(situation: &Situation, name: &str, why: &str) -> Preparation {
     let action = Action::SnapshotState(name.to_owned());
     if !situation.history.is_exhausted(&action) {
-        let step = action.because(format!("{name} {why}: first let it make its own snapshot"));
+        let step = action.because(format!(
+            "{name} {why}: first have its agent take a snapshot"
+        ));
         return Ok((Some(step.loses(Loss::DroppedAtStart)), Entries::Kept));
     }
     let cause = last_failure(situation, &action)
-        .map_or("it lacks the end of the log", |failed| &failed.message);
+        .map_or("it does not cover the end of the log", |failed| {
+            &failed.message
+        });
     Err(Obstacle::person(
-        format!("{name} {why}. Its own snapshot has not helped: {cause}"),
+        format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
         format!(
-            "A server that has restarted since its last leader can make no such snapshot.\n\
-             {ELECT_INSTEAD}"
+            "A server that has restarted since it last had a leader cannot take such a \
+             snapshot.\n{ELECT_INSTEAD}"
         ),
     ))
 }
@@ -135,7 +140,7 @@ fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a
     situation.history.tries(action).next_back()?.failed.as_ref()
 }
 
-/// Whether a copy of the Raft data fits onto the disk, and can be recovered there.
+/// Whether the disk has room to copy the Raft data and recover the copy.
 fn has_room_for_copy(server: &Server) -> Option<bool> {
     let disk = server.disk.get()?;
     Some(survivors::has_room_for_copy(
@@ -145,8 +150,8 @@ fn has_room_for_copy(server: &Server) -> Option<bool> {
     ))
 }
 
-/// Names a server that an earlier recovery keeps from starting. A person takes `peers.json` back,
-/// since the other servers' data may count as old by now.
+/// Reports a server that crashes on the `peers.json` of an earlier recovery. Removing the file is
+/// left to the operator, because the other servers' data may be considered stale by now.
 pub fn crashed(situation: &Situation) -> Plan {
     let found = situation.view.servers.iter().find(|server| {
         let mut of_init = server.init.iter().flat_map(|init| &init.log);
@@ -158,7 +163,7 @@ pub fn crashed(situation: &Situation) -> Plan {
     match found.filter(|_| !situation.has_leader()) {
         Some(server) => Err(Obstacle::person(
             format!("{} {SPLIT_CRASHES}", server.name),
-            format!("Its data is intact. Remove its file raft/peers.json.\n{ELECT_INSTEAD}"),
+            format!("Its data is intact. Remove its raft/peers.json.\n{ELECT_INSTEAD}"),
         )),
         None => Ok(Vec::new()),
     }

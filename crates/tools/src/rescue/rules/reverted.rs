@@ -1,5 +1,5 @@
-//! Ends a rescue whose change of the StatefulSet was taken back. To repeat the change would only
-//! replace more Pods.
+//! Stops the rescue if its change to the StatefulSet was reverted. Reapplying the change would only
+//! recreate more Pods.
 
 use super::rollout::with_expect;
 use super::situation::{Plan, Situation};
@@ -11,15 +11,15 @@ pub fn reverted(situation: &Situation) -> Plan {
         return Ok(Vec::new());
     };
     let manager = Manager::of(situation.view);
-    let name = manager.map_or("a person or a program", |manager| manager.name());
+    let name = manager.map_or("a user or controller", |manager| manager.name());
     Err(Obstacle::person(
-        format!("{name} has changed the StatefulSet again, after this rescue had {change}"),
-        "Make the same change in your manifest, or pause what applies the manifest. Then run the \
+        format!("{name} changed the StatefulSet again after this rescue had {change}"),
+        "Make the same change in your manifest, or pause the tool that applies it. Then run the \
          rescue again.",
     ))
 }
 
-/// Says which change of this run is not in the StatefulSet any more.
+/// Describes the change made by this run that is no longer in the StatefulSet, if any.
 fn reverted_change(situation: &Situation) -> Option<String> {
     let (view, rollout) = (situation.view, &situation.view.rollout);
     let scaled = situation.history.successes().rev().find_map(|it| match it {
@@ -34,9 +34,9 @@ fn reverted_change(situation: &Situation) -> Option<String> {
         .successes()
         .rfind(|action| matches!(action, Action::Undo { .. } | Action::CorrectExpect))?;
     if let Action::Undo { from, .. } = last {
-        // Each change of the template gives its revision the next number, also an undo.
+        // Every template change, including a rollback, increments the revision number.
         let newest = rollout.numbers.get(rollout.newest.as_ref()?)?;
-        return (*newest > from + 1).then(|| "taken back its last change".to_owned());
+        return (*newest > from + 1).then(|| "rolled back its last change".to_owned());
     }
     with_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Takes back a rollout that fails, and corrects `bootstrap_expect`.
+//! Rules that roll back a failed rollout and correct `bootstrap_expect`.
 
 use super::situation::{Plan, Situation, server_names};
 use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
@@ -7,10 +7,10 @@ use convene_consul::log::Logged;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
-/// How long a new server may take until it votes. Consul itself waits 10 to 25 s.
+/// How long a new server may take to become a voter. Consul itself waits 10 to 25 s.
 const VOTES_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
-/// Takes back only a rollout that is under way, and none of whose servers works.
+/// Rolls back a rollout, but only if it is still in progress and none of its updated servers works.
 pub fn undo(situation: &Situation) -> Plan {
     let (view, rollout) = (situation.view, &situation.view.rollout);
     let (new, old): (Vec<_>, Vec<_>) = view
@@ -29,7 +29,7 @@ pub fn undo(situation: &Situation) -> Plan {
         matches!(server.state, PodState::Down(_) | PodState::Unscheduled(_))
             && !view.is_slow(server)
     };
-    // With `OnDelete`, Kubernetes may never note that a rollout has ended.
+    // With `OnDelete`, Kubernetes may never mark a rollout as complete.
     let is_under_way = rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
     let good = match old.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
@@ -43,7 +43,7 @@ pub fn undo(situation: &Situation) -> Plan {
     };
     let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
     let what = format!(
-        "out since the StatefulSet was changed: {}",
+        "unavailable since the StatefulSet was changed: {}",
         names(new.iter().copied())
     );
     let mut slow = new.clone();
@@ -63,7 +63,7 @@ pub fn undo(situation: &Situation) -> Plan {
     if !new.iter().all(|server| server.keeps_data()) {
         return Err(Obstacle::person(
             what,
-            "A new Pod would lose its data, so take the change back by hand.",
+            "Recreating the Pod would lose its data, so revert the change manually.",
         ));
     }
     let unread = names(new.iter().copied().filter(|it| it.disk.get().is_none()));
@@ -72,12 +72,12 @@ pub fn undo(situation: &Situation) -> Plan {
         revision,
         servers: server_names(new),
     };
-    let step = undo.because(format!("{what}. Take the change back"));
+    let step = undo.because(format!("{what}. Roll the change back"));
     Ok(vec![situation.starting(step, &unread)])
 }
 
-/// Servers that each start as a cluster of their own are never added to one. Replaces one Pod at a
-/// time.
+/// Corrects `bootstrap_expect=1`, recreating one Pod at a time. A leader never adds servers that
+/// are in bootstrap mode themselves.
 pub fn expect(situation: &Situation) -> Plan {
     let view = situation.view;
     let alone: Vec<_> = view
@@ -88,7 +88,7 @@ pub fn expect(situation: &Situation) -> Plan {
     let is_safe = alone
         .iter()
         .all(|server| server.keeps_data() && !server.uses_convene());
-    // The leader comes last.
+    // Recreate the leader last.
     let first = alone
         .iter()
         .min_by_key(|server| (view.votes(server), view.role(server) == RaftRole::Leader));
@@ -97,7 +97,8 @@ pub fn expect(situation: &Situation) -> Plan {
     else {
         return Ok(Vec::new());
     };
-    // Do not wait for its vote: while two servers have this setting, the leader may promote nobody.
+    // Wait until recreated servers report a leader, not until they vote: while two servers have
+    // this setting, the leader may not promote any.
     for action in situation.history.successes() {
         if let Action::Renew(name) = action
             && let Some(server) = view.server(name).filter(|server| !server.sees_leader())
@@ -109,16 +110,18 @@ pub fn expect(situation: &Situation) -> Plan {
         "{} have bootstrap_expect=1, so no leader adds them",
         names(alone.iter().copied())
     );
-    let renew = Action::Renew(first.name.clone())
-        .because(format!("replace the Pods one by one: now {}", first.name));
+    let renew = Action::Renew(first.name.clone()).because(format!(
+        "recreate the Pods one at a time, next {}",
+        first.name
+    ));
     if situation.history.has(Noted::Expect) {
         return Ok(vec![renew]);
     }
     let replicas = view.servers.len();
     let how = match with_expect(view) {
-        Some(_) => format!("ask for {replicas}"),
+        Some(_) => format!("set it to {replicas}"),
         None if view.rollout.numbers.len() > 1 => {
-            "take back the last change of the StatefulSet".to_owned()
+            "roll back the last StatefulSet change".to_owned()
         }
         None => {
             return Err(Obstacle::person(
@@ -133,8 +136,8 @@ pub fn expect(situation: &Situation) -> Plan {
     ])
 }
 
-/// Returns the template of the Pods with the replicas as `bootstrap_expect`, if it has one that is
-/// 1.
+/// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
+/// the template has no such setting.
 pub fn with_expect(view: &ClusterView) -> Option<Value> {
     corrected(
         &json!(view.objects.stateful_set.template),
@@ -143,7 +146,7 @@ pub fn with_expect(view: &ClusterView) -> Option<Value> {
 }
 
 fn corrected(template: &Value, replicas: usize) -> Option<Value> {
-    // Between the name and its value, there are only signs such as `=` or `": `.
+    // Only punctuation such as `=` or `": ` separates the name from its value.
     let is_sign = |next: char| !next.is_alphanumeric();
     let text = template.to_string();
     let mut parts = text.split("expect");
@@ -178,7 +181,7 @@ mod tests {
         (view.servers[0].revision, view.servers[1].revision) =
             (Some("old".into()), Some("old".into()));
         assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), undo(&[2])]));
-        // The new settings work on another server.
+        // The new revision works on another server.
         assert_eq!(
             outcome(&changed(view.clone(), |view| view.servers[1].revision =
                 Some("new".into()))),

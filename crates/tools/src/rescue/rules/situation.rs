@@ -1,4 +1,4 @@
-//! The input of all rules: the view, the request and the history.
+//! The input to every rule: the view, the request and the history.
 
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, PodState, Server, Voter, names};
@@ -10,19 +10,19 @@ use convene_consul::survivors::newest;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
-/// How long a container may run until its agent answers.
+/// How long an agent may take to respond after its container starts.
 pub const START_TIME: SignedDuration = SignedDuration::from_secs(30);
-/// How long servers that can elect a leader may need for that.
+/// How long a majority may take to elect a leader.
 pub const ELECTION: SignedDuration = SignedDuration::from_secs(30);
 
-/// The steps of a rule, which are none if it does not apply.
+/// A rule's steps, which are empty if it does not apply.
 pub type Plan = Result<Vec<Step>, Obstacle>;
 
 pub struct Situation<'a> {
     pub view: &'a ClusterView,
     pub request: &'a Request,
     pub history: &'a History,
-    /// The names in `--lost`, without the servers that have received new data since.
+    /// The `--lost` names, excluding servers that have since received new data.
     pub named: BTreeSet<String>,
 }
 
@@ -46,6 +46,7 @@ impl<'a> Situation<'a> {
         self.view.data(server, &self.named)
     }
 
+    /// Whether the operator declared this server's data lost.
     pub fn is_given_up(&self, server: &Server) -> bool {
         server.is_in(&self.named)
     }
@@ -54,6 +55,7 @@ impl<'a> Situation<'a> {
         self.view.all().any(Server::sees_leader)
     }
 
+    /// Returns the StatefulSet's servers that are known to have their data.
     pub fn present(&self) -> Vec<&'a Server> {
         self.view
             .servers
@@ -62,8 +64,8 @@ impl<'a> Situation<'a> {
             .collect()
     }
 
-    /// Returns the servers with data that this run has not saved. A disk may have data although
-    /// its agent does not say so.
+    /// Returns the servers with data that this run has not saved yet, including those with a Raft
+    /// directory whose agent does not report data.
     pub fn unsaved(&self) -> Vec<&'a Server> {
         self.view
             .all()
@@ -75,7 +77,8 @@ impl<'a> Situation<'a> {
             .collect()
     }
 
-    /// A server that has got a copy of the data is still not the voter that the person gave up.
+    /// Returns the status of a voter's data. A voter declared lost stays lost even after its
+    /// replacement has received a copy of the data.
     pub fn data_of_voter(&self, voter: &Voter) -> Data {
         let is_replaced = self.view.server_of(voter).is_some_and(|server| {
             server.has_data() && !voter.is(server) && server.is_in(&self.request.lost)
@@ -86,7 +89,7 @@ impl<'a> Situation<'a> {
         self.view.data_of_voter(voter, &self.named)
     }
 
-    /// Whether the voters that run with their data can elect a leader.
+    /// Whether the voters that are running with their data form a quorum.
     pub fn has_majority(&self, voters: &[Voter]) -> bool {
         let present = voters
             .iter()
@@ -94,8 +97,8 @@ impl<'a> Situation<'a> {
         is_majority(present.count(), voters.len())
     }
 
-    /// Sets the loss of a step that starts the servers `unread`. Without a leader, they take part in
-    /// an election before the rescue has compared their logs.
+    /// Sets the loss of a step that starts the servers in `unread`. If there is no leader, they
+    /// will take part in an election before their logs have been compared.
     pub fn starting(&self, step: Step, unread: &str) -> Step {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
@@ -105,7 +108,7 @@ impl<'a> Situation<'a> {
         )))
     }
 
-    /// Whether a leader has had its time to appear, since the last one was seen or a step ended.
+    /// Whether enough time for an election has passed since the last leader or action.
     pub fn is_election_over(&self) -> bool {
         let since = self.history.led_at.max(self.history.acted_at);
         !self.view.is_within(ELECTION, since)
@@ -122,11 +125,12 @@ impl<'a> Situation<'a> {
         }
     }
 
-    /// Returns the server with the newest log. All must have data of the same cluster.
+    /// Returns the server with the most up-to-date log. All servers must belong to the same
+    /// cluster.
     pub fn newest(&self, servers: &[&'a Server]) -> Result<&'a Server, Obstacle> {
         newest(servers, |server| (server.log_end(), &server.node_id)).ok_or_else(|| {
             let what = format!(
-                "it is unknown which of {} has the newest data",
+                "cannot determine which of {} has the newest data",
                 names(servers.iter().copied())
             );
             Obstacle::person(what, "Set CONSUL_HTTP_TOKEN to a token with agent:read.")
@@ -134,7 +138,7 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// Fails if it is unknown what has become of the data of one of these servers.
+    /// Fails if the status of any of these servers' data is unknown.
     pub fn require_known(
         &self,
         servers: impl IntoIterator<Item = &'a Server>,
@@ -156,7 +160,7 @@ impl<'a> Situation<'a> {
         );
         if !starting.is_empty() {
             return Err(Obstacle::time(format!(
-                "servers that may have data start or stop: {starting}"
+                "servers that may have data are starting or stopping: {starting}"
             )));
         }
         if unknown.is_empty() {
@@ -166,23 +170,25 @@ impl<'a> Situation<'a> {
         for server in &unknown {
             what += &format!("\n  {} {}", server.name, self.view.role_text(server));
             if server.is_empty() {
-                what += ": was its disk wiped, or is it only not mounted?";
+                what += ": was its disk wiped, or is it just not mounted?";
             }
             if let Some(cause) = known_cause(self.view, server) {
                 what += &format!(": {cause}");
             }
         }
         let has_cause = (unknown.iter()).any(|server| known_cause(self.view, server).is_some());
-        // To give up the last servers that may have data helps nobody.
+        // Never suggest `--lost` for the only servers that may still have data.
         let can_go_on =
             self.view.all().any(Server::has_data) || unknown.iter().all(|server| server.is_empty());
         let advice = if has_cause {
-            "Nothing says that their data is lost. Remove that cause first.".to_owned()
+            "There is no sign that their data is lost. Fix that cause first.".to_owned()
         } else if can_go_on {
             let lost = server_names(unknown.iter().copied()).join(",");
-            format!("Bring their data back. Only if it is lost for ever, name them: --lost={lost}")
+            format!(
+                "Restore access to their data. Only if it is permanently lost, set --lost={lost}"
+            )
         } else {
-            "Bring their data back.".to_owned()
+            "Restore access to their data.".to_owned()
         };
         let obstacle = Obstacle::person(what, advice);
         let mut silent = unknown
@@ -196,7 +202,7 @@ impl<'a> Situation<'a> {
     }
 }
 
-/// Returns the servers' names for an action.
+/// Collects the servers' names for use in an action.
 pub fn server_names<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Vec<String> {
     servers
         .into_iter()

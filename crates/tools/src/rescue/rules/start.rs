@@ -1,5 +1,5 @@
-//! Starts servers that do not run, but may have data. A claim beyond the replicas starts only if it
-//! is a voter: old disks could elect a leader of their own.
+//! Rules that start servers that are down but may have data. A PVC beyond the replica count is
+//! started only if it belongs to a voter, because stale disks could elect a second leader.
 
 use super::situation::{Plan, Situation, server_names};
 use crate::cluster::loss::Data;
@@ -10,17 +10,17 @@ use crate::rescue::history::FailureKind;
 use convene_consul::log::Logged;
 use kube::ResourceExt;
 
-/// How many servers a new cluster has.
+/// The replica count for a new cluster.
 const DEFAULT_REPLICAS: u32 = 3;
-/// What an agent logs if a file without data keeps it from starting, and that file.
+/// Startup errors, each with the file that causes it. These files hold no Consul data.
 const FILES: [(Logged, &str); 3] = [
     (Logged::OffTooLong, "server_metadata.json"),
     (Logged::BadPeersJson, "raft/peers.json"),
     (Logged::BadNodeId, "node-id"),
 ];
 
-/// After a full disk, only a restart makes an agent write again. Such an agent stores no entry, so
-/// no leader needs it meanwhile.
+/// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
+/// again. They persist no entries, so the leader loses nothing while they are down.
 pub fn restart(situation: &Situation) -> Plan {
     let mut servers = sealed(situation.view);
     servers.retain(|server| can_restart(server) && !situation.is_given_up(server));
@@ -28,20 +28,21 @@ pub fn restart(situation: &Situation) -> Plan {
         return Ok(Vec::new());
     }
     let reason = format!(
-        "there is space again, but the Raft log of {} refuses writes: restart Consul there",
+        "disk space is available again, but the Raft log of {} still rejects writes: restart \
+         Consul there",
         names(servers.iter().copied())
     );
     Ok(vec![Action::Restart(server_names(servers)).because(reason)])
 }
 
-/// Whether a server returns from a restart with its data, and with the same Raft peers.
+/// Whether a restart preserves the server's data and Raft configuration.
 pub fn can_restart(server: &Server) -> bool {
     server.storage != Storage::Container
         && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
 }
 
-/// Saves the claims that these steps start. Without a leader, a majority of older copies would
-/// otherwise overwrite the newest disk before anybody has read it.
+/// Saves the PVCs of the servers that `steps` would start. Without a leader, a majority of older
+/// copies could otherwise overwrite the newest disk before it has been read.
 pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
     let view = situation.view;
     view.all()
@@ -60,7 +61,7 @@ pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
             ))
         })
         .filter(|step| {
-            // A disk that no Pod can mount must not keep the others from starting.
+            // An unmountable volume must not keep the other servers from starting.
             situation.history.tries(&step.action).all(|done| {
                 (done.failed.as_ref()).is_some_and(|failed| failed.kind != FailureKind::NotMounted)
             })
@@ -68,14 +69,15 @@ pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
         .collect()
 }
 
+/// Whether `action` would start `server` alongside others before its disk has been read.
 fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
     match action {
         _ if view.accepts_writes() => false,
-        // One server alone meets no other log, and is saved as soon as it runs.
+        // A single server meets no other log, and is saved as soon as it is running.
         Action::Scale(replicas @ 2..) => {
             (view.first_ordinal..view.first_ordinal + replicas).contains(&server.ordinal)
         }
-        // With the other policy, Kubernetes itself may create the Pod at any moment.
+        // With `Parallel`, Kubernetes may create the Pod at any moment anyway.
         Action::CreatePod(name) => {
             let policy = &view.objects.stateful_set.pod_management_policy;
             *name == server.name && policy.as_deref() != Some("Parallel")
@@ -84,7 +86,7 @@ fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
     }
 }
 
-/// Removes a file only if the agent's own log names it.
+/// Removes a file that prevents an agent from starting, but only if the agent's log identifies it.
 pub fn repair(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     for server in view
@@ -92,15 +94,15 @@ pub fn repair(situation: &Situation) -> Plan {
         .iter()
         .filter(|server| server.is_down() && !situation.is_given_up(server))
     {
-        // Consul refuses a server that was off for long, since its cluster may have gone on without
-        // it.
+        // Consul refuses to start a server that was offline for too long, because its cluster may
+        // have moved on. Override that only if it is still a voter.
         let is_listed = view.best().is_none()
             || view.voter_names().contains(&server.name)
             || situation.history.has_voted(server);
         let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(view, server)) {
             let reason = format!(
-                "{} does not start because of {file}, which has no data: remove it",
+                "{} cannot start because of {file}, which holds no data: remove it",
                 server.name
             );
             let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
@@ -113,7 +115,7 @@ pub fn repair(situation: &Situation) -> Plan {
     Ok(steps)
 }
 
-/// Whether a command can change the server's files: in its container, or in a Pod beside it.
+/// Whether the server's files can be modified, either in its container or from a helper Pod.
 pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
     let has_mounted =
         server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
@@ -121,7 +123,7 @@ pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
         || has_mounted && server.keeps_data() && !is_for_one_pod(view, server)
 }
 
-/// Whether no second Pod can mount the server's claim.
+/// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
 fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
     (view.objects.claims.seen().iter())
         .filter(|claim| {
@@ -133,7 +135,7 @@ fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
         .any(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
 }
 
-/// Names a file that [`repair`] cannot remove. Such a server has not lost its data.
+/// Reports a file that [`repair`] cannot remove. The server's data is intact in that case.
 pub fn repair_by_hand(situation: &Situation) -> Plan {
     let view = situation.view;
     for server in &view.servers {
@@ -144,20 +146,20 @@ pub fn repair_by_hand(situation: &Situation) -> Plan {
             && let Some((_, file)) = FILES.iter().find(|(logged, _)| server.has_logged(*logged))
         {
             return Err(Obstacle::person(
-                format!("{} does not start because of {file}", server.name),
-                "Its claim is ReadWriteOncePod, so no Pod can mount the disk beside it. Stop this \
-                 server, and remove the file by another Pod: docs/operate.md#stop-one-server",
+                format!("{} cannot start because of {file}", server.name),
+                "Its PVC is ReadWriteOncePod, so a second Pod cannot mount it. Stop this server, \
+                 and remove the file from another Pod: docs/operate.md#stop-one-server",
             ));
         }
     }
     Ok(Vec::new())
 }
 
-/// With the policy OrderedReady, Kubernetes creates a Pod only when the previous one is ready. But
-/// a server without a leader never is. After a refusal, such as by a quota, Kubernetes waits for up
-/// to a quarter of an hour.
+/// Creates the Pods that the StatefulSet controller is holding back. With `OrderedReady` it waits
+/// for the previous Pod to be ready, which never happens without a leader. After a rejection, for
+/// example by a quota, it backs off for up to 15 minutes.
 pub fn create_pods(situation: &Situation) -> Plan {
-    // No server is emptied while the data of another one is unknown. So `--lost` needs all Pods.
+    // `--lost` needs every Pod, because no server is emptied while another's data is unknown.
     if situation.view.accepts_writes() && situation.named.is_empty() {
         return Ok(Vec::new());
     }
@@ -165,11 +167,11 @@ pub fn create_pods(situation: &Situation) -> Plan {
         .view
         .servers
         .iter()
-        // Kubernetes creates a claim only together with its Pod.
+        // A missing PVC is created only by the controller, together with its Pod.
         .filter(|server| server.state == PodState::Missing && server.storage != Storage::ClaimGone)
         .map(|server| {
             let reason = format!(
-                "Kubernetes waits before it creates {}: create the Pod now",
+                "Kubernetes has not created {} yet: create the Pod now",
                 server.name
             );
             situation.starting(
@@ -180,8 +182,8 @@ pub fn create_pods(situation: &Situation) -> Plan {
         .collect())
 }
 
-/// A Pod that only anti-affinity keeps from a node can start beside another server, unless an
-/// autoscaler brings it a node of its own.
+/// Binds a Pod that is blocked only by anti-affinity to another server's node, unless an autoscaler
+/// is adding a node for it.
 pub fn place(situation: &Situation) -> Plan {
     let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
@@ -205,7 +207,7 @@ pub fn place(situation: &Situation) -> Plan {
             .filter(|_| is_kept_apart)
         {
             let reason = format!(
-                "{} may not share a node, and finds no other: start it on {node}",
+                "{} is unschedulable because it may not share a node: start it on {node}",
                 server.name
             );
             let place = Action::Place {
@@ -218,20 +220,23 @@ pub fn place(situation: &Situation) -> Plan {
     Ok(steps)
 }
 
+/// Whether the volume of `server` can be mounted on the node of `other`.
 fn can_mount_beside(server: &Server, other: &Server) -> bool {
     match server.claim() {
-        // Only the scheduler gives a new claim its volume.
+        // An unbound PVC gets its volume only through the scheduler.
         Some(claim) if claim.volume.is_none() => false,
         Some(claim) => match &claim.nodes {
             Known::Is(None) => true,
             Known::Is(Some(_)) => other.claim().is_some_and(|own| own.nodes == claim.nodes),
-            // The scheduler looks at volumes before it looks at other Pods.
+            // The scheduler checks volumes before Pod affinity, so its message would mention a
+            // conflict.
             Known::Unknown(_) => !server.state.text().to_lowercase().contains("volume"),
         },
         None => server.storage == Storage::Pod,
     }
 }
 
+/// Scales the StatefulSet up to include the voters that a quorum needs.
 pub fn scale(situation: &Situation) -> Plan {
     let view = situation.view;
     if view.servers.is_empty() {
@@ -253,11 +258,11 @@ pub fn scale(situation: &Situation) -> Plan {
     let Some(last) = needed.last() else {
         return Ok(Vec::new());
     };
-    // Only the newest data says who votes.
+    // Only the newest log has the authoritative Raft configuration.
     situation.require_known(&view.servers)?;
     situation.newest(&situation.present())?;
     let what = format!(
-        "the StatefulSet does not ask for the voters {}",
+        "the StatefulSet's replica count excludes the voters {}",
         names(needed.iter().copied())
     );
     let below = names(
@@ -267,8 +272,8 @@ pub fn scale(situation: &Situation) -> Plan {
     );
     if !below.is_empty() {
         let advice = format!(
-            "To start them would start {below} too, whose data may be of an earlier cluster. \
-             First delete those claims, if you do not need them."
+            "Scaling up would also start {below}, whose data may be from an earlier cluster. \
+             Delete those PVCs first, if you do not need them."
         );
         return Err(Obstacle::person(what, advice));
     }
@@ -276,14 +281,14 @@ pub fn scale(situation: &Situation) -> Plan {
     Ok(vec![situation.starting(step, &names(needed))])
 }
 
-/// Without a server, nobody lists voters. So start only the first, which then does.
+/// Starts only the first server, whose Raft configuration then reveals the other voters.
 fn scale_from_zero(situation: &Situation) -> Plan {
     let (view, what) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
     match view.extra.first() {
         Some(first) if first.ordinal != view.first_ordinal => Err(Obstacle::person(
-            format!("{what}, and its first server has no claim that could say who votes"),
+            format!("{what}, and its first server has no PVC from which to read the voters"),
             scale_by_hand(situation),
         )),
         None if !may_have_data => {
@@ -291,14 +296,15 @@ fn scale_from_zero(situation: &Situation) -> Plan {
             Ok(vec![Action::Scale(DEFAULT_REPLICAS).because(reason)])
         }
         _ => {
-            let reason = format!("{what}: start the first server, which says who else votes");
+            let reason =
+                format!("{what}: start the first server to find out which others are voters");
             let step = Action::Scale(1).because(reason);
             Ok(vec![situation.starting(step, "the stopped servers")])
         }
     }
 }
 
-/// Says how to start all claims.
+/// Returns instructions for scaling up to include every PVC.
 pub fn scale_by_hand(situation: &Situation) -> String {
     let view = situation.view;
     let last = view.all().map(|server| server.ordinal).max();
@@ -309,7 +315,7 @@ pub fn scale_by_hand(situation: &Situation) -> String {
         &format!("--replicas={count}"),
     ];
     format!(
-        "If the claims of {} have the latest data of this cluster, start them:\n   kubectl {}",
+        "If the PVCs of {} have this cluster's latest data, start them:\n   kubectl {}",
         names(&view.extra),
         view.kubectl.arguments(&scale).join(" ")
     )

@@ -8,7 +8,7 @@ fn a_cluster_is_not_healthy_while_most_disks_are_without_a_node() {
     let mut view = two_clusters();
     (1..3).for_each(|number| stop(&mut view, number, PodState::Unscheduled(String::new())));
     assert_eq!(missing(&view, &History::default()).len(), 2);
-    // New claims have no data.
+    // New PVCs have no data.
     for server in &mut view.servers[1..] {
         claim(server).created = ago(DAY);
     }
@@ -105,7 +105,8 @@ fn a_cluster_works_only_if_applications_see_that() {
     );
 }
 
-/// The annotation as the first release wrote it. That release must also read what this one writes.
+/// The fixture is the annotation as written by the first release, which must also be able to read
+/// what this version writes.
 #[test]
 fn a_rescue_that_an_earlier_version_began_is_finished() {
     let note = include_str!("annotation.json");
@@ -118,7 +119,7 @@ fn a_rescue_that_an_earlier_version_began_is_finished() {
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), Action::Resume]));
     let resume = kubectls(&view, &Action::Resume).remove(0);
     assert!(resume.contains(r#""type":"RollingUpdate""#) && resume.contains(r#""partition":0"#));
-    // It had forced a leader, and stopped at the ACLs.
+    // That run had forced a leader, and was then blocked by ACLs.
     agent(&mut view, 0).is_denied = true;
     assert_eq!(outcome(&view), Ok(vec![Action::NewToken]));
     assert_eq!(stops(view), (2, Needs::Person));
@@ -133,7 +134,7 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
     }
     let restarted = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
     assert_eq!(outcome(&view), Ok(restarted));
-    // The quorum needs the second one until the first one is back.
+    // The quorum needs the second follower until the first is back.
     silence(&mut view, 1);
     assert_eq!(outcome(&view), Ok(vec![]));
 }

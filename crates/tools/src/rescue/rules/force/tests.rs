@@ -39,10 +39,10 @@ fn the_newest_log_leads_after_the_older_ones_are_fenced() {
     assert!(
         peers.starts_with("exec consul-1 ") && peers.contains(&id(1)) && !peers.contains(&id(0))
     );
-    // An unknown log is not an old one.
+    // An unknown log must not be treated as stale.
     agent(&mut view, 1).log_end = None;
     assert_eq!(outcome(&view), Err(Needs::Person));
-    // With convene, the marker is the fence.
+    // With convene, the cluster marker is the fence.
     agent(&mut view, 1).log_end = Some((2, 100));
     (disk(&mut view, 0).has_convene, view.has_marker) = (true, Some(true));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), lead(0, &[2, 3, 4])]));
@@ -143,7 +143,7 @@ fn a_disk_that_may_only_not_be_mounted_cannot_return() {
     let replaced = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
     assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replaced);
     assert!(warned.contains("consul-1, consul-2") && !reason(&view).contains("consul-1"));
-    // So do claims beyond the replicas.
+    // PVCs beyond the replica count are replaced too.
     let scaled = changed(leaderless(3), |view| scale(view, 1));
     assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replaced);
 }
@@ -176,7 +176,7 @@ fn claims_of_an_earlier_cluster_stay_off() {
     (1..3).for_each(|number| lose(&mut view, number));
     lists(agent(&mut view, 0), &[0, 1, 2]);
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2, 3, 4])]));
-    // This one may have joined while the first server had only gossip, and got no entries.
+    // This server may have joined while the first was reachable by gossip but received no entries.
     claim(&mut view.extra[0]).created = ago(DAY);
     assert_eq!(outcome(&view), Err(Needs::Person));
 }

@@ -4,7 +4,7 @@ use crate::cluster::KeyId;
 use crate::rescue::fixtures::*;
 use crate::show;
 
-/// What the last step of the plan can lose.
+/// Returns the loss of the plan's last step.
 fn loss(view: &ClusterView) -> Loss {
     let steps = plan(view, &Request::default(), &History::default());
     steps.unwrap().pop().unwrap().loss
@@ -66,7 +66,7 @@ fn servers_with_data_of_one_cluster_are_joined() {
     lose(&mut view, 0);
     isolate(&mut view, &[0]);
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[0, 1], 2)]));
-    // With its old node ID, the empty server would vote for anybody.
+    // With its old node ID, the empty server would vote for any candidate.
     view.servers[0].node_id = Some(id(0));
     assert_eq!(outcome(&view), Ok(vec![save(&[1, 2]), join(&[1], 2)]));
     let second = agent(&mut view, 1);

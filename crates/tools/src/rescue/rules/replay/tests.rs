@@ -1,4 +1,4 @@
-//! Tests what protects a forced leader from its own log.
+//! Tests the preparation for a forced leader's log replay.
 
 use crate::rescue::fixtures::*;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay};
@@ -13,7 +13,8 @@ fn own() -> Action {
     Action::SnapshotState(name(0))
 }
 
-/// A rescue that may lose writes has saved a log with a snapshot at 10, and an intention at 90.
+/// A rescue with `--lose-writes` that has saved a log with a snapshot at index 10 and an intention
+/// at index 90.
 fn saved(view: &ClusterView, last_split: u64) -> Rescue {
     let mut rescue = Rescue::with(view, &allowing(Some(Consent::LoseWrites)));
     let log = Replay {
@@ -67,7 +68,7 @@ fn no_further_agent_starts_in_a_small_pod() {
         (90, Ok(Loss::Writes(names(&[1, 2])))),
     ] {
         let mut rescue = saved(&view, 0);
-        // Without a writable /tmp, Consul makes the snapshot, but cannot send it.
+        // Without a writable /tmp, Consul takes the snapshot but cannot send it.
         rescue
             .failed(own(), FailureKind::Other)
             .failed(own(), FailureKind::Other);

@@ -4,7 +4,8 @@ use crate::cluster::{InitContainer, RaftRole};
 use crate::collect::pod::note_restart;
 use crate::rescue::fixtures::*;
 
-/// The last run of a server's container has ended so many seconds ago, after so many seconds.
+/// Records that the server's container terminated `age` seconds ago, after running for `ran`
+/// seconds.
 fn ended(view: &mut ClusterView, number: usize, code: i32, reason: &str, age: i64, ran: i64) {
     crash(view, number, "");
     let ended = json!({"exitCode": code, "reason": reason, "startedAt": ago(age + ran), "finishedAt": ago(age)});
@@ -35,8 +36,8 @@ fn a_server_that_does_not_answer_is_neither_present_nor_lost() {
 
 #[test]
 fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
-    // Seconds since the claim and the Pod were created, since the node ID was written, and the
-    // Pod's starts.
+    // The ages in seconds of the PVC, the Pod and the node ID, the container's start count, and the
+    // expected result.
     for (claim_age, pod_age, id_age, starts, is_lost) in [
         (100, 100, 90, 1, true),
         // The Pod has been replaced since.
@@ -45,7 +46,7 @@ fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
         // The disk was replaced a day ago, and is not mounted today.
         (DAY, 100, 90, 1, false),
         (DAY, DAY, 90, 2, false),
-        // With OrderedReady, a claim is younger than the first server.
+        // With OrderedReady, a PVC is newer than the first server.
         (100 * DAY - 5, 100, 100 * DAY - 30, 1, false),
     ] {
         let mut view = two_disks();
@@ -91,7 +92,7 @@ fn a_name_does_not_give_up_what_a_server_has_got_since() {
     let mut rescue = Rescue::with(&view, &request);
     (rescue.view, rescue.history.led_at) = (leaderless(3), ago(60));
     assert_eq!(rescue.outcome(), Ok(vec![]));
-    // Nor does it touch a server that works.
+    // Nor does it affect a healthy server.
     assert_eq!(outcome_of(&healthy(3), &request), Ok(vec![]));
 }
 
@@ -127,7 +128,7 @@ fn an_agent_that_an_earlier_run_has_ended_gets_time_to_start() {
     }
 }
 
-/// Without a token, a person sees neither the members nor who votes.
+/// Without a token, neither the gossip members nor the Raft configuration can be read.
 #[test]
 fn behind_acls_the_disks_say_which_server_a_voter_was() {
     let hidden = |mut view: ClusterView| {
@@ -148,7 +149,7 @@ fn behind_acls_the_disks_say_which_server_a_voter_was() {
     // Without a token, the version of Consul is unknown.
     let (snapshot, lead) = (snapshot(), lead_with_snapshot());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, lead]));
-    // An address that two servers had names neither.
+    // An address used by two servers identifies neither.
     disk(&mut view, 0)
         .members
         .insert("other".into(), vec![ip(1)]);

@@ -17,7 +17,7 @@ fn only_a_file_that_the_log_names_is_removed() {
         removed("Failed to start Raft: recovery failed to parse peers.json"),
         remove("raft/peers.json")
     );
-    // The kubelet may only delay the start that reads a new peers.json.
+    // The kubelet may just be delaying the restart that reads a new peers.json.
     assert_eq!(removed("SIGQUIT: quit"), Ok(vec![]));
     let unlisted = changed(healthy(3), |view| {
         crash(view, 1, "refusing to rejoin cluster");
@@ -30,8 +30,8 @@ fn only_a_file_that_the_log_names_is_removed() {
     let mut rescue = Rescue::of(&leaderless(3));
     rescue.view = unlisted;
     assert_eq!(rescue.outcome(), remove("server_metadata.json"));
-    // The election ends while a view is collected: no answer names the leader yet, but the voter is
-    // gone.
+    // The election finishes while a view is being collected: no response reports the leader yet,
+    // but the voter is gone.
     let torn = changed(leaderless(3), |view| {
         (0..3).for_each(|number| lists(agent(view, number), &[0, 2]));
     });
@@ -53,7 +53,7 @@ fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
         lists(agent(view, 0), &[0]);
     });
     assert_eq!(outcome(&alone), Ok(vec![]));
-    // Nobody says who votes.
+    // No server reports the Raft configuration.
     assert_eq!(
         outcome(&changed(alone, |view| silence(view, 0))),
         Err(Needs::Person)
@@ -62,7 +62,7 @@ fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
         outcome(&changed(leaderless(3), |view| scale(view, 0))),
         Ok(vec![Action::Scale(1)])
     );
-    // The servers that the StatefulSet asks for are a majority.
+    // The servers within the replica count are a majority.
     assert_eq!(
         outcome(&changed(leaderless(5), |view| scale(view, 3))),
         Ok(vec![])
