@@ -3,13 +3,13 @@
 //! restored copy of another server's volume.
 
 mod adopt;
-mod end_agent;
+mod agent_snapshot;
 mod facts;
 mod log_snapshot;
 mod others;
-mod own_snapshot;
 mod preconditions;
 mod replay;
+mod restart_agent;
 mod this_server;
 
 pub use adopt::adopt;
@@ -19,11 +19,11 @@ use crate::server::cluster::record::{read_marker, read_volume, record_on, rememb
 use crate::server::context::Context;
 use crate::volume::Space;
 use convene_report::Failure;
-use end_agent::{end_agent, survives_restart};
-use facts::{RecoveryFacts, ask};
-use log_snapshot::{LogSnapshot, Protection};
-use preconditions::{all_hold, preconditions, tell_all};
-use replay::Hindrance;
+use facts::{RecoveryFacts, gather_facts};
+use log_snapshot::{LogSnapshot, ReplayProtection};
+use preconditions::{all_met, preconditions, print_preconditions};
+use replay::ReplayBlocker;
+use restart_agent::{restart_agent, survives_restart};
 
 /// Recovers the cluster if all preconditions are met and `yes` is set. Returns false if a
 /// precondition fails. `stopped` lists the servers whose data the user has declared permanently
@@ -32,71 +32,71 @@ pub async fn recover(
     context: &Context,
     stopped: &[String],
     yes: bool,
-    tell: impl Fn(String),
+    print: impl Fn(String),
 ) -> Result<bool, Failure> {
-    let facts = ask(context, stopped).await?;
+    let facts = gather_facts(context, stopped).await?;
     if let Some(leader) = facts.leader {
-        tell(format!(
+        print(format!(
             "AlreadyLed: this server reports leader {leader}, so there is nothing to recover. If \
              that leader has just failed, try again in 10 s"
         ));
         return Ok(true);
     }
     if is_prepared(context, &facts).await? {
-        tell(
+        print(
             "AlreadyPrepared: raft/peers.json exists, so this server becomes the only voter at \
              its next start"
                 .to_owned(),
         );
         return Ok(true);
     }
-    let mut answers = preconditions(&facts);
-    answers.push(("DataOnVolume", survives_restart(&context.config)));
-    if !tell_all(&answers, &tell) {
+    let mut results = preconditions(&facts);
+    results.push(("DataOnVolume", survives_restart(&context.config)));
+    if !print_preconditions(&results, &print) {
         return Ok(false);
     }
     if let Some(warning) = Space::of(&context.data).as_ref().and_then(Space::warning) {
-        tell(warning);
+        print(warning);
     }
-    let protection = Protection::of(context, context.data.state()?.as_ref());
+    let protection = ReplayProtection::of(context, context.data.state()?.as_ref());
     if let Some(warning) = protection.warning() {
-        tell(warning);
+        print(warning);
     }
     let this = &facts.this;
     let log = replay::read(context)?;
-    let hindrance = Hindrance::of(&log, &protection);
-    if let Some(hindrance) = hindrance {
-        if !this.runs {
-            return Err(hindrance.refusal("No agent is running that could take a snapshot"));
+    let blocker = ReplayBlocker::of(&log, &protection);
+    if let Some(blocker) = blocker {
+        if !this.is_running {
+            return Err(blocker.refusal("No agent is running that could take a snapshot"));
         }
-        tell(hindrance.plan());
+        print(blocker.describe_resolution());
     }
     if !yes {
-        tell(
+        print(
             "nothing was changed. With --yes, this server restarts as the only voter, and the \
              other servers then rejoin it"
                 .to_owned(),
         );
         return Ok(true);
     }
-    let log = match hindrance {
-        Some(hindrance) => hindrance.remove(context, this, &protection, &tell).await?,
+    let log = match blocker {
+        Some(blocker) => blocker.resolve(context, this, &protection, &print).await?,
         None => {
-            tell(own_snapshot::save_if_harmless(context, this, &log).await);
+            print(agent_snapshot::save_backup(context, this, &log).await);
             log
         }
     };
     let snapshot =
-        LogSnapshot::make(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
+        LogSnapshot::stage(context, &protection, &log, &this.node_id, &this.raft_peers).await?;
     // Check again: peers may have come back while the snapshots were being taken.
-    let later = ask(context, stopped).await?;
-    let answers = preconditions(&later);
-    if !all_hold(&answers) {
-        return Ok(tell_all(&answers, &tell));
+    let later = gather_facts(context, stopped).await?;
+    let results = preconditions(&later);
+    if !all_met(&results) {
+        return Ok(print_preconditions(&results, &print));
     }
-    let needs_snapshot = matches!(protection, Protection::SnapshotBy(_));
+    let needs_snapshot = matches!(protection, ReplayProtection::SnapshotBy(_));
     if later.this.log_end != this.log_end && (needs_snapshot || replay::read(context)?.crashes()) {
-        tell(
+        print(
             "nothing was changed, because this server's Raft log advanced during the checks: try \
              again"
                 .to_owned(),
@@ -105,23 +105,23 @@ pub async fn recover(
     }
     // Updating the cluster marker makes the peers' data stale. A running agent has to restart
     // first, so in that case the update is left to its next start.
-    let marker = if this.runs {
+    let marker = if this.is_running {
         MarkerStatus::Unused
     } else {
         read_marker(context).await
     };
     let id = new_id();
     let recorded = record_on(context, marker, |ledger| {
-        ledger.recover(&id, &this.node_id, &this.raft_peers, this.runs)
+        ledger.recover(&id, &this.node_id, &this.raft_peers, this.is_running)
     });
     snapshot.install_with(recorded).await??;
-    tell(
+    print(
         "wrote raft/peers.json: this server becomes the only voter at its next start, and the \
          other servers then rejoin it"
             .to_owned(),
     );
-    if facts.this.runs {
-        tell(end_agent(&context.config));
+    if facts.this.is_running {
+        print(restart_agent(&context.config));
     }
     Ok(true)
 }
@@ -132,7 +132,7 @@ pub async fn recover(
 async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, Failure> {
     let volume = read_volume(&context.data)?;
     let mut views = facts.discovery.in_cluster();
-    Ok(!facts.this.runs
+    Ok(!facts.this.is_running
         && volume.has_peers_json
         && volume.state.is_some_and(|state| state.recovery.is_some())
         && views.all(|(_, view)| view.leader.is_none())
@@ -145,10 +145,10 @@ async fn is_prepared(context: &Context, facts: &RecoveryFacts) -> Result<bool, F
 pub async fn accept_move(
     context: &Context,
     yes: bool,
-    tell: impl Fn(String),
+    print: impl Fn(String),
 ) -> Result<bool, Failure> {
     let (Some(claim), Some(state)) = (context.claim().await, context.data.state()?) else {
-        tell(
+        print(
             "NewClaim: NO, cannot determine this volume's current or previous \
              PersistentVolumeClaim"
                 .to_owned(),
@@ -156,7 +156,7 @@ pub async fn accept_move(
         return Ok(false);
     };
     if state.claim_uid.as_ref() == Some(&claim.uid) {
-        tell(format!(
+        print(format!(
             "AlreadyOwn: this volume already belongs to PersistentVolumeClaim {}, so there is \
              nothing to do",
             claim.name
@@ -168,13 +168,13 @@ pub async fn accept_move(
             volume.state.get_or_insert_default().claim_uid = Some(claim.uid.clone());
         })?;
     }
-    let begin = if yes {
+    let prefix = if yes {
         ""
     } else {
         "nothing was changed. With --yes, "
     };
-    tell(format!(
-        "{begin}this server starts with the data on PersistentVolumeClaim {}",
+    print(format!(
+        "{prefix}this server starts with the data on PersistentVolumeClaim {}",
         claim.name
     ));
     Ok(true)

@@ -12,7 +12,7 @@ use convene_report::{Code, Failure};
 use std::process::ExitCode;
 
 pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
-    let tell = |line: String| print_line!("{line}");
+    let print = |line: String| print_line!("{line}");
     let (config, state) = started(&args.data_dir)?;
     let done = if args.adopt {
         // Keep the ports and certificates of the volume's original server, but use this server's
@@ -25,11 +25,11 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
             ..old
         });
         let config = Config::of_started(None, state.as_ref(), &config.data_dir);
-        adopt(&Context::new(config).await?, args.yes, tell).await?
+        adopt(&Context::new(config).await?, args.yes, print).await?
     } else if args.moved {
-        accept_move(&Context::new(config).await?, args.yes, tell).await?
+        accept_move(&Context::new(config).await?, args.yes, print).await?
     } else {
-        recover_cluster(&Context::new(config).await?, &args.stopped, args.yes, tell).await?
+        recover_cluster(&Context::new(config).await?, &args.stopped, args.yes, print).await?
     };
     let code = if done { Code::Done } else { Code::No };
     Ok(code.into())

@@ -6,7 +6,7 @@ use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
 use convene_consul::variable;
 use convene_report::{Failure, Reason};
-use convene_tools::rescue::{Consent, Request, rescue as rescue_cluster};
+use convene_tools::rescue::{Consent, RescueRequest, rescue as rescue_cluster};
 use std::process::ExitCode;
 
 pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
@@ -36,7 +36,7 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         }
     }
     let collector = collector(&args.cluster).await?;
-    let request = Request {
+    let request = RescueRequest {
         is_confirmed: args.yes,
         lost: args.lost.iter().cloned().collect(),
         restore: args.restore.clone(),

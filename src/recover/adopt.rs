@@ -1,10 +1,10 @@
 //! `convene recover --adopt`: starts a new cluster from a restored copy of a volume, without
 //! contacting the original cluster.
 
-use super::facts::find;
-use super::log_snapshot::{LogSnapshot, Protection};
-use super::preconditions::{Answer, others_found, tell_all};
-use super::replay::{self, Hindrance};
+use super::facts::discover_peers;
+use super::log_snapshot::{LogSnapshot, ReplayProtection};
+use super::preconditions::{PreconditionResult, others_found, print_preconditions};
+use super::replay::{self, ReplayBlocker};
 use crate::server::cluster::marker::{Marker, MarkerStatus, new_id};
 use crate::server::cluster::record::{Recorded, read_marker, try_record};
 use crate::server::context::Context;
@@ -14,7 +14,7 @@ use convene_report::{Failure, Reason};
 
 /// Prepares the copied volume to start a new cluster, if all preconditions are met and `yes` is
 /// set. Returns false if a precondition fails.
-pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Result<bool, Failure> {
+pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
     let old = data.state()?;
     let claim_uid = context.claim().await.map(|claim| &claim.uid);
@@ -22,7 +22,7 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
         && !is_another_server(old, config.identity())
         && !has_new_claim(old, claim_uid)
     {
-        tell(
+        print(
             "AlreadyOwn: this volume already belongs to this server, so there is nothing to adopt"
                 .to_owned(),
         );
@@ -33,19 +33,19 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     // If the server never joined a cluster, Consul 1.22.6 rejects `peers.json` on every start.
     let was_in_cluster = old.as_ref().is_none_or(|old| old.in_cluster);
     let has_data = if node_id.is_some() && was_in_cluster {
-        Answer::Yes("this volume contains Consul server data".to_owned())
+        PreconditionResult::Met("this volume contains Consul server data".to_owned())
     } else {
-        Answer::No(
+        PreconditionResult::Unmet(
             "this volume contains no data from a cluster member: mount the restored volume of a \
              server that was part of a cluster"
                 .to_owned(),
         )
     };
-    let discovery = find(context, &[]).await;
+    let discovery = discover_peers(context, &[]).await;
     let leader = discovery.in_cluster().find_map(|(_, view)| view.leader);
     let leader = match leader {
         None => others_found(&discovery),
-        Some(leader) => Answer::No(format!(
+        Some(leader) => PreconditionResult::Unmet(format!(
             "a cluster with leader {leader} already exists. To join it, start this server with \
              --adopt-volume=fresh, which archives the data on this volume"
         )),
@@ -55,25 +55,25 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
     if let MarkerStatus::Unreadable(why) = marker {
         return Err(Failure::new(Reason::ClusterMarkerUnreadable, why));
     }
-    let answers = [
+    let results = [
         ("ClusterData", has_data),
         ("NoLeader", leader),
         ("OnlyCopy", only_copy(context, marker.content()).await),
     ];
-    if !tell_all(&answers, &tell) {
+    if !print_preconditions(&results, &print) {
         return Ok(false);
     }
-    let protection = Protection::of(context, old.as_ref());
+    let protection = ReplayProtection::of(context, old.as_ref());
     if let Some(warning) = protection.warning() {
-        tell(warning);
+        print(warning);
     }
     let log = replay::read(context)?;
-    if let Some(hindrance) = Hindrance::of(&log, &protection) {
-        return Err(hindrance.refusal("Take a snapshot of this copy on your machine instead"));
+    if let Some(blocker) = ReplayBlocker::of(&log, &protection) {
+        return Err(blocker.refusal("Take a snapshot of this copy on your machine instead"));
     }
     if yes {
         let node_id = node_id.unwrap_or_default();
-        let snapshot = LogSnapshot::make(context, &protection, &log, &node_id, &[]).await?;
+        let snapshot = LogSnapshot::stage(context, &protection, &log, &node_id, &[]).await?;
         // Drop the gossip state first, so that the agent cannot rejoin the original cluster.
         data.delete_directory("serf")?;
         let id = new_id();
@@ -87,13 +87,13 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
             ));
         }
     }
-    let begin = if yes {
+    let prefix = if yes {
         ""
     } else {
         "nothing was changed. With --yes, "
     };
-    tell(format!(
-        "{begin}this server will lead a new cluster with this data when its agent starts, and \
+    print(format!(
+        "{prefix}this server will lead a new cluster with this data when its agent starts, and \
          empty servers can join that cluster"
     ));
     Ok(true)
@@ -101,9 +101,9 @@ pub async fn adopt(context: &Context, yes: bool, tell: impl Fn(String)) -> Resul
 
 /// Uses the cluster marker to check that no other volume of this StatefulSet holds cluster data, so
 /// that at most one copy is adopted.
-async fn only_copy(context: &Context, marker: Option<&Marker>) -> Answer {
+async fn only_copy(context: &Context, marker: Option<&Marker>) -> PreconditionResult {
     let Some(marker) = marker else {
-        return Answer::Yes(
+        return PreconditionResult::Met(
             "unless you already adopted another copy, which convene cannot check without the \
                  Kubernetes API"
                 .to_owned(),
@@ -116,8 +116,10 @@ async fn only_copy(context: &Context, marker: Option<&Marker>) -> Answer {
         .filter(|_| marker.formed)
         .find(|owner| claim.is_none_or(|claim| claim.uid != owner.uid));
     match other {
-        None => Answer::Yes("no other volume of this StatefulSet holds cluster data".to_owned()),
-        Some(other) => Answer::No(format!(
+        None => PreconditionResult::Met(
+            "no other volume of this StatefulSet holds cluster data".to_owned(),
+        ),
+        Some(other) => PreconditionResult::Unmet(format!(
             "PersistentVolumeClaim {0} already holds cluster data. To join that cluster, start \
              this server with --adopt-volume=fresh, which archives the data on this volume. Only \
              if you do not need the data on {0}, delete that PVC and run this command again",

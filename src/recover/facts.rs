@@ -1,6 +1,6 @@
 //! Gathers the input to the recovery preconditions: the state of this server and of its peers.
 
-use super::others::{Other, Others};
+use super::others::{OtherServer, PeerInspector};
 use super::this_server::{ThisServer, this_server};
 use crate::server::context::Context;
 use crate::server::peers::{Discovery, discover};
@@ -22,7 +22,7 @@ pub struct RecoveryFacts {
     pub has_data: bool,
     /// The other servers in the Raft configuration, plus any that joined while this server was
     /// down.
-    pub others: Vec<Other>,
+    pub others: Vec<OtherServer>,
     pub discovery: Discovery,
 }
 
@@ -39,7 +39,7 @@ pub enum OtherLeader {
 }
 
 /// Queries this server's agent, Kubernetes and the other servers.
-pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts, Failure> {
+pub async fn gather_facts(context: &Context, stopped: &[String]) -> Result<RecoveryFacts, Failure> {
     let Some(this) = this_server(context).await? else {
         return Ok(RecoveryFacts::default());
     };
@@ -49,10 +49,10 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
         .iter()
         .filter(|peer| peer.id != this.node_id)
         .collect();
-    let discovery = find(context, &listed).await;
+    let discovery = discover_peers(context, &listed).await;
     let members = agent.servers().await.unwrap_or_default();
     let gossip = std::fs::read(context.data.path.join(MEMBERS_FILE)).unwrap_or_default();
-    let others = Others {
+    let others = PeerInspector {
         context,
         this: &this,
         discovery: &discovery,
@@ -60,7 +60,7 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
         remembered: &remembered(&String::from_utf8_lossy(&gossip)),
         stopped,
     };
-    let others = others.find(&listed).await?;
+    let others = others.inspect(&listed).await?;
     let other_leader = other_leader(context, &this, &discovery).await;
     Ok(RecoveryFacts {
         leader: own_leader(agent).await,
@@ -74,7 +74,7 @@ pub async fn ask(context: &Context, stopped: &[String]) -> Result<RecoveryFacts,
 
 /// Discovers the other servers, including any that now belong to another cluster. Recovery is
 /// refused while such a cluster has a leader.
-pub async fn find(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
+pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Discovery {
     let state = context.state();
     let mut config = context.config.clone();
     // The fallback server count, for a StatefulSet that is unreadable or scaled to 0. Outside a Pod

@@ -27,7 +27,7 @@ use std::{fs, io};
 
 /// How log entries are protected from being dropped during the recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Protection {
+pub enum ReplayProtection {
     /// The server is started by `convene run`, or its Consul version drops nothing.
     NotNeeded,
     /// The Consul binary at this path takes a snapshot first.
@@ -43,7 +43,7 @@ pub struct LogSnapshot<'a> {
     directory: Option<String>,
 }
 
-impl Protection {
+impl ReplayProtection {
     /// Determines the protection needed. `state` is the state file from the volume's last start.
     pub fn of(context: &Context, state: Option<&State>) -> Self {
         if state.is_some_and(|state| state.node_name.is_some() && !state.by_init) {
@@ -95,9 +95,9 @@ impl<'a> LogSnapshot<'a> {
     /// Takes the snapshot if `protection` requires one. It records `peers` as its Raft
     /// configuration, so it changes no voters without `peers.json`. If `peers` is empty, it records
     /// only this server.
-    pub async fn make(
+    pub async fn stage(
         context: &'a Context,
-        protection: &Protection,
+        protection: &ReplayProtection,
         log: &Replay,
         node_id: &str,
         peers: &[RaftPeer],

@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Another server in the cluster. `name` is its Pod name, or its address if the name is unknown.
 #[derive(Debug)]
-pub struct Other {
+pub struct OtherServer {
     pub name: String,
     /// The node ID, or the PVC's UID for a server that joined while this server was down.
     pub id: String,
@@ -27,23 +27,23 @@ pub struct Other {
 #[derive(Debug, Clone)]
 pub enum DataStatus {
     /// The server responds and has its data. Holds its last log term and index, if known.
-    Remains(Option<LogEnd>),
+    Intact(Option<LogEnd>),
     /// The data is permanently lost: the PVC was deleted, or the volume is empty.
     Lost,
     /// The user declared the data lost, but this PVC still exists.
-    GivenUp { claim: String },
+    DeclaredLost { claim: String },
     /// The server may still have data, but that cannot be verified. Holds the explanation.
-    Unclear(String),
+    Unverified(String),
 }
 
-impl Other {
-    pub fn remains(&self) -> bool {
-        matches!(self.data, DataStatus::Remains(_))
+impl OtherServer {
+    pub fn is_intact(&self) -> bool {
+        matches!(self.data, DataStatus::Intact(_))
     }
 }
 
 /// The information from which the other servers' status is derived.
-pub struct Others<'a> {
+pub struct PeerInspector<'a> {
     pub context: &'a Context,
     pub this: &'a ThisServer,
     pub discovery: &'a Discovery,
@@ -54,15 +54,15 @@ pub struct Others<'a> {
     pub stopped: &'a [String],
 }
 
-impl Others<'_> {
+impl PeerInspector<'_> {
     /// Returns the status of every other server. `listed` holds the peers in this server's Raft
     /// configuration.
-    pub async fn find(&self, listed: &[&RaftPeer]) -> Result<Vec<Other>, Failure> {
+    pub async fn inspect(&self, listed: &[&RaftPeer]) -> Result<Vec<OtherServer>, Failure> {
         let mut others = Vec::new();
-        for (raft, peer) in self.identify(listed) {
+        for (raft, peer) in self.match_peers(listed) {
             let ip = raft.address.ip();
             let name = peer.map_or_else(|| ip.to_string(), |peer| peer.name.clone());
-            others.push(Other {
+            others.push(OtherServer {
                 data: self.data_status(&name, Some(ip), peer).await,
                 name,
                 id: raft.id.clone(),
@@ -72,7 +72,7 @@ impl Others<'_> {
         // Add servers that joined while this one was down: first those that respond,
         for (peer, _) in self.discovery.in_cluster() {
             if others.iter().all(|other| other.name != peer.name) {
-                others.push(Other {
+                others.push(OtherServer {
                     name: peer.name.clone(),
                     id: String::new(),
                     voter: false,
@@ -90,7 +90,7 @@ impl Others<'_> {
                 && name != self.context.config.pod_name
                 && others.iter().all(|other| other.name != name)
             {
-                others.push(Other {
+                others.push(OtherServer {
                     name: name.to_owned(),
                     id: claim.uid,
                     voter: false,
@@ -103,16 +103,16 @@ impl Others<'_> {
 
     /// Matches each Raft peer to a discovered server. Without a per-Pod Service a Pod's address
     /// changes on every restart, so the node ID takes precedence and the address is a fallback.
-    fn identify<'a>(&'a self, listed: &[&'a RaftPeer]) -> Vec<(&'a RaftPeer, Option<&'a Peer>)> {
+    fn match_peers<'a>(&'a self, listed: &[&'a RaftPeer]) -> Vec<(&'a RaftPeer, Option<&'a Peer>)> {
         let peers = &self.discovery.peers;
         let mut found: Vec<_> = listed
             .iter()
-            .map(|raft| (*raft, self.behind(raft)))
+            .map(|raft| (*raft, self.server_for(raft)))
             .collect();
         // If equally many StatefulSet servers and Raft peers remain unmatched, pair them up. The
         // order does not matter.
         let unknown = found.iter().filter(|(_, peer)| peer.is_none()).count();
-        let left: Vec<_> = peers
+        let unmatched: Vec<_> = peers
             .iter()
             .filter(|peer| has_name(peer))
             .filter(|peer| {
@@ -122,10 +122,10 @@ impl Others<'_> {
                     .all(|used| used.name != peer.name)
             })
             .collect();
-        let fits = left.len() == unknown;
-        let mut left = left.into_iter().filter(|_| fits);
+        let fits = unmatched.len() == unknown;
+        let mut unmatched = unmatched.into_iter().filter(|_| fits);
         for (raft, peer) in &mut found {
-            *peer = peer.or_else(|| left.next());
+            *peer = peer.or_else(|| unmatched.next());
             // Fall back to a server that responds at this address but has no known name.
             *peer = peer.or_else(|| peers.iter().find(|peer| peer.is_at(raft.address.ip())));
         }
@@ -134,7 +134,7 @@ impl Others<'_> {
 
     /// Finds the server for a Raft peer. In order of preference: the server with its node ID, a
     /// named or responsive server at its address, or the server that previously had that address.
-    fn behind(&self, raft: &RaftPeer) -> Option<&Peer> {
+    fn server_for(&self, raft: &RaftPeer) -> Option<&Peer> {
         let peers = &self.discovery.peers;
         let named = |name: &String| peers.iter().find(|peer| peer.name == *name);
         let by_id = self.name_of(raft, None).and_then(named);
@@ -191,7 +191,7 @@ impl Others<'_> {
             peer.is_some_and(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty));
         let problem = match (peer.map(|peer| &peer.status), address) {
             (Some(Status::InCluster(view)), Some(address)) => {
-                return self.with_data(view, address).await;
+                return self.status_with_data(view, address).await;
             }
             // Trust `--stopped` outright only for an empty server. Any other may still be running.
             _ if is_lost(volume, is_empty, is_stopped && is_empty) => return DataStatus::Lost,
@@ -214,17 +214,17 @@ impl Others<'_> {
                              here: a recovery now would create a second cluster"
                     .to_owned(),
                 Ok(false) => match (address, claim) {
-                    (Some(address), _) if runs_agent(context, address).await => {
+                    (Some(address), _) if agent_may_be_running(context, address).await => {
                         "still accepts connections: a recovery now would create a second \
                          cluster"
                             .to_owned()
                     }
-                    (_, ClaimStatus::Exists(claim)) => return DataStatus::GivenUp { claim },
+                    (_, ClaimStatus::Exists(claim)) => return DataStatus::DeclaredLost { claim },
                     _ => return DataStatus::Lost,
                 },
             },
         };
-        DataStatus::Unclear(problem)
+        DataStatus::Unverified(problem)
     }
 
     /// Whether `--stopped` lists this server, by name or by any of its addresses.
@@ -240,19 +240,19 @@ impl Others<'_> {
     }
 
     /// Returns the status of a server that responds and has data.
-    async fn with_data(&self, view: &View, address: SocketAddr) -> DataStatus {
+    async fn status_with_data(&self, view: &View, address: SocketAddr) -> DataStatus {
         let Ok(mut server) = Connection::connect(&self.context.config.agent_client, address).await
         else {
-            return DataStatus::Remains(None);
+            return DataStatus::Intact(None);
         };
         let log_end = server.log_end().await.ok();
         // Log positions from different clusters are not comparable.
         match self.this.is_in_cluster_of(&mut server, view).await {
-            Some(false) => DataStatus::Unclear(
+            Some(false) => DataStatus::Unverified(
                 "has data from another cluster: back up both, and decide which one to keep"
                     .to_owned(),
             ),
-            _ => DataStatus::Remains(log_end),
+            _ => DataStatus::Intact(log_end),
         }
     }
 }
@@ -265,7 +265,7 @@ fn has_name(peer: &Peer) -> bool {
 /// Whether an agent may be running at this address. A greeting means that convene has not started
 /// the agent yet, and the cluster marker will keep it from starting with abandoned data. That
 /// guarantee requires a PVC.
-async fn runs_agent(context: &Context, address: SocketAddr) -> bool {
+async fn agent_may_be_running(context: &Context, address: SocketAddr) -> bool {
     let Ok(greeted) = greeting(address).await else {
         return false;
     };

@@ -1,38 +1,38 @@
 //! The preconditions for a recovery, as pure functions of the gathered facts.
 
 use super::facts::{OtherLeader, RecoveryFacts};
-use super::others::{DataStatus, Other};
+use super::others::{DataStatus, OtherServer};
 use crate::server::peers::Discovery;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 
 /// The result of checking a precondition.
 #[derive(Debug)]
-pub enum Answer {
+pub enum PreconditionResult {
     /// Met. Holds the evidence.
-    Yes(String),
+    Met(String),
     /// Not met. Holds the problem and its fix.
-    No(String),
+    Unmet(String),
 }
 
 /// A precondition's stable name and its result.
-type Precondition = (&'static str, Answer);
+type Precondition = (&'static str, PreconditionResult);
 
-pub fn all_hold(answers: &[Precondition]) -> bool {
-    answers
+pub fn all_met(results: &[Precondition]) -> bool {
+    results
         .iter()
-        .all(|(_, answer)| matches!(answer, Answer::Yes(_)))
+        .all(|(_, result)| matches!(result, PreconditionResult::Met(_)))
 }
 
 /// Prints each precondition, and returns whether all are met.
-pub fn tell_all(answers: &[Precondition], tell: &impl Fn(String)) -> bool {
-    for (number, (precondition, answer)) in (1..).zip(answers) {
-        tell(match answer {
-            Answer::Yes(facts) => format!("{number}. {precondition}: yes, {facts}"),
-            Answer::No(fix) => format!("{number}. {precondition}: NO, {fix}"),
+pub fn print_preconditions(results: &[Precondition], print: &impl Fn(String)) -> bool {
+    for (number, (precondition, result)) in (1..).zip(results) {
+        print(match result {
+            PreconditionResult::Met(facts) => format!("{number}. {precondition}: yes, {facts}"),
+            PreconditionResult::Unmet(fix) => format!("{number}. {precondition}: NO, {fix}"),
         });
     }
-    all_hold(answers)
+    all_met(results)
 }
 
 pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
@@ -46,12 +46,12 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
             "this server was never part of a cluster: run `convene recover` on a server that has \
              data. If no server has data, a new cluster forms without a recovery"
         };
-        return vec![("ClusterData", Answer::No(fix.to_owned()))];
+        return vec![("ClusterData", PreconditionResult::Unmet(fix.to_owned()))];
     }
     vec![
         (
             "ClusterData",
-            Answer::Yes(format!(
+            PreconditionResult::Met(format!(
                 "this volume has data from a cluster of {servers} servers"
             )),
         ),
@@ -62,7 +62,7 @@ pub fn preconditions(facts: &RecoveryFacts) -> Vec<Precondition> {
     ]
 }
 
-fn no_leader(facts: &RecoveryFacts) -> Answer {
+fn no_leader(facts: &RecoveryFacts) -> PreconditionResult {
     let mut views = facts.discovery.in_cluster();
     let reported = views.find_map(|(peer, view)| Some((&peer.name, view.leader?)));
     let problem = match (facts.leader, reported, &facts.other_leader) {
@@ -79,42 +79,44 @@ fn no_leader(facts: &RecoveryFacts) -> Answer {
         }
         (None, None, _) => return others_found(&facts.discovery),
     };
-    Answer::No(problem)
+    PreconditionResult::Unmet(problem)
 }
 
-pub fn others_found(discovery: &Discovery) -> Answer {
+pub fn others_found(discovery: &Discovery) -> PreconditionResult {
     match discovery.failures.first() {
-        Some(failure) => Answer::No(format!("could not find the other servers: {failure}")),
-        None => Answer::Yes("no other server reports a leader".to_owned()),
+        Some(failure) => {
+            PreconditionResult::Unmet(format!("could not find the other servers: {failure}"))
+        }
+        None => PreconditionResult::Met("no other server reports a leader".to_owned()),
     }
 }
 
-fn describe(Other { name, data, .. }: &Other) -> String {
+fn describe(OtherServer { name, data, .. }: &OtherServer) -> String {
     match data {
-        DataStatus::Remains(_) => format!("{name} still has its data"),
+        DataStatus::Intact(_) => format!("{name} still has its data"),
         DataStatus::Lost => format!("{name} has permanently lost its data"),
-        DataStatus::GivenUp { claim } => format!(
+        DataStatus::DeclaredLost { claim } => format!(
             "{name} is declared lost by --stopped, but its PersistentVolumeClaim {claim} still \
              exists: if it has data, start that server instead, or you lose the writes that exist \
              only there"
         ),
-        DataStatus::Unclear(problem) => format!("{name} {problem}"),
+        DataStatus::Unverified(problem) => format!("{name} {problem}"),
     }
 }
 
-fn others_known(others: &[Other]) -> Answer {
+fn others_known(others: &[OtherServer]) -> PreconditionResult {
     let text = others.iter().map(describe).collect::<Vec<_>>().join("; ");
-    let is_unclear = others
+    let is_unverified = others
         .iter()
-        .any(|other| matches!(other.data, DataStatus::Unclear(_)));
-    if is_unclear {
-        Answer::No(text)
+        .any(|other| matches!(other.data, DataStatus::Unverified(_)));
+    if is_unverified {
+        PreconditionResult::Unmet(text)
     } else {
-        Answer::Yes(text)
+        PreconditionResult::Met(text)
     }
 }
 
-fn quorum_lost(facts: &RecoveryFacts) -> Answer {
+fn quorum_lost(facts: &RecoveryFacts) -> PreconditionResult {
     let voters = facts
         .this
         .raft_peers
@@ -124,39 +126,39 @@ fn quorum_lost(facts: &RecoveryFacts) -> Answer {
     let lost = facts
         .others
         .iter()
-        .filter(|other| other.voter && !other.remains())
+        .filter(|other| other.voter && !other.is_intact())
         .count();
     let text = format!("{} of {voters} voters still have their data", voters - lost);
     if is_majority(voters - lost, voters) {
-        Answer::No(format!(
+        PreconditionResult::Unmet(format!(
             "{text}, which is enough to elect a leader without a recovery. Check their logs to \
              find out why there is none"
         ))
     } else {
-        Answer::Yes(text)
+        PreconditionResult::Met(text)
     }
 }
 
-fn latest_data(facts: &RecoveryFacts) -> Answer {
-    for Other { name, id, data, .. } in &facts.others {
-        let DataStatus::Remains(theirs) = data else {
+fn latest_data(facts: &RecoveryFacts) -> PreconditionResult {
+    for OtherServer { name, id, data, .. } in &facts.others {
+        let DataStatus::Intact(theirs) = data else {
             continue;
         };
         let own = (facts.this.log_end, &facts.this.node_id);
         match newest(&[(*theirs, id), own], |log| log) {
             Some(newest) if newest == own => {}
             Some(_) => {
-                return Answer::No(format!(
+                return PreconditionResult::Unmet(format!(
                     "{name} has the same or newer data: run `convene recover` on that server"
                 ));
             }
             None => {
-                return Answer::No(format!(
+                return PreconditionResult::Unmet(format!(
                     "cannot compare this server's Raft log with that of {name}: both agents must \
                      be running, and the token needs agent:read"
                 ));
             }
         }
     }
-    Answer::Yes("no other server has newer data".to_owned())
+    PreconditionResult::Met("no other server has newer data".to_owned())
 }

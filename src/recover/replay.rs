@@ -1,7 +1,7 @@
 //! Checks that this server can safely replay its Raft log, before anything is written or stopped.
 
-use super::log_snapshot::Protection;
-use super::own_snapshot;
+use super::agent_snapshot;
+use super::log_snapshot::ReplayProtection;
 use super::this_server::ThisServer;
 use crate::server::context::Context;
 use crate::volume::Space;
@@ -13,11 +13,11 @@ use std::path::Path;
 
 /// A problem that blocks recovery until a snapshot by the running agent covers the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hindrance {
+pub enum ReplayBlocker {
     /// The log contains a chunked entry, which crashes Consul when it applies `peers.json`.
-    SplitWrite,
+    ChunkedEntry,
     /// The container has too little memory for the second agent that would snapshot the log.
-    LittleMemory,
+    InsufficientMemory,
 }
 
 pub fn read(context: &Context) -> Result<Replay, Failure> {
@@ -25,33 +25,33 @@ pub fn read(context: &Context) -> Result<Replay, Failure> {
         .map_err(|error| Failure::from_error(Reason::DataDirUnusable, &error))
 }
 
-impl Hindrance {
-    pub fn of(log: &Replay, protection: &Protection) -> Option<Self> {
+impl ReplayBlocker {
+    pub fn of(log: &Replay, protection: &ReplayProtection) -> Option<Self> {
         if log.crashes() {
-            return Some(Self::SplitWrite);
+            return Some(Self::ChunkedEntry);
         }
         protection.consul_for(log)?;
-        lacks_memory(log).then_some(Self::LittleMemory)
+        lacks_memory(log).then_some(Self::InsufficientMemory)
     }
 
-    /// Describes what [`Self::remove`] will do.
-    pub fn plan(self) -> String {
+    /// Describes what [`Self::resolve`] will do.
+    pub fn describe_resolution(self) -> String {
         format!(
             "OwnSnapshot: this server {}. Its log will first be copied to convene/archive, and \
              its agent will take a snapshot. With ACLs, that needs a management token. If Consul \
              dropped intentions at this server's last start, only the copy preserves them",
-            self.text()
+            self.problem()
         )
     }
 
     /// Archives the log and has the agent take a snapshot. Returns the part of the log that remains
     /// to be replayed.
-    pub async fn remove(
+    pub async fn resolve(
         self,
         context: &Context,
         this: &ThisServer,
-        protection: &Protection,
-        tell: &impl Fn(String),
+        protection: &ReplayProtection,
+        print: &impl Fn(String),
     ) -> Result<Replay, Failure> {
         if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
             return Err(self.refusal(
@@ -61,17 +61,17 @@ impl Hindrance {
         }
         let before = read(context)?;
         let copy = context.data.archive_copy()?;
-        tell(own_snapshot::save(context, this).await);
+        print(agent_snapshot::save(context, this).await);
         // Check the files, not the response: Consul can take a snapshot and then fail to send it.
         let log = read(context)?;
         if log == before {
             let _ = fs::remove_dir_all(copy);
         } else {
-            tell(format!("archived the Raft log in {}", copy.display()));
+            print(format!("archived the Raft log in {}", copy.display()));
         }
         match Self::of(&log, protection) {
             None => Ok(log),
-            Some(hindrance) => Err(hindrance.refusal(
+            Some(blocker) => Err(blocker.refusal(
                 "The agent did not take a snapshot that covers the log. With ACLs, set \
                  CONSUL_HTTP_TOKEN to a management token, and unset CONSUL_HTTP_TOKEN_FILE. A \
                  server that has restarted since it last had a leader cannot take such a snapshot",
@@ -81,20 +81,20 @@ impl Hindrance {
 
     pub fn refusal(self, why: &str) -> Failure {
         let reason = match self {
-            Self::SplitWrite => Reason::RecoveryWouldCrash,
-            Self::LittleMemory => Reason::RecoveryDropsEntries,
+            Self::ChunkedEntry => Reason::RecoveryWouldCrash,
+            Self::InsufficientMemory => Reason::RecoveryDropsEntries,
         };
         let message = format!(
             "recovery was not started, because this server {}. {why}. {ELECT_INSTEAD}",
-            self.text()
+            self.problem()
         );
         Failure::new(reason, message)
     }
 
-    fn text(self) -> &'static str {
+    fn problem(self) -> &'static str {
         match self {
-            Self::SplitWrite => SPLIT_CRASHES,
-            Self::LittleMemory => {
+            Self::ChunkedEntry => SPLIT_CRASHES,
+            Self::InsufficientMemory => {
                 "has too little memory for the second agent that is needed to preserve recent \
                  intentions"
             }

@@ -1,5 +1,5 @@
-use super::others::{DataStatus, Other};
-use super::preconditions::Answer;
+use super::others::{DataStatus, OtherServer};
+use super::preconditions::PreconditionResult;
 use super::this_server::ThisServer;
 use super::*;
 use crate::server::cluster::ledger::Volume;
@@ -22,14 +22,14 @@ fn raft(number: u8) -> RaftPeer {
 fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
     let other = |(number, data): (u8, &DataStatus)| {
         let name = number.to_string();
-        Other {
+        OtherServer {
             id: name.clone(),
             name,
             voter: true,
             data: data.clone(),
         }
     };
-    let others: Vec<Other> = (1..).zip(statuses).map(other).collect();
+    let others: Vec<OtherServer> = (1..).zip(statuses).map(other).collect();
     let raft_peers = (0..=statuses.len() as u8).map(raft).collect();
     let this = ThisServer {
         node_id: "0".to_owned(),
@@ -45,70 +45,70 @@ fn facts(statuses: &[DataStatus]) -> RecoveryFacts {
 }
 
 #[track_caller]
-fn refuses(facts: &RecoveryFacts, expected: &[&str]) {
-    let answers = preconditions(facts);
-    let refused: Vec<_> = answers
+fn assert_unmet(facts: &RecoveryFacts, expected: &[&str]) {
+    let results = preconditions(facts);
+    let refused: Vec<_> = results
         .iter()
-        .filter(|(_, answer)| matches!(answer, Answer::No(_)))
+        .filter(|(_, result)| matches!(result, PreconditionResult::Unmet(_)))
         .map(|(name, _)| *name)
         .collect();
-    assert_eq!(refused, expected, "{answers:?}");
+    assert_eq!(refused, expected, "{results:?}");
 }
 
 #[test]
-fn every_other_server_is_gone_or_remains_without_a_quorum_and_without_more_data() {
-    let (gone, unclear) = (
+fn preconditions_depend_on_peer_data_and_quorum() {
+    let (lost, unverified) = (
         || DataStatus::Lost,
-        || DataStatus::Unclear("Pending".to_owned()),
+        || DataStatus::Unverified("Pending".to_owned()),
     );
-    let remains = |term, index| DataStatus::Remains(Some((term, index)));
+    let intact = |term, index| DataStatus::Intact(Some((term, index)));
     for (statuses, refused) in [
-        (vec![gone(), gone()], vec![]),
-        (vec![gone(), unclear()], vec!["OthersKnown"]),
-        (vec![gone(), remains(2, 100)], vec!["QuorumLost"]),
-        (vec![gone()], vec![]),
+        (vec![lost(), lost()], vec![]),
+        (vec![lost(), unverified()], vec!["OthersKnown"]),
+        (vec![lost(), intact(2, 100)], vec!["QuorumLost"]),
+        (vec![lost()], vec![]),
         (vec![], vec!["QuorumLost"]),
-        (vec![gone(), gone(), gone(), remains(2, 100)], vec![]),
-        (vec![gone(), gone(), gone(), remains(1, 500)], vec![]),
+        (vec![lost(), lost(), lost(), intact(2, 100)], vec![]),
+        (vec![lost(), lost(), lost(), intact(1, 500)], vec![]),
         (
-            vec![gone(), gone(), gone(), remains(2, 101)],
+            vec![lost(), lost(), lost(), intact(2, 101)],
             vec!["LatestData"],
         ),
         (
-            vec![gone(), gone(), gone(), remains(3, 1)],
+            vec![lost(), lost(), lost(), intact(3, 1)],
             vec!["LatestData"],
         ),
         (
-            vec![gone(), gone(), gone(), DataStatus::Remains(None)],
+            vec![lost(), lost(), lost(), DataStatus::Intact(None)],
             vec!["LatestData"],
         ),
     ] {
-        refuses(&facts(&statuses), &refused);
+        assert_unmet(&facts(&statuses), &refused);
     }
-    let mut offline = facts(&[gone(), gone()]);
+    let mut offline = facts(&[lost(), lost()]);
     offline.this.log_end = None;
-    refuses(&offline, &[]);
-    let mut offline = facts(&[gone(), gone(), gone(), remains(1, 1)]);
+    assert_unmet(&offline, &[]);
+    let mut offline = facts(&[lost(), lost(), lost(), intact(1, 1)]);
     offline.this.log_end = None;
-    refuses(&offline, &["LatestData"]);
+    assert_unmet(&offline, &["LatestData"]);
 }
 
 #[test]
-fn of_two_servers_with_the_same_data_one_may_lead() {
-    let gone = || DataStatus::Lost;
-    let mut facts = facts(&[gone(), gone(), DataStatus::Remains(Some((2, 100)))]);
-    refuses(&facts, &[]);
+fn only_one_of_two_servers_with_equal_logs_may_recover() {
+    let lost = || DataStatus::Lost;
+    let mut facts = facts(&[lost(), lost(), DataStatus::Intact(Some((2, 100)))]);
+    assert_unmet(&facts, &[]);
     (facts.this.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
-    refuses(&facts, &["LatestData"]);
+    assert_unmet(&facts, &["LatestData"]);
 }
 
 #[test]
-fn a_server_that_never_was_in_a_cluster_has_nothing_to_recover() {
-    refuses(&RecoveryFacts::default(), &["ClusterData"]);
+fn server_without_cluster_data_cannot_recover() {
+    assert_unmet(&RecoveryFacts::default(), &["ClusterData"]);
 }
 
 #[test]
-fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
+fn any_leader_or_discovery_failure_blocks_recovery() {
     let mut found = facts(&[DataStatus::Lost, DataStatus::Lost]);
     let view = View {
         leader: Some(raft(3).address),
@@ -123,23 +123,23 @@ fn a_leader_anywhere_forbids_a_recovery_and_so_does_a_source_that_fails() {
         node_name: None,
         status: Status::InCluster(view),
     });
-    refuses(&found, &["NoLeader"]);
+    assert_unmet(&found, &["NoLeader"]);
     found = RecoveryFacts {
         leader: Some(raft(0).address),
         discovery: Discovery::default(),
         ..found
     };
-    refuses(&found, &["NoLeader"]);
+    assert_unmet(&found, &["NoLeader"]);
     found.leader = None;
     found.discovery = Discovery {
         failures: vec!["no answer".to_owned()],
         ..Discovery::default()
     };
-    refuses(&found, &["NoLeader"]);
+    assert_unmet(&found, &["NoLeader"]);
 }
 
 #[test]
-fn a_server_that_has_left_is_no_majority_against_its_own_recovery() {
+fn server_that_left_does_not_count_as_a_quorum_against_its_recovery() {
     let state = State {
         recovery: Some(PendingRecovery {
             id: "new".to_owned(),

@@ -12,13 +12,13 @@ use std::net::SocketAddr;
 
 /// The number of attempts to query the local agent, each with a 2 s timeout. Without a leader,
 /// `/v1/agent/self` can take 40 s (Consul 1.22.6).
-const TRIES: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 
 #[derive(Debug, Default)]
 pub struct ThisServer {
     pub node_id: String,
     /// Whether the agent is running.
-    pub runs: bool,
+    pub is_running: bool,
     /// The last log term and index. `None` if the agent does not report them.
     pub log_end: Option<LogEnd>,
     /// This server's copy of the Raft configuration, including itself. Empty if it never joined a
@@ -46,7 +46,7 @@ impl ThisServer {
 /// Queries the local agent, falling back to the data directory. Returns `None` if there is no data.
 pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failure> {
     let Context { config, data, .. } = context;
-    let (described, runs) = match describe(&config.agent_client).await {
+    let (described, is_running) = match describe(&config.agent_client).await {
         Ok(described) => (Some(described), true),
         Err(error) if error.is_refused() => (None, false),
         // The agent is running, but ACLs deny the request. Fall back to the volume.
@@ -76,7 +76,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
                     return Err(Failure::from_error(Reason::DataDirUnusable, error));
                 }
             };
-            let log_end = if runs {
+            let log_end = if is_running {
                 own_log_end(context).await
             } else {
                 None
@@ -87,7 +87,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
     };
     Ok(node_id.map(|node_id| ThisServer {
         node_id,
-        runs,
+        is_running,
         log_end,
         raft_peers,
         cluster_id: files.ok().and_then(|files| files.cluster_id),
@@ -95,7 +95,7 @@ pub async fn this_server(context: &Context) -> Result<Option<ThisServer>, Failur
 }
 
 async fn describe(agent: &AgentClient) -> Result<AgentSelf, Error> {
-    for _ in 1..TRIES {
+    for _ in 1..MAX_ATTEMPTS {
         match agent.describe().await {
             Err(error) if error.is_silent() => {}
             described => return described,

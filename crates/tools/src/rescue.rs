@@ -17,9 +17,9 @@ mod action;
 mod annotation;
 mod archive;
 mod commands;
+mod controller;
 mod execute;
 mod history;
-mod manager;
 mod next;
 mod progress;
 mod rules;
@@ -27,10 +27,10 @@ mod run;
 mod signals;
 mod text;
 
-pub use action::{Action, Consent, Loss, Needs, Obstacle, Step};
-pub use history::{Failed, FailureKind, History, Request};
-pub use next::{Next, begin, next};
-pub use rules::{missing, plan};
+pub use action::{Action, Blocker, Consent, Loss, Needs, RescueStep};
+pub use history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};
+pub use next::{RescueDecision, begin, next};
+pub use rules::{health_problems, plan};
 pub use run::rescue;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Models the agents: gossip, elections, replication and autopilot. An election is atomic.
 
 use super::disk::Disk;
-use super::world::{Fault, SERVERS, World, Write};
+use super::world::{RescueWorld, SERVERS, ServerFault, Write};
 use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
 
 pub const ALL: &[usize] = &[0, 1, 2, 3, 4];
@@ -31,7 +31,7 @@ pub enum Harm {
     ClustersMet,
 }
 
-impl Cluster for World {
+impl Cluster for RescueWorld {
     fn size(&self) -> usize {
         SERVERS
     }
@@ -71,7 +71,7 @@ impl Cluster for World {
     }
 }
 
-impl World {
+impl RescueWorld {
     pub fn disk(&self, at: usize) -> &Disk {
         &self.servers[at].disk
     }
@@ -119,8 +119,8 @@ impl World {
     }
 
     fn can_talk(&self, from: usize, to: usize) -> bool {
-        self.servers[from].fault != Some(Fault::PortClosed)
-            && self.servers[to].fault != Some(Fault::PortClosed)
+        self.servers[from].fault != Some(ServerFault::PortClosed)
+            && self.servers[to].fault != Some(ServerFault::PortClosed)
     }
 
     /// Bootstraps a new cluster if the gossip pool has `bootstrap_expect` servers, all of them

@@ -3,16 +3,16 @@
 use super::consul::ALL;
 use super::disk::Disk;
 use super::view::ordinal;
-use super::world::{SERVERS, World};
+use super::world::{RescueWorld, SERVERS};
 use crate::raft::{Change, Cluster, ip};
 use convene_tools::rescue::Action;
 
 /// The archives saved by one rescue.
 pub type Saved = [Option<Disk>; SERVERS];
 
-impl World {
+impl RescueWorld {
     /// Applies an action, and returns whether its commands succeed.
-    pub fn carry_out(&mut self, action: &Action, saved: &mut Saved) -> bool {
+    pub fn execute(&mut self, action: &Action, saved: &mut Saved) -> bool {
         match action {
             Action::Save(servers) => {
                 for at in servers.iter().map(|it| ordinal(it)) {
@@ -22,9 +22,9 @@ impl World {
             // No later action reads these archives, and neither `convene recover` nor snapshots are
             // modeled.
             Action::SaveStopped(_)
-            | Action::CheckLead { .. }
+            | Action::CheckRecovery { .. }
             | Action::SnapshotLog(_)
-            | Action::SnapshotState(_) => {}
+            | Action::SnapshotAgent(_) => {}
             Action::Adopt {
                 servers,
                 stopped,
@@ -35,7 +35,7 @@ impl World {
                 self.restart_after_change(ordinal(server));
             }
             Action::CreatePod(server) => self.create_pod(ordinal(server)),
-            Action::Place { server, .. } => self.servers[ordinal(server)].fault = None,
+            Action::BindPod { server, .. } => self.servers[ordinal(server)].fault = None,
             Action::Scale(replicas) => self.scale(*replicas as usize),
             Action::Join { servers, to } => {
                 let hub = (0..SERVERS).find(|at| ip(self.servers[*at].address()) == *to);
@@ -43,7 +43,7 @@ impl World {
                     self.join(ordinal(server), hub.unwrap());
                 }
             }
-            Action::Undo {
+            Action::RollBack {
                 revision, servers, ..
             } => {
                 let mut numbers = self.revision_numbers.iter();
@@ -54,12 +54,12 @@ impl World {
                     }
                 }
             }
-            Action::SetAside(server) => {
+            Action::MoveDataAside(server) => {
                 self.servers[ordinal(server)].disk.set_aside();
                 self.restart_after_change(ordinal(server));
             }
             Action::ReplaceDisk(server) => self.delete_claim(ordinal(server)),
-            Action::Lead { server, .. } => self.force_leader(ordinal(server)),
+            Action::ForceLeader { server, .. } => self.force_leader(ordinal(server)),
             // The new cluster has a different ID, so convene refuses to start earlier data.
             Action::RemoveMarker => {
                 self.recoveries += 1;
@@ -69,7 +69,7 @@ impl World {
                 let leader = self.leaders()[0];
                 return self.change_peers(leader, Change::Remove(id.parse().unwrap()));
             }
-            Action::NewToken => self.setup.hides_facts = false,
+            Action::NewToken => self.setup.acls_deny = false,
             other => panic!("unexpected action in this model: {other:?}"),
         }
         self.expire_leaders();

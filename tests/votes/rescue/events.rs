@@ -1,7 +1,7 @@
 //! Everything that can happen to a cluster, other than a rescue.
 
 use super::disk::Disk;
-use super::world::{Fault, SERVERS, Storage, World};
+use super::world::{RescueWorld, SERVERS, ServerFault, Storage};
 use crate::raft::{Change, Cluster};
 
 /// The duration of an event, in seconds.
@@ -11,7 +11,7 @@ const REBOOT: i64 = 120;
 
 /// An external event. The numbers are server ordinals.
 #[derive(Debug, Clone)]
-pub enum Event {
+pub enum WorldEvent {
     /// An application writes, and for now only these followers receive the entry.
     Write(Vec<usize>),
     Elect(usize),
@@ -30,7 +30,7 @@ pub enum Event {
     Wipe(Vec<usize>),
     Unmount(Vec<usize>),
     Damage(Vec<usize>),
-    Suffer(Fault, Vec<usize>),
+    Inject(ServerFault, Vec<usize>),
     /// The faults clear, and the disks are remounted.
     Heal(Vec<usize>),
     BreakJoinList,
@@ -41,7 +41,7 @@ pub enum Event {
     /// A StatefulSet change reaches all Pods, and earlier revisions stop working.
     GoodRollout,
     /// The server loses its disk, cannot find the others, and bootstraps its own cluster.
-    Secede(usize),
+    SplitOff(usize),
     /// The disks are backed up.
     Backup(Vec<usize>),
     /// The disks are restored from those backups.
@@ -52,34 +52,34 @@ pub enum Event {
     ExpectOne,
 }
 
-impl World {
-    pub fn apply(&mut self, event: &Event) {
+impl RescueWorld {
+    pub fn apply(&mut self, event: &WorldEvent) {
         self.now += EVENT;
         match event {
-            Event::Write(to) => self.write(to),
-            Event::Elect(at) => self.hold_election(*at),
-            Event::Autopilot => (0..SERVERS).for_each(|at| _ = self.autopilot(at)),
-            Event::Kubelet => self.kubelet(),
-            Event::Settle(first) => self.settle(*first),
-            Event::Restart(all) => self.each(all, |world, at| world.servers[at].stop()),
-            Event::DeletePods(all) => self.each(all, Self::delete_pod),
-            Event::Leave(at) => self.each(&[*at], Self::leave),
-            Event::DeleteClaims(all) => self.each(all, Self::delete_claim),
-            Event::Wipe(all) => self.each(all, Self::wipe),
-            Event::Unmount(all) => self.each(all, Self::unmount),
-            Event::Damage(all) => self.each(all, Self::damage),
-            Event::Suffer(fault, all) => self.each(all, |world, at| world.suffer(at, *fault)),
-            Event::Heal(all) => all.iter().for_each(|at| self.heal(*at)),
-            Event::BreakJoinList => self.has_join_list = self.setup.has_convene,
-            Event::RepairJoinList => self.repair_join_list(),
-            Event::Scale(replicas) => self.scale_by_hand(*replicas),
-            Event::BadRollout => self.roll_out(false),
-            Event::GoodRollout => self.roll_out(true),
-            Event::Secede(at) => self.each(&[*at], Self::secede),
-            Event::Backup(all) => self.each(all, Self::back_up),
-            Event::Restore(all) => self.each(all, Self::restore),
-            Event::SelfHeal => self.self_heals = true,
-            Event::ExpectOne => self.bootstraps_alone = true,
+            WorldEvent::Write(to) => self.write(to),
+            WorldEvent::Elect(at) => self.hold_election(*at),
+            WorldEvent::Autopilot => (0..SERVERS).for_each(|at| _ = self.autopilot(at)),
+            WorldEvent::Kubelet => self.kubelet(),
+            WorldEvent::Settle(first) => self.settle(*first),
+            WorldEvent::Restart(all) => self.each(all, |world, at| world.servers[at].stop()),
+            WorldEvent::DeletePods(all) => self.each(all, Self::delete_pod),
+            WorldEvent::Leave(at) => self.each(&[*at], Self::leave),
+            WorldEvent::DeleteClaims(all) => self.each(all, Self::delete_claim),
+            WorldEvent::Wipe(all) => self.each(all, Self::wipe),
+            WorldEvent::Unmount(all) => self.each(all, Self::unmount),
+            WorldEvent::Damage(all) => self.each(all, Self::damage),
+            WorldEvent::Inject(fault, all) => self.each(all, |world, at| world.inject(at, *fault)),
+            WorldEvent::Heal(all) => all.iter().for_each(|at| self.heal(*at)),
+            WorldEvent::BreakJoinList => self.has_join_list = self.setup.has_convene,
+            WorldEvent::RepairJoinList => self.repair_join_list(),
+            WorldEvent::Scale(replicas) => self.scale_manually(*replicas),
+            WorldEvent::BadRollout => self.roll_out(false),
+            WorldEvent::GoodRollout => self.roll_out(true),
+            WorldEvent::SplitOff(at) => self.each(&[*at], Self::split_off),
+            WorldEvent::Backup(all) => self.each(all, Self::back_up),
+            WorldEvent::Restore(all) => self.each(all, Self::restore),
+            WorldEvent::SelfHeal => self.self_heals = true,
+            WorldEvent::ExpectOne => self.bootstraps_alone = true,
         }
         self.expire_leaders();
     }
@@ -105,7 +105,9 @@ impl World {
     fn wipe(&mut self, at: usize) {
         let server = &mut self.servers[at];
         server.disk = Disk::default();
-        server.fault.take_if(|it| *it == Fault::OffTooLong);
+        server
+            .fault
+            .take_if(|it| *it == ServerFault::OfflineTooLong);
         server.stop();
     }
 
@@ -125,7 +127,7 @@ impl World {
         let server = &mut self.servers[at];
         if self.setup.storage != Storage::EmptyDir
             && server.disk.is_usable()
-            && server.fault != Some(Fault::OffTooLong)
+            && server.fault != Some(ServerFault::OfflineTooLong)
         {
             server.unmounted = Some(std::mem::take(&mut server.disk));
             server.stop();
@@ -139,20 +141,22 @@ impl World {
         server.stop();
     }
 
-    fn suffer(&mut self, at: usize, fault: Fault) {
-        if fault == Fault::OffTooLong && self.raft(at).is_empty() {
+    fn inject(&mut self, at: usize, fault: ServerFault) {
+        if fault == ServerFault::OfflineTooLong && self.raft(at).is_empty() {
             return;
         }
         self.servers[at].fault = Some(fault);
         match fault {
-            Fault::Crashes | Fault::OffTooLong | Fault::NodeOff => self.servers[at].stop(),
-            Fault::KeptApart | Fault::Pending => self.delete_pod(at),
-            Fault::KubeletOff | Fault::Slow | Fault::PortClosed => {}
+            ServerFault::Crashes | ServerFault::OfflineTooLong | ServerFault::NodeOff => {
+                self.servers[at].stop()
+            }
+            ServerFault::AntiAffinity | ServerFault::Pending => self.delete_pod(at),
+            ServerFault::KubeletOff | ServerFault::Slow | ServerFault::PortClosed => {}
         }
     }
 
     /// Models a manual scale. It never starts old PVCs or terminates a Pod on an unresponsive node.
-    fn scale_by_hand(&mut self, replicas: usize) {
+    fn scale_manually(&mut self, replicas: usize) {
         let starts_old = (self.replicas..replicas).any(|at| self.servers[at].claim.is_some());
         let hangs = self.servers[replicas..]
             .iter()
@@ -183,7 +187,7 @@ impl World {
         }
     }
 
-    fn secede(&mut self, at: usize) {
+    fn split_off(&mut self, at: usize) {
         if self.setup.has_convene || self.setup.keeps_addresses {
             return;
         }

@@ -3,19 +3,19 @@
 
 use super::consul::{ALL, Harm};
 use super::disk::Disk;
-use super::world::{Fault, SERVERS, Storage, World};
+use super::world::{RescueWorld, SERVERS, ServerFault, Storage};
 use crate::raft::{Cluster, Peer};
 use std::collections::BTreeSet;
 
 /// A violated property. The numbers refer to the list in the parent module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Broken {
+pub enum Violation {
     /// 1: Consul lost a write after an action.
     Lost(Harm),
     /// 1: An action removed the last copy of a write, and the plan did not show that.
     Destroyed,
     /// 1: The forced leader lacks a write that another disk has.
-    ForcedOldData,
+    ForcedStaleData,
     /// 1: A step shows a loss without abandoning a disk, or forces a leader without showing a loss.
     WrongLoss,
     /// 2: Disks that can come back on their own could elect a second leader.
@@ -25,15 +25,15 @@ pub enum Broken {
     /// 4: Only disks and addresses were lost, but the rescue gives up.
     NotRescued,
     /// 4: The rescue reports an unhealthy cluster as healthy.
-    NotWhole,
+    NotHealthy,
     /// 4: The rescue never terminates.
-    Endless,
+    NeverTerminates,
     /// 5: An action ran before a running server's data was saved.
     Unsaved,
     /// 5: A join shown as lossless lets an older log win.
-    NothingWasUnknown,
+    LosslessJoinLost,
     /// 6: The rescue continues after its change was reverted.
-    Fights,
+    RepeatedRevertedChange,
 }
 
 /// What happens to a cluster without further intervention: first when all faults clear, and then
@@ -51,7 +51,7 @@ impl Forecast {
     }
 }
 
-impl World {
+impl RescueWorld {
     /// Simulates the cluster's future, assuming that the servers in `given_up` never come back.
     pub fn forecast(&self, given_up: &[usize]) -> Forecast {
         let mut world = self.clone();
@@ -59,7 +59,7 @@ impl World {
         for at in 0..SERVERS {
             world.heal(at);
             if given_up.contains(&at) {
-                world.servers[at].fault = Some(Fault::NodeOff);
+                world.servers[at].fault = Some(ServerFault::NodeOff);
                 world.servers[at].stop();
             }
         }
@@ -142,14 +142,14 @@ impl World {
 
     /// Whether there is exactly one leader, and every scheduled Pod follows it as a voter. ACLs
     /// hide voter status, so with ACLs any Raft peer is accepted.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let [leader] = self.leaders()[..] else {
             return false;
         };
         let raft = self.raft(leader);
         (0..self.replicas).all(|at| {
             let server = &self.servers[at];
-            let votes = self.setup.hides_facts || raft.has_voter(server.disk.id);
+            let votes = self.setup.acls_deny || raft.has_voter(server.disk.id);
             server.lacks_node() || self.leader_of(at) == Some(leader) && votes
         })
     }

@@ -2,25 +2,25 @@
 //! events.
 
 use super::consul::ALL;
-use super::events::Event;
-use super::trial::{Move, Names};
-use super::world::{Fault, Past, SERVERS, Setup, Storage};
+use super::events::WorldEvent;
+use super::trial::{LostServers, Move};
+use super::world::{ClusterOrigin, Installation, SERVERS, ServerFault, Storage};
 use fastrand::Rng;
 
-const FAULTS: [Fault; 10] = [
-    Fault::Crashes,
-    Fault::OffTooLong,
-    Fault::KeptApart,
-    Fault::Pending,
-    Fault::NodeOff,
-    Fault::NodeOff,
-    Fault::KubeletOff,
-    Fault::Slow,
-    Fault::Slow,
-    Fault::PortClosed,
+const FAULTS: [ServerFault; 10] = [
+    ServerFault::Crashes,
+    ServerFault::OfflineTooLong,
+    ServerFault::AntiAffinity,
+    ServerFault::Pending,
+    ServerFault::NodeOff,
+    ServerFault::NodeOff,
+    ServerFault::KubeletOff,
+    ServerFault::Slow,
+    ServerFault::Slow,
+    ServerFault::PortClosed,
 ];
 
-pub fn setup(random: &mut Rng) -> Setup {
+pub fn setup(random: &mut Rng) -> Installation {
     let (size, has_convene) = (
         [1, 3, 3, 3, 3, 5, 5, 5][random.usize(..8)],
         random.u8(..6) == 0,
@@ -31,12 +31,12 @@ pub fn setup(random: &mut Rng) -> Setup {
         _ => Storage::Claim,
     };
     let past = match random.u8(..6) {
-        _ if size == SERVERS || storage != Storage::Claim || has_convene => Past::Nothing,
-        0 => Past::Shrunk,
-        1 => Past::Predecessor,
-        _ => Past::Nothing,
+        _ if size == SERVERS || storage != Storage::Claim || has_convene => ClusterOrigin::Nothing,
+        0 => ClusterOrigin::Shrunk,
+        1 => ClusterOrigin::Predecessor,
+        _ => ClusterOrigin::Nothing,
     };
-    Setup {
+    Installation {
         size,
         storage,
         past,
@@ -45,20 +45,20 @@ pub fn setup(random: &mut Rng) -> Setup {
         is_ordered: !has_convene && random.u8(..5) == 0,
         cleans_up: random.bool(),
         has_connect: random.bool(),
-        hides_facts: random.u8(..5) == 0,
+        acls_deny: random.u8(..5) == 0,
     }
 }
 
-pub fn moves(random: &mut Rng, Setup { size, .. }: Setup) -> Vec<Move> {
+pub fn moves(random: &mut Rng, Installation { size, .. }: Installation) -> Vec<Move> {
     let mut moves = Vec::new();
     for _ in 0..random.usize(1..=5) {
         for _ in 0..random.usize(..3) {
-            moves.push(Move::World(daily(random, size)));
+            moves.push(Move::World(routine_event(random, size)));
         }
-        moves.push(Move::World(accident(random, size)));
+        moves.push(Move::World(failure_event(random, size)));
     }
     if random.u8(..4) > 0 {
-        moves.push(Move::World(Event::Kubelet));
+        moves.push(Move::World(WorldEvent::Kubelet));
     }
     moves.push(Move::Begin(0, names(random, size)));
     for _ in 0..random.usize(..12) {
@@ -68,14 +68,14 @@ pub fn moves(random: &mut Rng, Setup { size, .. }: Setup) -> Vec<Move> {
             8 => Move::Fail(terminal),
             9 => Move::Finish(terminal),
             10 => Move::Begin(random.usize(..2), names(random, size)),
-            11 => Move::World(accident(random, size)),
-            12 | 13 => Move::World(Event::Heal(some(random, size))),
-            14 => Move::World(Event::Kubelet),
-            _ => Move::World(daily(random, size)),
+            11 => Move::World(failure_event(random, size)),
+            12 | 13 => Move::World(WorldEvent::Heal(some(random, size))),
+            14 => Move::World(WorldEvent::Kubelet),
+            _ => Move::World(routine_event(random, size)),
         });
     }
     moves.push(Move::Finish(0));
-    moves.push(Move::World(Event::Write(some(random, size))));
+    moves.push(Move::World(WorldEvent::Write(some(random, size))));
     moves
 }
 
@@ -92,100 +92,105 @@ fn some(random: &mut Rng, size: usize) -> Vec<usize> {
     servers
 }
 
-fn names(random: &mut Rng, size: usize) -> Names {
+fn names(random: &mut Rng, size: usize) -> LostServers {
     match random.u8(..8) {
-        0..4 => Names::Nobody,
-        4..7 => Names::Broken,
-        _ => Names::These(some(random, size)),
+        0..4 => LostServers::Nobody,
+        4..7 => LostServers::Broken,
+        _ => LostServers::These(some(random, size)),
     }
 }
 
-fn daily(random: &mut Rng, size: usize) -> Event {
+fn routine_event(random: &mut Rng, size: usize) -> WorldEvent {
     match random.u8(..16) {
-        0..5 => Event::Write(some(random, size)),
-        5 => Event::Write(ALL.to_vec()),
-        6 => Event::Elect(random.usize(..size)),
-        7 => Event::Autopilot,
-        8 => Event::Kubelet,
-        9..13 => Event::Settle(random.usize(..size)),
-        13 => Event::Restart(ALL.to_vec()),
-        14 => Event::Heal(some(random, size)),
-        _ => Event::RepairJoinList,
+        0..5 => WorldEvent::Write(some(random, size)),
+        5 => WorldEvent::Write(ALL.to_vec()),
+        6 => WorldEvent::Elect(random.usize(..size)),
+        7 => WorldEvent::Autopilot,
+        8 => WorldEvent::Kubelet,
+        9..13 => WorldEvent::Settle(random.usize(..size)),
+        13 => WorldEvent::Restart(ALL.to_vec()),
+        14 => WorldEvent::Heal(some(random, size)),
+        _ => WorldEvent::RepairJoinList,
     }
 }
 
-fn accident(random: &mut Rng, size: usize) -> Event {
+fn failure_event(random: &mut Rng, size: usize) -> WorldEvent {
     let servers = some(random, size);
     match random.u8(..32) {
-        0..7 => Event::DeleteClaims(servers),
-        7 | 8 => Event::Wipe(servers),
-        9 | 10 => Event::Unmount(servers),
-        11 | 12 => Event::Damage(servers),
-        13..22 => Event::Suffer(FAULTS[random.usize(..FAULTS.len())], servers),
-        22 => Event::DeletePods(servers),
-        23 => Event::DeletePods(ALL.to_vec()),
-        24 => Event::Leave(random.usize(..size)),
-        25 | 26 => Event::BreakJoinList,
-        27 | 28 => Event::Scale(random.usize(..=SERVERS)),
-        29 => Event::BadRollout,
-        30 => Event::GoodRollout,
-        _ => Event::Secede(random.usize(..size)),
+        0..7 => WorldEvent::DeleteClaims(servers),
+        7 | 8 => WorldEvent::Wipe(servers),
+        9 | 10 => WorldEvent::Unmount(servers),
+        11 | 12 => WorldEvent::Damage(servers),
+        13..22 => WorldEvent::Inject(FAULTS[random.usize(..FAULTS.len())], servers),
+        22 => WorldEvent::DeletePods(servers),
+        23 => WorldEvent::DeletePods(ALL.to_vec()),
+        24 => WorldEvent::Leave(random.usize(..size)),
+        25 | 26 => WorldEvent::BreakJoinList,
+        27 | 28 => WorldEvent::Scale(random.usize(..=SERVERS)),
+        29 => WorldEvent::BadRollout,
+        30 => WorldEvent::GoodRollout,
+        _ => WorldEvent::SplitOff(random.usize(..size)),
     }
 }
 
 /// Generates a schedule with a rare scenario: disks are restored from older copies, the operator
 /// declares unmounted disks lost or chooses between two clusters, or a controller reverts steps.
-pub fn rare_moves(random: &mut Rng, setup: Setup) -> Vec<Move> {
+pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
     let (size, all) = (setup.size, ALL.to_vec());
     let servers = some(random, size);
     let (mut events, names) = match random.u8(..4) {
         0 => {
-            let mut events = vec![Event::Backup(all.clone())];
-            events.extend((0..random.usize(1..4)).map(|_| daily(random, size)));
+            let mut events = vec![WorldEvent::Backup(all.clone())];
+            events.extend((0..random.usize(1..4)).map(|_| routine_event(random, size)));
             events.extend([
-                Event::Write(all.clone()),
-                Event::BreakJoinList,
-                Event::Restore(servers),
-                Event::DeletePods(all),
+                WorldEvent::Write(all.clone()),
+                WorldEvent::BreakJoinList,
+                WorldEvent::Restore(servers),
+                WorldEvent::DeletePods(all),
             ]);
-            (events, Names::Nobody)
+            (events, LostServers::Nobody)
         }
         // Without a PVC, such a disk cannot be fenced.
-        1 if setup.storage == Storage::Claim => (vec![Event::Unmount(servers)], Names::Empty),
+        1 if setup.storage == Storage::Claim => {
+            (vec![WorldEvent::Unmount(servers)], LostServers::Empty)
+        }
         2 => {
             let stray = random.usize(..size);
             let others = (0..size).filter(|at| *at != stray).collect();
             let names = [
-                Names::Nobody,
-                Names::These(vec![stray]),
-                Names::These(others),
+                LostServers::Nobody,
+                LostServers::These(vec![stray]),
+                LostServers::These(others),
             ];
             let mut events = vec![
-                Event::Secede(stray),
-                Event::Restart(all.clone()),
-                Event::Settle(random.usize(..size)),
+                WorldEvent::SplitOff(stray),
+                WorldEvent::Restart(all.clone()),
+                WorldEvent::Settle(random.usize(..size)),
             ];
-            events.extend(vec![Event::Write(all); random.usize(..3)]);
+            events.extend(vec![WorldEvent::Write(all); random.usize(..3)]);
             (events, random.choice(names).unwrap())
         }
         _ => {
-            let changes = [Event::BadRollout, Event::Scale(random.usize(..size))];
+            let changes = [
+                WorldEvent::BadRollout,
+                WorldEvent::Scale(random.usize(..size)),
+            ];
             (
-                vec![Event::SelfHeal, random.choice(changes).unwrap()],
-                Names::Nobody,
+                vec![WorldEvent::SelfHeal, random.choice(changes).unwrap()],
+                LostServers::Nobody,
             )
         }
     };
     if random.u8(..3) == 0 {
-        events.push(accident(random, size));
+        events.push(failure_event(random, size));
     }
-    events.push(Event::Kubelet);
+    events.push(WorldEvent::Kubelet);
     let mut moves = Vec::from_iter(events.into_iter().map(Move::World));
     moves.push(Move::Begin(0, names));
     for _ in 0..random.usize(..5) {
         moves.push(match random.u8(..6) {
             0 => Move::Fail(0),
-            1 => Move::World(Event::Settle(random.usize(..size))),
+            1 => Move::World(WorldEvent::Settle(random.usize(..size))),
             _ => Move::Round(0),
         });
     }

@@ -3,14 +3,15 @@
 
 use super::consul::{ALL, Harm};
 use super::effects::Saved;
-use super::events::Event;
-use super::properties::Broken;
+use super::events::WorldEvent;
+use super::properties::Violation;
 use super::view::{NAMES, ordinal, time};
-use super::weaker::Rules;
-use super::world::{Fault, SERVERS, Setup, World};
+use super::weaker::RuleSet;
+use super::world::{Installation, RescueWorld, SERVERS, ServerFault};
 use crate::raft::Cluster;
 use convene_tools::rescue::{
-    Action, Consent, Failed, FailureKind, History, Loss, Next, Request, Step, begin,
+    Action, ActionError, ActionErrorKind, Consent, Loss, RescueDecision, RescueHistory,
+    RescueRequest, RescueStep, begin,
 };
 use std::collections::BTreeSet;
 
@@ -21,9 +22,9 @@ const MAX_ROUNDS: usize = 80;
 /// concurrently.
 #[derive(Debug, Clone)]
 pub enum Move {
-    World(Event),
+    World(WorldEvent),
     /// Starts a rescue in this terminal, interrupting any that is running there.
-    Begin(usize, Names),
+    Begin(usize, LostServers),
     /// One round of the rescue: it collects a view and acts on it.
     Round(usize),
     /// Like [`Self::Round`], but the action fails.
@@ -35,7 +36,7 @@ pub enum Move {
 /// The servers that the operator passes to `--lost`. A server on a node that is still running is
 /// never included.
 #[derive(Debug, Clone)]
-pub enum Names {
+pub enum LostServers {
     Nobody,
     /// The servers whose disks are empty or corrupt, or whose node is gone.
     Broken,
@@ -46,18 +47,18 @@ pub enum Names {
 
 /// Why a schedule ends early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
-    Broken(Broken),
-    Limit(Limit),
+pub enum TrialEnd {
+    Violation(Violation),
+    Limitation(Limitation),
 }
 
 /// A known limitation that no rescue rule can prevent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Limit {
+pub enum Limitation {
     /// Consul lost a write before the rescue changed anything.
     BeforeRescue,
     /// Consul does this on its own, even after a rescue. If an action causes it, that is
-    /// [`Broken::Worse`].
+    /// [`Violation::Worse`].
     Consul(Harm),
     /// A view includes only the disks of running servers. A rescue can therefore start a server
     /// with another cluster's data, or report success while such data is still on a disk.
@@ -80,32 +81,32 @@ pub enum Limit {
 }
 
 #[derive(Default)]
-struct Rescue {
-    request: Request,
-    history: Option<History>,
+struct RunningRescue {
+    request: RescueRequest,
+    history: Option<RescueHistory>,
     saved: Saved,
     /// The servers in `--lost` that the rescue has not yet seen empty.
     given_up: Vec<usize>,
     /// The servers that the rescue has seen empty, or whose data it has replaced.
-    begun_again: BTreeSet<usize>,
+    emptied: BTreeSet<usize>,
     /// The stopped servers whose PVCs the rescue has saved.
     saved_stopped: BTreeSet<usize>,
     is_reverted: bool,
 }
 
 pub struct Trial {
-    pub world: World,
-    rules: Rules,
-    rescues: [Option<Rescue>; 2],
+    pub world: RescueWorld,
+    rules: RuleSet,
+    rescues: [Option<RunningRescue>; 2],
     has_acted: bool,
     /// The names of all actions and rescue outcomes so far, in order.
     pub reached: Vec<String>,
 }
 
 impl Trial {
-    pub fn new(setup: Setup, rules: Rules) -> Self {
+    pub fn new(setup: Installation, rules: RuleSet) -> Self {
         Self {
-            world: World::new(setup),
+            world: RescueWorld::new(setup),
             rules,
             rescues: [None, None],
             has_acted: false,
@@ -113,10 +114,10 @@ impl Trial {
         }
     }
 
-    pub fn play(&mut self, moves: &[Move]) -> Result<(), End> {
+    pub fn play(&mut self, moves: &[Move]) -> Result<(), TrialEnd> {
         for next in moves {
             match next {
-                Move::World(event) => self.happen(event)?,
+                Move::World(event) => self.apply_event(event)?,
                 Move::Begin(terminal, names) => self.begin(*terminal, names),
                 Move::Round(terminal) => _ = self.round(*terminal, true)?,
                 Move::Fail(terminal) => _ = self.round(*terminal, false)?,
@@ -127,62 +128,66 @@ impl Trial {
     }
 
     /// Clears all faults, rescues the cluster if it is still broken, and then restarts all servers.
-    pub fn conclude(&mut self) -> Result<(), End> {
+    pub fn conclude(&mut self) -> Result<(), TrialEnd> {
         self.rescues = [None, None];
-        (self.world.setup.hides_facts, self.world.self_heals) = (false, false);
-        self.happen(&Event::Heal(ALL.to_vec()))?;
-        self.happen(&Event::Settle(2))?;
-        if !self.world.is_whole() && self.world.must_be_rescued() {
+        (self.world.setup.acls_deny, self.world.self_heals) = (false, false);
+        self.apply_event(&WorldEvent::Heal(ALL.to_vec()))?;
+        self.apply_event(&WorldEvent::Settle(2))?;
+        if !self.world.is_healthy() && self.world.must_be_rescued() {
             self.rescue_with_all_names()?;
         }
-        self.happen(&Event::Write(ALL.to_vec()))?;
-        self.happen(&Event::Restart(ALL.to_vec()))?;
-        self.happen(&Event::Settle(1))
+        self.apply_event(&WorldEvent::Write(ALL.to_vec()))?;
+        self.apply_event(&WorldEvent::Restart(ALL.to_vec()))?;
+        self.apply_event(&WorldEvent::Settle(1))
     }
 
     /// Checks property 4.
-    fn rescue_with_all_names(&mut self) -> Result<(), End> {
+    fn rescue_with_all_names(&mut self) -> Result<(), TrialEnd> {
         if self.rescue_without(&[])? {
             return Ok(());
         }
         let stale = self.world.unaware_of_newest();
         if !stale.is_empty() && self.rescue_without(&stale)? {
-            return Err(End::Limit(Limit::StaleVoter));
+            return Err(TrialEnd::Limitation(Limitation::StaleVoter));
         }
-        Err(End::Broken(Broken::NotRescued))
+        Err(TrialEnd::Violation(Violation::NotRescued))
     }
 
     /// Runs a rescue whose `--lost` lists `servers`, the servers without usable data, and the node
     /// IDs of destroyed disks.
-    fn rescue_without(&mut self, servers: &[usize]) -> Result<bool, End> {
+    fn rescue_without(&mut self, servers: &[usize]) -> Result<bool, TrialEnd> {
         let unusable = (0..SERVERS).filter(|at| !self.world.disk(*at).is_usable());
         let named = unusable.chain(servers.iter().copied()).collect();
-        self.begin(0, &Names::These(named));
+        self.begin(0, &LostServers::These(named));
         let ids = self.world.destroyed_peers().map(|id| id.to_string());
         self.rescues[0].as_mut().unwrap().request.lost.extend(ids);
         self.finish(0)
     }
 
-    fn happen(&mut self, event: &Event) -> Result<(), End> {
-        if !self.makes_a_lie(event) {
+    fn apply_event(&mut self, event: &WorldEvent) -> Result<(), TrialEnd> {
+        if !self.contradicts_lost(event) {
             self.world.apply(event);
         }
         self.check_harm()
     }
 
-    fn check_harm(&self) -> Result<(), End> {
+    fn check_harm(&self) -> Result<(), TrialEnd> {
         match self.world.harm {
             None => Ok(()),
-            Some(_) if !self.has_acted => Err(End::Limit(Limit::BeforeRescue)),
-            Some(harm @ Harm::LeaderLacksWrite) => Err(End::Broken(Broken::Lost(harm))),
-            Some(Harm::GivenUpServerWon) => Err(End::Limit(Limit::ReturnedBeforeFence)),
-            Some(harm) => Err(End::Limit(Limit::Consul(harm))),
+            Some(_) if !self.has_acted => Err(TrialEnd::Limitation(Limitation::BeforeRescue)),
+            Some(harm @ Harm::LeaderLacksWrite) => Err(TrialEnd::Violation(Violation::Lost(harm))),
+            Some(Harm::GivenUpServerWon) => {
+                Err(TrialEnd::Limitation(Limitation::ReturnedBeforeFence))
+            }
+            Some(harm) => Err(TrialEnd::Limitation(Limitation::Consul(harm))),
         }
     }
 
     /// Whether the event would contradict what the operator declared with `--lost`.
-    fn makes_a_lie(&self, event: &Event) -> bool {
-        let (Event::Unmount(servers) | Event::Suffer(Fault::KubeletOff, servers)) = event else {
+    fn contradicts_lost(&self, event: &WorldEvent) -> bool {
+        let (WorldEvent::Unmount(servers) | WorldEvent::Inject(ServerFault::KubeletOff, servers)) =
+            event
+        else {
             return false;
         };
         (self.rescues.iter().flatten()).any(|it| {
@@ -192,61 +197,64 @@ impl Trial {
         })
     }
 
-    fn begin(&mut self, terminal: usize, names: &Names) {
+    fn begin(&mut self, terminal: usize, names: &LostServers) {
         let given_up = Vec::from_iter((0..SERVERS).filter(|at| {
             let server = &self.world.servers[*at];
             let is_named = match names {
-                Names::Nobody => false,
-                Names::Broken => {
+                LostServers::Nobody => false,
+                LostServers::Broken => {
                     !server.disk.is_usable()
-                        || matches!(server.fault, Some(Fault::NodeOff | Fault::Pending))
+                        || matches!(
+                            server.fault,
+                            Some(ServerFault::NodeOff | ServerFault::Pending)
+                        )
                 }
-                Names::These(servers) => servers.contains(at),
-                Names::Empty => *at < self.world.replicas && server.disk.raft.is_empty(),
+                LostServers::These(servers) => servers.contains(at),
+                LostServers::Empty => *at < self.world.replicas && server.disk.raft.is_empty(),
             };
             is_named
                 && (*at < self.world.replicas || server.claim.is_some())
-                && (server.unmounted.is_none() || matches!(names, Names::Empty))
-                && server.fault != Some(Fault::KubeletOff)
+                && (server.unmounted.is_none() || matches!(names, LostServers::Empty))
+                && server.fault != Some(ServerFault::KubeletOff)
         }));
         for at in &given_up {
             let server = &mut self.world.servers[*at];
             let disk = server.unmounted.as_mut().unwrap_or(&mut server.disk);
             disk.is_given_up = true;
         }
-        self.rescues[terminal] = Some(Rescue {
-            request: Request {
+        self.rescues[terminal] = Some(RunningRescue {
+            request: RescueRequest {
                 is_confirmed: true,
                 lost: given_up.iter().map(|at| NAMES[*at].to_owned()).collect(),
                 allowed: BTreeSet::from([Consent::ResetAcl, Consent::LoseWrites]),
-                ..Request::default()
+                ..RescueRequest::default()
             },
             given_up,
-            ..Rescue::default()
+            ..RunningRescue::default()
         });
     }
 
     /// Runs a rescue to completion, and returns whether the cluster is healthy.
-    fn finish(&mut self, terminal: usize) -> Result<bool, End> {
+    fn finish(&mut self, terminal: usize) -> Result<bool, TrialEnd> {
         for round in 0..MAX_ROUNDS {
-            if let Some(is_whole) = self.round(terminal, true)? {
-                return Ok(is_whole);
+            if let Some(is_healthy) = self.round(terminal, true)? {
+                return Ok(is_healthy);
             }
-            self.happen(&Event::Settle(round % SERVERS))?;
+            self.apply_event(&WorldEvent::Settle(round % SERVERS))?;
         }
-        Err(End::Broken(Broken::Endless))
+        Err(TrialEnd::Violation(Violation::NeverTerminates))
     }
 
     /// Collects a view and acts on it. Once the rescue has terminated, returns whether the cluster
     /// is healthy.
-    fn round(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, End> {
+    fn round(&mut self, terminal: usize, succeeds: bool) -> Result<Option<bool>, TrialEnd> {
         let Some(mut rescue) = self.rescues[terminal].take() else {
             return Ok(Some(false));
         };
         self.world.now += 1;
         // Collecting a view attempts a write, unless ACLs deny it.
         for leader in self.world.leaders() {
-            if !self.world.setup.hides_facts {
+            if !self.world.setup.acls_deny {
                 self.world.replicate(leader, ALL);
             }
         }
@@ -259,39 +267,41 @@ impl Trial {
             !(is_seen && self.world.servers[*at].real_disk().raft.is_empty())
         });
         let empty = (0..SERVERS).filter(|at| self.world.raft(*at).is_empty());
-        rescue.begun_again.extend(empty);
+        rescue.emptied.extend(empty);
         let mut history = (rescue.history.take()).unwrap_or_else(|| begin(&view, &rescue.request));
-        history.see(&view);
+        history.observe(&view);
         let next = self.rules.next(&view, &rescue.request, &history);
         match next {
-            Next::Do(step) => {
+            RescueDecision::Do(step) => {
                 let is_done = succeeds && self.take(&step, &mut rescue)?;
-                let failed = (!is_done).then(|| Failed {
+                let failed = (!is_done).then(|| ActionError {
                     message: String::new(),
-                    kind: FailureKind::Other,
+                    kind: ActionErrorKind::Other,
                 });
-                history.note_action(step.action, failed, time(self.world.now));
+                history.record_attempt(step.action, failed, time(self.world.now));
             }
-            Next::Wait(obstacle) => {
-                history.note_wait(&obstacle, view.now);
-                self.world.now += obstacle.timeout.as_secs().clamp(30, 90);
+            RescueDecision::Wait(blocker) => {
+                history.record_wait(&blocker, view.now);
+                self.world.now += blocker.timeout.as_secs().clamp(30, 90);
             }
-            Next::Healthy if !self.world.is_whole() => return Err(End::Broken(Broken::NotWhole)),
-            Next::Healthy if !self.world.leads_with_all_writes() => {
+            RescueDecision::Healthy if !self.world.is_healthy() => {
+                return Err(TrialEnd::Violation(Violation::NotHealthy));
+            }
+            RescueDecision::Healthy if !self.world.leads_with_all_writes() => {
                 return Err(
                     if self.world.hides_a_cluster() && !self.world.lacks_nodes() {
-                        End::Limit(Limit::HiddenCluster)
+                        TrialEnd::Limitation(Limitation::HiddenCluster)
                     } else {
-                        End::Broken(Broken::NotWhole)
+                        TrialEnd::Violation(Violation::NotHealthy)
                     },
                 );
             }
-            Next::Healthy => {
-                self.reached.push("Whole".to_owned());
+            RescueDecision::Healthy => {
+                self.reached.push("Healthy".to_owned());
                 return Ok(Some(true));
             }
-            Next::Stop(obstacle) => {
-                self.reached.push(format!("Stop({:?})", obstacle.needs));
+            RescueDecision::Stop(blocker) => {
+                self.reached.push(format!("Stop({:?})", blocker.needs));
                 return Ok(Some(false));
             }
         }
@@ -301,35 +311,35 @@ impl Trial {
     }
 
     /// Executes a step and checks properties 5 and 6. Returns whether its commands succeed.
-    fn take(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
+    fn take(&mut self, step: &RescueStep, rescue: &mut RunningRescue) -> Result<bool, TrialEnd> {
         if rescue.is_reverted {
-            return Err(End::Broken(Broken::Fights));
+            return Err(TrialEnd::Violation(Violation::RepeatedRevertedChange));
         }
         let has_unsaved = (0..SERVERS).any(|at| {
             let server = &self.world.servers[at];
             let can_be_read = server.agent.is_some() && !server.is_out_of_reach();
-            can_be_read && rescue.saved[at].is_none() && !rescue.begun_again.contains(&at)
+            can_be_read && rescue.saved[at].is_none() && !rescue.emptied.contains(&at)
         });
         if has_unsaved && !matches!(step.action, Action::Save(_) | Action::NewToken) {
-            return Err(End::Broken(Broken::Unsaved));
+            return Err(TrialEnd::Violation(Violation::Unsaved));
         }
         match &step.action {
             Action::SaveStopped(server) => _ = rescue.saved_stopped.insert(ordinal(server)),
             // Exempt that weakened rule, which is meant to demonstrate a later violation.
-            Action::Scale(replicas @ 2..) if self.rules != Rules::StartsEveryClaim => {
+            Action::Scale(replicas @ 2..) if self.rules != RuleSet::StartsEveryClaim => {
                 let starts_unsaved = (self.world.replicas..*replicas as usize).any(|at| {
                     self.world.disk(at).is_usable()
                         && !rescue.saved_stopped.contains(&at)
                         && !rescue.request.lost.contains(NAMES[at])
                 });
                 if starts_unsaved {
-                    return Err(End::Broken(Broken::Unsaved));
+                    return Err(TrialEnd::Violation(Violation::Unsaved));
                 }
             }
             _ => {}
         }
         let before = self.world.clone();
-        let is_done = self.carry_out(step, rescue);
+        let is_done = self.execute(step, rescue);
         if self.world.has_older_copy
             && matches!(
                 (&step.action, &step.loss),
@@ -338,16 +348,16 @@ impl Trial {
             && self.world.is_at_risk()
             && !before.is_at_risk()
         {
-            return Err(End::Broken(Broken::NothingWasUnknown));
+            return Err(TrialEnd::Violation(Violation::LosslessJoinLost));
         }
         let replaced = match &step.action {
             Action::Adopt { servers, .. } => servers.as_slice(),
-            Action::SetAside(server) | Action::ReplaceDisk(server) => std::slice::from_ref(server),
+            Action::MoveDataAside(server) | Action::ReplaceDisk(server) => {
+                std::slice::from_ref(server)
+            }
             _ => &[],
         };
-        rescue
-            .begun_again
-            .extend(replaced.iter().map(|it| ordinal(it)));
+        rescue.emptied.extend(replaced.iter().map(|it| ordinal(it)));
         if self.world.self_heals {
             rescue.is_reverted = self.world.revert(&before);
             self.reached
@@ -358,21 +368,25 @@ impl Trial {
 
     /// Downgrades a violation to a limitation if its property cannot hold after a disk was restored
     /// from an older copy.
-    pub fn excuse(&self, end: End) -> End {
+    pub fn apply_limitations(&self, end: TrialEnd) -> TrialEnd {
         match end {
-            End::Broken(Broken::Unsaved | Broken::NothingWasUnknown | Broken::Fights) => end,
-            _ if self.world.has_older_copy => End::Limit(Limit::OlderCopy),
+            TrialEnd::Violation(
+                Violation::Unsaved
+                | Violation::LosslessJoinLost
+                | Violation::RepeatedRevertedChange,
+            ) => end,
+            _ if self.world.has_older_copy => TrialEnd::Limitation(Limitation::OlderCopy),
             _ => end,
         }
     }
 
     /// Executes a step and checks properties 1 to 3.
-    fn carry_out(&mut self, step: &Step, rescue: &mut Rescue) -> Result<bool, End> {
+    fn execute(&mut self, step: &RescueStep, rescue: &mut RunningRescue) -> Result<bool, TrialEnd> {
         let kind = format!("{:?}", step.action);
         self.reached
             .extend(kind.split([' ', '(']).next().map(str::to_owned));
-        if step.action.only_reads() {
-            return Ok(self.world.carry_out(&step.action, &mut rescue.saved));
+        if step.action.is_read_only() {
+            return Ok(self.world.execute(&step.action, &mut rescue.saved));
         }
         self.has_acted = true;
         // A healthy server keeps running even if `--lost` lists it.
@@ -387,16 +401,17 @@ impl Trial {
         if matches!(step.loss, Loss::Writes(_) | Loss::Cluster(_)) {
             self.world.give_up(&rescue.given_up);
         }
-        let is_done = self.world.carry_out(&step.action, &mut rescue.saved);
-        if let Action::SetAside(server) | Action::ReplaceDisk(server) = &step.action {
+        let is_done = self.world.execute(&step.action, &mut rescue.saved);
+        if let Action::MoveDataAside(server) | Action::ReplaceDisk(server) = &step.action {
             rescue.given_up.retain(|at| *at != ordinal(server));
         }
-        if let Action::Lead { server, .. } = &step.action
+        if let Action::ForceLeader { server, .. } = &step.action
             && self.world.lacks_only_unlisted(ordinal(server))
         {
-            return Err(End::Limit(Limit::UnlistedClaim));
+            return Err(TrialEnd::Limitation(Limitation::UnlistedClaim));
         }
-        self.check(step, &rescue.request).map_err(End::Broken)?;
+        self.check(step, &rescue.request)
+            .map_err(TrialEnd::Violation)?;
         gone.retain(|at| rescue.given_up.contains(at));
         let after = self.world.forecast(&gone);
         if !after.is_worse_than(before) {
@@ -404,44 +419,44 @@ impl Trial {
         }
         let only_starts = matches!(
             step.action,
-            Action::Undo { .. } | Action::RemoveFile { .. } | Action::Scale(_)
+            Action::RollBack { .. } | Action::RemoveFile { .. } | Action::Scale(_)
         );
         Err(match after.harm {
             Some(Harm::ClustersMet) if only_starts && hides_a_cluster => {
-                End::Limit(Limit::HiddenCluster)
+                TrialEnd::Limitation(Limitation::HiddenCluster)
             }
             Some(Harm::EmptyServerVoted | Harm::NewCluster) if only_starts => {
-                End::Limit(Limit::StartedBesideEmpty)
+                TrialEnd::Limitation(Limitation::StartedBesideEmpty)
             }
-            _ => End::Broken(Broken::Worse),
+            _ => TrialEnd::Violation(Violation::Worse),
         })
     }
 
-    fn check(&self, step: &Step, request: &Request) -> Result<(), Broken> {
+    fn check(&self, step: &RescueStep, request: &RescueRequest) -> Result<(), Violation> {
         let may_lose = match &step.action {
-            Action::Lead { .. } | Action::ReplaceDisk(_) | Action::RemoveMarker => true,
-            Action::SetAside(server) => request.lost.contains(server),
+            Action::ForceLeader { .. } | Action::ReplaceDisk(_) | Action::RemoveMarker => true,
+            Action::MoveDataAside(server) => request.lost.contains(server),
             _ => false,
         };
         // `--lost` stops applying once its server has restarted without data.
-        let must_show = may_lose && !matches!(step.action, Action::SetAside(_));
+        let must_show = may_lose && !matches!(step.action, Action::MoveDataAside(_));
         let shows_loss = matches!(step.loss, Loss::Writes(_));
         if shows_loss && !may_lose || must_show && !shows_loss {
-            return Err(Broken::WrongLoss);
+            return Err(Violation::WrongLoss);
         }
-        if let Action::Lead { server, .. } = &step.action {
+        if let Action::ForceLeader { server, .. } = &step.action {
             if self.world.lacks_write(ordinal(server)) {
-                return Err(Broken::ForcedOldData);
+                return Err(Violation::ForcedStaleData);
             }
             if self.world.has_rival(ordinal(server)) {
-                return Err(Broken::Rival);
+                return Err(Violation::Rival);
             }
         }
         if let (Action::Adopt { .. }, Some(harm)) = (&step.action, self.world.harm) {
-            return Err(Broken::Lost(harm));
+            return Err(Violation::Lost(harm));
         }
         if !self.world.keeps_all_writes() {
-            return Err(Broken::Destroyed);
+            return Err(Violation::Destroyed);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Builds a view containing exactly what `tools::collect` could observe of the model.
 
-use super::world::{self, Fault, SERVERS, World};
+use super::world::{self, RescueWorld, SERVERS, ServerFault};
 use crate::raft::{Cluster, Peer, ip, socket};
 use convene_kubernetes::LogLine;
 use convene_tools::cluster::{
@@ -18,7 +18,7 @@ pub fn time(seconds: i64) -> Timestamp {
     Timestamp::from_second(seconds).unwrap()
 }
 
-impl World {
+impl RescueWorld {
     pub fn view(&self) -> ClusterView {
         let (revisions, has_claims) = (self.revisions, self.setup.storage == world::Storage::Claim);
         ClusterView {
@@ -56,9 +56,9 @@ impl World {
             return server;
         };
         server.state = match real.fault {
-            Some(Fault::NodeOff | Fault::KubeletOff) => PodState::OutOfReach,
-            Some(Fault::KeptApart) => PodState::Unscheduled("anti-affinity".to_owned()),
-            Some(Fault::Pending) => PodState::Unscheduled("Insufficient cpu".to_owned()),
+            Some(ServerFault::NodeOff | ServerFault::KubeletOff) => PodState::OutOfReach,
+            Some(ServerFault::AntiAffinity) => PodState::Unscheduled("anti-affinity".to_owned()),
+            Some(ServerFault::Pending) => PodState::Unscheduled("Insufficient cpu".to_owned()),
             _ if pod.started.is_some() => PodState::Running,
             _ if pod.starts <= 1 => PodState::Changing("starts".to_owned()),
             _ => PodState::Down("crashes".to_owned()),
@@ -68,7 +68,7 @@ impl World {
         if pod.starts > 0 || self.setup.keeps_addresses {
             server.addresses = vec![ip(pod.address)];
         }
-        if real.fault == Some(Fault::OffTooLong) && pod.starts > 1 {
+        if real.fault == Some(ServerFault::OfflineTooLong) && pod.starts > 1 {
             let (time, text) = (time(self.now), "refusing to rejoin cluster".to_owned());
             server.log = Known::Is(vec![LogLine { time, text }]);
         }
@@ -80,11 +80,11 @@ impl World {
         server.node_id = (real.disk.id != 0).then(|| real.disk.id.to_string());
         server.lacks_agent = real.agent.is_none();
         server.disk = Known::Is(self.files(at));
-        if real.agent.is_some() && real.fault != Some(Fault::Slow) {
-            server.agent = Known::Is(self.answers(at));
+        if real.agent.is_some() && real.fault != Some(ServerFault::Slow) {
+            server.agent = Known::Is(self.agent_view(at));
         }
         server.settings.bootstraps_alone = self.bootstraps_alone;
-        if self.leads(at) && server.has_data() && !self.setup.hides_facts {
+        if self.leads(at) && server.has_data() && !self.setup.acls_deny {
             server.stored = Some(Stored {
                 keys: real.disk.keys(),
                 services: real.disk.raft.writes().count() - real.disk.keys(),
@@ -128,7 +128,7 @@ impl World {
         disk
     }
 
-    pub fn answers(&self, at: usize) -> Agent {
+    pub fn agent_view(&self, at: usize) -> Agent {
         let (raft, pool) = (self.raft(at), self.pool(at));
         let leader = self.leader_of(at);
         // A server that has had no leader since it started may not report the cluster ID.
@@ -141,7 +141,7 @@ impl World {
             cluster_id: has_id.then(|| self.disk(at).cluster.to_string()),
             ..Agent::default()
         };
-        if self.setup.hides_facts {
+        if self.setup.acls_deny {
             agent.is_denied = leader.is_some();
             return agent;
         }

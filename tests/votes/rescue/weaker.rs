@@ -1,15 +1,17 @@
 //! Deliberately weakened rules, which show that the search can detect violations. Each one
 //! falsifies the view given to the production rules, or overrides their step.
 
-use super::events::Event;
+use super::events::WorldEvent;
 use super::trial::Move;
-use super::world::{Fault, World};
+use super::world::{RescueWorld, ServerFault};
 use crate::raft::Cluster;
 use convene_tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};
-use convene_tools::rescue::{Action, History, Loss, Next, Request, Step, next, plan};
+use convene_tools::rescue::{
+    Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Rules {
+pub enum RuleSet {
     Production,
     /// Without a leader, forces the newest server regardless of the others' data.
     ForcesBesideMajority,
@@ -35,7 +37,7 @@ pub enum Rules {
     RepeatsChanges,
 }
 
-impl Rules {
+impl RuleSet {
     /// Whether a schedule could trigger this rule. Filtering speeds up the search for a rule that
     /// rarely matters.
     pub fn may_matter(self, size: usize, moves: &[Move]) -> bool {
@@ -43,13 +45,13 @@ impl Rules {
             || size == 5
                 && moves
                     .iter()
-                    .any(|it| matches!(it, Move::World(Event::Suffer(Fault::Slow, _))))
+                    .any(|it| matches!(it, Move::World(WorldEvent::Inject(ServerFault::Slow, _))))
                 && moves
                     .iter()
-                    .any(|it| matches!(it, Move::World(Event::DeleteClaims(_))))
+                    .any(|it| matches!(it, Move::World(WorldEvent::DeleteClaims(_))))
     }
 
-    pub fn view(self, world: &World) -> ClusterView {
+    pub fn view(self, world: &RescueWorld) -> ClusterView {
         let mut view = world.view();
         let best = view.best().map(|(server, _)| server.ordinal);
         let has_leader = !world.leaders().is_empty();
@@ -65,7 +67,7 @@ impl Rules {
                     server.disk = Known::default();
                 }
                 Self::SkipsUnknownLog if server.agent.get().is_none() && !server.is_down() => {
-                    let mut agent = world.answers(at);
+                    let mut agent = world.agent_view(at);
                     agent.log_end = Some((0, 0));
                     server.agent = Known::Is(agent);
                 }
@@ -96,12 +98,17 @@ impl Rules {
         view
     }
 
-    pub fn next(self, view: &ClusterView, request: &Request, history: &History) -> Next {
+    pub fn next(
+        self,
+        view: &ClusterView,
+        request: &RescueRequest,
+        history: &RescueHistory,
+    ) -> RescueDecision {
         let step = match self {
             Self::NoFence => (plan(view, request, history).into_iter().flatten())
-                .find(|step| matches!(step.action, Action::Lead { .. })),
+                .find(|step| matches!(step.action, Action::ForceLeader { .. })),
             Self::StartsEveryClaim if view.writes() != Writes::Accepted => {
-                view.extra.last().map(|last| Step {
+                view.extra.last().map(|last| RescueStep {
                     action: Action::Scale(last.ordinal + 1),
                     reason: String::new(),
                     loss: Loss::Nothing,
@@ -110,7 +117,7 @@ impl Rules {
             Self::SavesLate => (plan(view, request, history).into_iter().flatten())
                 .find(|step| matches!(step.action, Action::Join { .. } | Action::Scale(_))),
             Self::ReplacesWhileRunning => match next(view, request, history) {
-                Next::Do(mut step) => {
+                RescueDecision::Do(mut step) => {
                     if let Action::Adopt { stopped, .. } = &mut step.action {
                         stopped.clear();
                     }
@@ -121,12 +128,12 @@ impl Rules {
             Self::RepeatsChanges => {
                 let mut history = history.clone();
                 history
-                    .done
-                    .retain(|done| matches!(done.action, Action::Save(_)));
+                    .attempts
+                    .retain(|attempt| matches!(attempt.action, Action::Save(_)));
                 return next(view, request, &history);
             }
             _ => None,
         };
-        step.map_or_else(|| next(view, request, history), Next::Do)
+        step.map_or_else(|| next(view, request, history), RescueDecision::Do)
     }
 }

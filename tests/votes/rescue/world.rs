@@ -11,10 +11,10 @@ const DAY: i64 = 86_400;
 
 /// How a cluster was installed.
 #[derive(Debug, Clone, Copy)]
-pub struct Setup {
+pub struct Installation {
     pub size: usize,
     pub storage: Storage,
-    pub past: Past,
+    pub past: ClusterOrigin,
     pub has_convene: bool,
     /// Whether a replacement Pod keeps its predecessor's address.
     pub keeps_addresses: bool,
@@ -26,7 +26,7 @@ pub struct Setup {
     /// Whether the cluster has an ID.
     pub has_connect: bool,
     /// Whether ACLs deny everything that they can.
-    pub hides_facts: bool,
+    pub acls_deny: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -38,7 +38,7 @@ pub enum Storage {
 
 /// The origin of any PVCs beyond the replica count.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Past {
+pub enum ClusterOrigin {
     Nothing,
     /// The cluster had two more servers, and was scaled down using `peers.json`.
     Shrunk,
@@ -48,12 +48,12 @@ pub enum Past {
 
 /// A temporary fault of a server. None of these destroys data.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Fault {
+pub enum ServerFault {
     Crashes,
     /// The agent refuses to start until a file is removed.
-    OffTooLong,
+    OfflineTooLong,
     /// Anti-affinity rules out every node.
-    KeptApart,
+    AntiAffinity,
     /// The Pod is unschedulable for lack of resources.
     Pending,
     NodeOff,
@@ -80,7 +80,7 @@ pub struct Server {
     pub claim: Option<i64>,
     pub pod: Option<Pod>,
     pub agent: Option<Agent>,
-    pub fault: Option<Fault>,
+    pub fault: Option<ServerFault>,
     /// The data directory as seen by the container.
     pub disk: Disk,
     /// The real disk, while it is not mounted.
@@ -105,8 +105,8 @@ pub struct Revisions {
 }
 
 #[derive(Debug, Clone)]
-pub struct World {
-    pub setup: Setup,
+pub struct RescueWorld {
+    pub setup: Installation,
     /// In seconds.
     pub now: i64,
     pub replicas: usize,
@@ -128,7 +128,7 @@ pub struct World {
     /// The acknowledged writes that must be preserved.
     pub acknowledged: Vec<Write>,
     pub harm: Option<Harm>,
-    /// The cluster of [`Past::Predecessor`].
+    /// The cluster of [`ClusterOrigin::Predecessor`].
     pub predecessor: Option<usize>,
     /// Incremented whenever a server starts, or a log or term changes.
     pub changes: u32,
@@ -141,11 +141,17 @@ impl Server {
     }
 
     pub fn is_out_of_reach(&self) -> bool {
-        matches!(self.fault, Some(Fault::NodeOff | Fault::KubeletOff))
+        matches!(
+            self.fault,
+            Some(ServerFault::NodeOff | ServerFault::KubeletOff)
+        )
     }
 
     pub fn lacks_node(&self) -> bool {
-        matches!(self.fault, Some(Fault::KeptApart | Fault::Pending))
+        matches!(
+            self.fault,
+            Some(ServerFault::AntiAffinity | ServerFault::Pending)
+        )
     }
 
     /// The disk that the server has once all faults have cleared.
@@ -167,9 +173,9 @@ impl Server {
     }
 }
 
-impl World {
+impl RescueWorld {
     /// Returns a cluster that has been running for a day and has acknowledged a write.
-    pub fn new(setup: Setup) -> Self {
+    pub fn new(setup: Installation) -> Self {
         let mut world = Self {
             setup,
             now: DAY,
@@ -189,7 +195,7 @@ impl World {
             changes: 0,
             numbers: 10,
         };
-        if setup.past != Past::Nothing {
+        if setup.past != ClusterOrigin::Nothing {
             world.make_past();
         }
         world.install();
@@ -211,13 +217,13 @@ impl World {
         self.scale(size);
         self.expect = size;
         for at in 0..size {
-            if at == 0 && self.setup.past == Past::Shrunk {
+            if at == 0 && self.setup.past == ClusterOrigin::Shrunk {
                 self.write_peers_json(at);
             } else {
                 self.delete_claim(at);
             }
         }
-        if self.setup.past == Past::Predecessor {
+        if self.setup.past == ClusterOrigin::Predecessor {
             self.predecessor = Some(self.disk(size).cluster);
             self.acknowledged.clear();
         }
@@ -262,7 +268,9 @@ impl World {
         (server.pod, server.agent) = (None, None);
         if self.setup.storage == Storage::EmptyDir {
             server.disk = Disk::default();
-            server.fault.take_if(|it| *it == Fault::OffTooLong);
+            server
+                .fault
+                .take_if(|it| *it == ServerFault::OfflineTooLong);
         }
     }
 
@@ -313,8 +321,13 @@ impl World {
             return;
         };
         let crashes = match server.fault {
-            Some(Fault::KeptApart | Fault::Pending | Fault::NodeOff | Fault::KubeletOff) => return,
-            Some(Fault::Crashes | Fault::OffTooLong) => true,
+            Some(
+                ServerFault::AntiAffinity
+                | ServerFault::Pending
+                | ServerFault::NodeOff
+                | ServerFault::KubeletOff,
+            ) => return,
+            Some(ServerFault::Crashes | ServerFault::OfflineTooLong) => true,
             _ => server.disk.is_damaged || pod.revision != self.revisions.good,
         };
         if crashes {
@@ -324,7 +337,7 @@ impl World {
         if pod.started.is_none() {
             (pod.starts, pod.started) = (pod.starts + 1, Some(self.now));
         }
-        if self.setup.has_convene && !self.convene_lets_start(at) {
+        if self.setup.has_convene && !self.convene_allows_start(at) {
             return;
         }
         let (number, server) = (self.number(), &mut self.servers[at]);
@@ -348,7 +361,7 @@ impl World {
     /// A simplified version of convene's start rules, which the other searches exercise in full:
     /// data that predates a recovery is moved aside, and an empty server starts only after a leader
     /// has removed its predecessor.
-    fn convene_lets_start(&mut self, at: usize) -> bool {
+    fn convene_allows_start(&mut self, at: usize) -> bool {
         let disk = &mut self.servers[at].disk;
         if !disk.raft.is_empty() && disk.recoveries < self.recoveries {
             disk.replace_raft(Disk::default());
@@ -387,7 +400,9 @@ impl World {
     /// Clears a server's faults, except for one that requires removing a file.
     pub fn heal(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        server.fault.take_if(|it| *it != Fault::OffTooLong);
+        server
+            .fault
+            .take_if(|it| *it != ServerFault::OfflineTooLong);
         if let Some(disk) = server.unmounted.take() {
             server.disk = disk;
             server.stop();

@@ -38,7 +38,7 @@ pub enum Action {
     /// Creates a Pod as the StatefulSet controller would.
     CreatePod(String),
     /// Binds a Pod to a node, bypassing the scheduler.
-    Place { server: String, node: String },
+    BindPod { server: String, node: String },
     /// Sets the StatefulSet's replica count.
     Scale(u32),
     /// Joins the servers to the agent at `to`.
@@ -46,28 +46,29 @@ pub enum Action {
     /// Exchanges gossip keys between each of the servers and `with`.
     ShareKeys { servers: Vec<String>, with: String },
     /// Renames the server's keyring files and restarts it.
-    SetKeyAside(String),
+    MoveKeyringAside(String),
     /// Rolls the StatefulSet back from revision number `from` to `revision`, and recreates the
     /// servers' Pods.
-    Undo {
+    RollBack {
         from: i64,
         revision: i64,
         servers: Vec<String>,
     },
     /// Renames the Raft directory and restarts the server without data.
-    SetAside(String),
+    MoveDataAside(String),
     /// Gives a server a new PVC and Pod. The old volume is retained but no longer mounted.
     ReplaceDisk(String),
-    /// Dry-runs `convene recover`, to check that it would accept [`Self::Lead`].
-    CheckLead { server: String, lost: Vec<String> },
-    /// Takes a snapshot from a copy of the server's log, so that [`Self::Lead`] drops no entries.
+    /// Dry-runs `convene recover`, to check that it would accept [`Self::ForceLeader`].
+    CheckRecovery { server: String, lost: Vec<String> },
+    /// Takes a snapshot from a copy of the server's log, so that [`Self::ForceLeader`] drops no
+    /// entries.
     SnapshotLog(String),
     /// Has the running agent take a snapshot of its applied state. Consul does this periodically
     /// anyway, so it is safe to keep if the rescue is aborted.
-    SnapshotState(String),
+    SnapshotAgent(String),
     /// Makes a server the only member of its cluster, using `peers.json`. `lost` lists the servers
     /// whose data is lost.
-    Lead {
+    ForceLeader {
         server: String,
         lost: Vec<String>,
         /// Whether the server starts from the snapshot taken by [`Self::SnapshotLog`].
@@ -78,9 +79,9 @@ pub enum Action {
     /// Pauses rollouts and corrects `bootstrap_expect=1` in the StatefulSet.
     CorrectExpect,
     /// Deletes a Pod, so that it is recreated from the latest template.
-    Renew(String),
+    RecreatePod(String),
     /// Restores the StatefulSet's original update strategy.
-    Resume,
+    ResumeRollouts,
     /// Removes a leftover `peers.json`, which would reconfigure the cluster at the server's next
     /// start.
     RemovePeersJson(String),
@@ -99,12 +100,12 @@ pub enum Action {
 /// The kinds of action that are recorded in the annotation, so that a later run can resume. Their
 /// stored names are a fixed format: earlier versions reject any others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Noted {
+pub enum Milestone {
     Adopt,
     Start,
     Keyring,
-    Undo,
-    Lead,
+    RollBack,
+    ForceLeader,
     Expect,
 }
 
@@ -127,14 +128,14 @@ pub enum Loss {
     /// All data of the cluster formed by these servers.
     Cluster(Vec<String>),
     /// All data currently in Consul.
-    Present,
+    CurrentData,
     /// Control over who can create management tokens.
     Acl,
 }
 
 /// An action in a plan, with its justification and its potential loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct RescueStep {
     pub action: Action,
     pub reason: String,
     pub loss: Loss,
@@ -142,19 +143,19 @@ pub struct Step {
 
 /// The reason why the rescue cannot take a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct Blocker {
     /// The problem. Also printed while waiting.
-    pub what: String,
+    pub problem: String,
     /// What the operator can do. Lines that start with a space are commands.
     pub advice: String,
     pub needs: Needs,
     /// How long to wait for the problem to clear on its own.
     pub timeout: SignedDuration,
     /// The remaining steps, for the operator to run manually.
-    pub by_hand: Vec<Step>,
+    pub manual_steps: Vec<RescueStep>,
 }
 
-/// What it would take to get past an [`Obstacle`]. Determines the exit code.
+/// What it would take to get past an [`Blocker`]. Determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// Consul accepts writes, but some servers are unhealthy.
@@ -164,13 +165,13 @@ pub enum Needs {
     /// The servers or the Kubernetes API could not be queried.
     Access,
     /// The operator has to decide or fix something.
-    Person,
+    Operator,
 }
 
 impl Action {
     /// Wraps the action in a step that loses nothing.
-    pub(super) fn because(self, reason: impl Into<String>) -> Step {
-        Step {
+    pub(super) fn because(self, reason: impl Into<String>) -> RescueStep {
+        RescueStep {
             action: self,
             reason: reason.into(),
             loss: Loss::Nothing,
@@ -179,40 +180,40 @@ impl Action {
 
     /// How long the action may need to take effect. During that time it is not retried, and the
     /// rescue does not give up.
-    pub fn takes(&self) -> SignedDuration {
+    pub fn settle_time(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::Save(_)
             | Self::SaveStopped(_)
-            | Self::CheckLead { .. }
+            | Self::CheckRecovery { .. }
             | Self::SnapshotLog(_)
-            | Self::SnapshotState(_)
+            | Self::SnapshotAgent(_)
             | Self::ShareKeys { .. }
             | Self::NewToken
             | Self::CorrectExpect => 0,
             Self::RemovePeersJson(_) | Self::RemovePeer(_) | Self::Register(_) | Self::Prune(_) => {
                 5
             }
-            Self::Join { .. } | Self::Restore | Self::Resume => 20,
+            Self::Join { .. } | Self::Restore | Self::ResumeRollouts => 20,
             _ => 60,
         })
     }
 
     /// Whether the action leaves Consul's data and servers unchanged.
-    pub fn only_reads(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         matches!(
             self,
             Self::Save(_)
                 | Self::SaveStopped(_)
-                | Self::CheckLead { .. }
+                | Self::CheckRecovery { .. }
                 | Self::SnapshotLog(_)
-                | Self::SnapshotState(_)
+                | Self::SnapshotAgent(_)
         )
     }
 
     /// Whether the action can change the leader or a disk's contents, so that the data must be
     /// saved first.
     pub fn needs_save(&self) -> bool {
-        !self.only_reads()
+        !self.is_read_only()
             && !matches!(
                 self,
                 Self::RemovePeersJson(_) | Self::Register(_) | Self::Prune(_) | Self::NewToken
@@ -224,43 +225,43 @@ impl Action {
         matches!(
             self,
             Self::Adopt { .. }
-                | Self::Undo { .. }
-                | Self::SetAside(_)
+                | Self::RollBack { .. }
+                | Self::MoveDataAside(_)
                 | Self::ReplaceDisk(_)
-                | Self::Lead { .. }
+                | Self::ForceLeader { .. }
                 | Self::RemoveMarker
                 | Self::CorrectExpect
-                | Self::Renew(_)
+                | Self::RecreatePod(_)
                 | Self::Restore
         )
     }
 
     /// Returns what to record in the annotation for this action, if anything.
-    pub fn noted(&self) -> Option<Noted> {
+    pub fn milestone(&self) -> Option<Milestone> {
         match self {
-            Self::Adopt { .. } => Some(Noted::Adopt),
-            Self::CreatePod(_) | Self::Place { .. } | Self::Scale(_) => Some(Noted::Start),
-            Self::ShareKeys { .. } => Some(Noted::Keyring),
-            Self::Undo { .. } => Some(Noted::Undo),
-            Self::Lead { .. } => Some(Noted::Lead),
-            Self::CorrectExpect => Some(Noted::Expect),
+            Self::Adopt { .. } => Some(Milestone::Adopt),
+            Self::CreatePod(_) | Self::BindPod { .. } | Self::Scale(_) => Some(Milestone::Start),
+            Self::ShareKeys { .. } => Some(Milestone::Keyring),
+            Self::RollBack { .. } => Some(Milestone::RollBack),
+            Self::ForceLeader { .. } => Some(Milestone::ForceLeader),
+            Self::CorrectExpect => Some(Milestone::Expect),
             _ => None,
         }
     }
 }
 
-impl Noted {
+impl Milestone {
     /// The name stored in the annotation.
-    pub fn word(self) -> String {
-        let word = match self {
+    pub fn stored_name(self) -> String {
+        let name = match self {
             Self::Adopt => "Adopt",
             Self::Start => "Start",
             Self::Keyring => "Keyring",
-            Self::Undo => "Undo",
-            Self::Lead => "Lead",
+            Self::RollBack => "Undo",
+            Self::ForceLeader => "Lead",
             Self::Expect => "Expect",
         };
-        word.to_owned()
+        name.to_owned()
     }
 }
 
@@ -274,17 +275,17 @@ impl Consent {
     }
 
     /// Returns the advice to print when the rescue stops at a step that needs this consent.
-    pub(super) fn question(self) -> String {
+    pub(super) fn advice(self) -> String {
         let flag = self.flag();
-        let question = format!(
+        let advice = format!(
             "This step was not run, because the initial plan did not show this loss. To accept \
              the loss, run the same command with {flag}"
         );
         match self {
             Self::LoseWrites => {
-                format!("{question}\nLater steps may then lose more writes without confirmation.")
+                format!("{advice}\nLater steps may then lose more writes without confirmation.")
             }
-            Self::LoseSmallerCluster => question,
+            Self::LoseSmallerCluster => advice,
             Self::ResetAcl => format!(
                 "If you have a management token, set CONSUL_HTTP_TOKEN. Otherwise add {flag}"
             ),
@@ -297,7 +298,7 @@ impl Loss {
     pub fn consent(&self) -> Option<Consent> {
         match self {
             // Passing `--restore` is itself the consent to replace the current data.
-            Self::Nothing | Self::Unknown(_) | Self::DroppedAtStart | Self::Present => None,
+            Self::Nothing | Self::Unknown(_) | Self::DroppedAtStart | Self::CurrentData => None,
             Self::Writes(_) | Self::WritesAndIntentions(_) | Self::Entries(_) => {
                 Some(Consent::LoseWrites)
             }
@@ -333,10 +334,12 @@ impl Loss {
                 "all data of the cluster formed by {}. That data is saved first",
                 servers.join(", ")
             ),
-            Self::Present => "all data currently in Consul, because your snapshot replaces it. \
+            Self::CurrentData => {
+                "all data currently in Consul, because your snapshot replaces it. \
                               The current data is saved first, except for writes that arrive \
                               during the restore"
-                .to_owned(),
+                    .to_owned()
+            }
             Self::Acl => {
                 "no data, but you receive a new token with full access to Consul".to_owned()
             }
@@ -344,37 +347,37 @@ impl Loss {
     }
 }
 
-impl Step {
+impl RescueStep {
     pub(super) fn loses(self, loss: Loss) -> Self {
         Self { loss, ..self }
     }
 }
 
-impl Obstacle {
+impl Blocker {
     /// A blocker that only the operator can resolve. The short timeout lets a second view confirm
     /// it.
-    pub(super) fn person(what: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn needs_operator(problem: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
+            problem: problem.into(),
             advice: advice.into(),
-            needs: Needs::Person,
+            needs: Needs::Operator,
             timeout: SignedDuration::from_secs(2),
-            by_hand: Vec::new(),
+            manual_steps: Vec::new(),
         }
     }
 
     /// A blocker that is expected to clear on its own.
-    pub(super) fn time(what: impl Into<String>) -> Self {
-        Self::person(what, "").after(180, Needs::Time)
+    pub(super) fn transient(problem: impl Into<String>) -> Self {
+        Self::needs_operator(problem, "").with_timeout(180, Needs::Time)
     }
 
     /// A blocker for Pods that Kubernetes is still starting or stopping. `None` if `servers` is
     /// empty.
-    pub(super) fn slow(servers: &[&Server]) -> Option<Self> {
+    pub(super) fn slow_pods(servers: &[&Server]) -> Option<Self> {
         servers.first()?;
-        let mut what = "Kubernetes is still working on these Pods:".to_owned();
+        let mut problem = "Kubernetes is still working on these Pods:".to_owned();
         for server in servers {
-            what += &format!("\n  {} {}", server.name, server.progress());
+            problem += &format!("\n  {} {}", server.name, server.progress());
         }
         Some(Self {
             advice: format!(
@@ -382,12 +385,12 @@ impl Obstacle {
                  again later.",
                 SLOW_POD_TIMEOUT.as_mins()
             ),
-            ..Self::time(what)
+            ..Self::transient(problem)
         })
     }
 
     /// Overrides how long to wait, and what is needed if the wait times out.
-    pub(super) fn after(self, seconds: i64, needs: Needs) -> Self {
+    pub(super) fn with_timeout(self, seconds: i64, needs: Needs) -> Self {
         Self {
             needs,
             timeout: SignedDuration::from_secs(seconds),
@@ -400,7 +403,7 @@ impl Obstacle {
             Needs::AllServers => Code::No,
             Needs::Time => Code::TryAgain,
             Needs::Access => Code::Unavailable,
-            Needs::Person => Code::NeedsPerson,
+            Needs::Operator => Code::NeedsPerson,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Maintains the StatefulSet annotation that warns other operators of a rescue in progress, and
 //! lets a later run resume it.
 
-use super::action::Noted;
+use super::action::Milestone;
 use crate::cluster::{ClusterView, RescueNote};
 use crate::collect::view_of;
 use convene_kubernetes::{Error, Kube};
@@ -11,42 +11,46 @@ use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
 /// How long another operator's annotation can go without an update before it counts as abandoned.
-const ABANDONED: SignedDuration = SignedDuration::from_secs(600);
+const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(600);
 /// The number of attempts to write the annotation, which conflicts with concurrent updates to the
 /// StatefulSet.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// Records who is rescuing the cluster, and the action about to run. If another operator's rescue
 /// is in progress, writes nothing and returns their name.
 pub async fn write(
     kube: &Kube,
     name: &str,
-    noted: Option<Noted>,
+    milestone: Option<Milestone>,
 ) -> Result<Option<String>, Failure> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
-        match try_write(kube, name, noted).await {
-            Err(error) if tries < TRIES && !error.is_forbidden() => tries += 1,
+        match try_write(kube, name, milestone).await {
+            Err(error) if attempts < MAX_ATTEMPTS && !error.is_forbidden() => attempts += 1,
             written => return Ok(written?),
         }
     }
 }
 
-async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Option<String>, Error> {
+async fn try_write(
+    kube: &Kube,
+    name: &str,
+    milestone: Option<Milestone>,
+) -> Result<Option<String>, Error> {
     let missing = Error::Missing {
         name: name.to_owned(),
     };
     let view = view_of(kube.get(name).await?.ok_or(missing)?);
     let mut note = view.rescue.clone().unwrap_or_default();
-    if note.by != person() && view.is_within(ABANDONED, note.at) {
+    if note.by != current_operator() && view.is_within(ABANDONED_AFTER, note.at) {
         return Ok(Some(note.by));
     }
     // Capture the strategy again unless it is paused: it may have changed since an earlier run.
     if view.paused_strategy().is_none() {
         note.strategy = json!(view.objects.stateful_set.update_strategy);
     }
-    (note.by, note.at) = (person(), view.now);
-    note.done.extend(noted.map(Noted::word));
+    (note.by, note.at) = (current_operator(), view.now);
+    note.done.extend(milestone.map(Milestone::stored_name));
     let version = &view.objects.metadata.resource_version;
     patch(
         kube,
@@ -60,11 +64,15 @@ async fn try_write(kube: &Kube, name: &str, noted: Option<Noted>) -> Result<Opti
 
 /// Restores the annotation to its `earlier` value, or removes it. Does nothing if it belongs to
 /// another operator.
-pub async fn put_back(kube: &Kube, name: &str, earlier: Option<RescueNote>) -> Result<(), Error> {
+pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueNote>) -> Result<(), Error> {
     let Some(view) = kube.get(name).await?.map(view_of) else {
         return Ok(());
     };
-    if view.rescue.as_ref().is_none_or(|note| note.by != person()) {
+    if view
+        .rescue
+        .as_ref()
+        .is_none_or(|note| note.by != current_operator())
+    {
         return Ok(());
     }
     let earlier = earlier.map(|note| json!(note).to_string());
@@ -88,7 +96,7 @@ async fn patch(
 }
 
 /// Returns `user@host` for this process.
-fn person() -> String {
+fn current_operator() -> String {
     let user = std::env::var("USER").unwrap_or_else(|_| nix::unistd::getuid().to_string());
     let host = nix::unistd::gethostname().unwrap_or_default();
     format!("{user}@{}", host.to_string_lossy())

@@ -14,7 +14,7 @@ const SNAPSHOT: [&str; 3] = ["meta.json", "state.bin", "SHA256SUMS"];
 const BLOCK: u64 = 512;
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum ArchiveContent {
     Snapshot,
     /// A server's `raft` directory, as saved by a rescue.
     SavedData,
@@ -22,7 +22,7 @@ pub enum Content {
 }
 
 /// Identifies the content of a tar archive, which may be gzipped. Fails if it is truncated.
-pub fn content(file: &Path) -> io::Result<Content> {
+pub fn content(file: &Path) -> io::Result<ArchiveContent> {
     let mut file = BufReader::new(File::open(file)?);
     let is_compressed = file.fill_buf()?.starts_with(GZIP);
     let names = if is_compressed {
@@ -39,11 +39,11 @@ pub fn content(file: &Path) -> io::Result<Content> {
     };
     let is_snapshot = SNAPSHOT.iter().all(|name| names.contains(&name.into()));
     Ok(if is_compressed && is_snapshot {
-        Content::Snapshot
+        ArchiveContent::Snapshot
     } else if names.iter().any(|name| name.starts_with("raft")) {
-        Content::SavedData
+        ArchiveContent::SavedData
     } else {
-        Content::Other
+        ArchiveContent::Other
     })
 }
 
@@ -102,21 +102,21 @@ mod tests {
         result
     }
 
-    fn content_of(bytes: &[u8]) -> Option<Content> {
+    fn content_of(bytes: &[u8]) -> Option<ArchiveContent> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
         content(file.path()).ok()
     }
 
     #[test]
-    fn only_a_whole_archive_has_a_content() {
+    fn identifies_complete_archives_and_rejects_truncated_ones() {
         let saved = packed(&["raft/peers.info", "raft/wal/1.wal"]);
         for (bytes, expected) in [
-            (compressed(&packed(&SNAPSHOT)), Content::Snapshot),
-            (compressed(&packed(&SNAPSHOT[..2])), Content::Other),
-            (packed(&SNAPSHOT), Content::Other),
-            (compressed(&saved), Content::SavedData),
-            (saved, Content::SavedData),
+            (compressed(&packed(&SNAPSHOT)), ArchiveContent::Snapshot),
+            (compressed(&packed(&SNAPSHOT[..2])), ArchiveContent::Other),
+            (packed(&SNAPSHOT), ArchiveContent::Other),
+            (compressed(&saved), ArchiveContent::SavedData),
+            (saved, ArchiveContent::SavedData),
         ] {
             assert_eq!(content_of(&bytes), Some(expected));
             for length in (0..bytes.len()).step_by(8) {

@@ -1,9 +1,9 @@
 //! Translates actions into commands. The plan prints exactly the commands that `execute.rs` runs.
 
 use super::action::Action;
-use super::history::{History, Request};
-use super::manager::Manager;
-use super::rules::with_expect;
+use super::controller::GitOpsController;
+use super::history::{RescueHistory, RescueRequest};
+use super::rules::template_with_corrected_expect;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{ClusterView, Server};
 use crate::collect::convene_program;
@@ -20,14 +20,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// A shell expression that expands to the agent's PID.
-const AGENT: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
+const AGENT_PID: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
 /// Joins the commands of a script, placing each on its own line in the plan.
 const AND: &str = " &&\n       ";
 /// The container name in a helper Pod, which mounts a server's volume.
-const HELPER: &str = "rescue";
+const HELPER_CONTAINER: &str = "rescue";
 /// The deadlines of a helper Pod in seconds: for changing a file, and for saving the data.
-const CHANGE_S: u32 = 60;
-const SAVE_S: u32 = 3600;
+const CHANGE_DEADLINE_SECS: u32 = 60;
+const SAVE_DEADLINE_SECS: u32 = 3600;
 /// Writes the `raft` directory to stdout as a tar archive. It is not compressed, because `gzip` is
 /// several times slower, especially under a CPU limit. GNU tar exits with 1 if a file grows while
 /// being read, as the log does. That is harmless: Consul ignores a truncated last entry.
@@ -41,7 +41,7 @@ const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
 
 /// One operation within a step. The `String` vectors are `kubectl` arguments.
 #[derive(Debug, Clone)]
-pub enum Command {
+pub enum StepCommand {
     /// Runs `kubectl`, optionally with a file as stdin.
     Kubectl {
         arguments: Vec<String>,
@@ -60,7 +60,7 @@ pub enum Command {
     /// Writes a file for the next command.
     Write {
         file: PathBuf,
-        about: String,
+        description: String,
         content: Value,
     },
     /// Calls a server's HTTP API with the operator's token.
@@ -101,16 +101,16 @@ pub struct Archive {
 }
 
 /// The context for building commands. `directory` receives this run's output files.
-pub struct Commands<'a> {
+pub struct CommandBuilder<'a> {
     pub view: &'a ClusterView,
-    pub request: &'a Request,
-    pub history: &'a History,
+    pub request: &'a RescueRequest,
+    pub history: &'a RescueHistory,
     pub directory: &'a Path,
 }
 
-impl Command {
+impl StepCommand {
     /// Whether the command leaves Consul unchanged, so that Ctrl-C may abort it immediately.
-    pub fn only_reads(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         matches!(self, Self::Save(_) | Self::Snapshot { .. } | Self::Mount(_))
     }
 }
@@ -122,29 +122,29 @@ impl Archive {
     }
 }
 
-impl Commands<'_> {
+impl CommandBuilder<'_> {
     /// Returns the commands for `action`, or `None` if the view lacks a server or fact that it
     /// needs.
-    pub fn of(&self, action: &Action) -> Option<Vec<Command>> {
+    pub fn of(&self, action: &Action) -> Option<Vec<StepCommand>> {
         let view = self.view;
         let set = &format!("statefulset/{}", view.name);
         let suffix = format!("before-rescue-{}", view.now.as_second());
         let aside = format!("raft.{suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
         Some(match action {
-            Action::Save(servers) => vec![Command::Save(
+            Action::Save(servers) => vec![StepCommand::Save(
                 servers.iter().map(|server| self.save(server)).collect(),
             )],
             Action::SaveStopped(server) => self.save_stopped(server)?,
             Action::Restart(servers) => servers
                 .iter()
-                .map(|server| run(self.script(server, &[&end()])))
+                .map(|server| run(self.script(server, &[&quit_agent()])))
                 .collect(),
-            Action::SetKeyAside(server) => {
+            Action::MoveKeyringAside(server) => {
                 let rename = format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{suffix}"; done"#);
                 self.on_disk(server, &rename)?
             }
-            Action::CheckLead { server, lost } => {
+            Action::CheckRecovery { server, lost } => {
                 vec![self.recover(view.server(server)?, lost, &[])]
             }
             Action::Adopt {
@@ -156,7 +156,7 @@ impl Commands<'_> {
                 self.on_disk(server, &format!("rm -f {file}"))?
             }
             Action::CreatePod(server) => self.create_pod(view.server(server)?),
-            Action::Place { server, node } => {
+            Action::BindPod { server, node } => {
                 let binding = json!({
                     "apiVersion": "v1", "kind": "Binding", "metadata": {"name": server},
                     "target": {"kind": "Node", "name": node},
@@ -168,7 +168,7 @@ impl Commands<'_> {
                     binding,
                 )
             }
-            Action::Scale(count) => self.change(vec![self.kubectl(&[
+            Action::Scale(count) => self.with_pause(vec![self.kubectl(&[
                 "scale",
                 set,
                 &format!("--replicas={count}"),
@@ -180,43 +180,43 @@ impl Commands<'_> {
             Action::ShareKeys { servers, with } => servers
                 .iter()
                 .flat_map(|server| [(with, server), (server, with)])
-                .map(|(from, to)| Command::CopyKeys {
+                .map(|(from, to)| StepCommand::CopyKeys {
                     from: from.clone(),
                     to: to.clone(),
                 })
                 .collect(),
-            Action::Undo {
+            Action::RollBack {
                 revision, servers, ..
             } => {
                 let mut delete = vec!["pod"];
                 delete.extend(servers.iter().map(String::as_str));
-                self.change(vec![
+                self.with_pause(vec![
                     self.kubectl(&["rollout", "undo", set, &format!("--to-revision={revision}")]),
                     run(self.delete(&delete)),
                 ])
             }
-            Action::SetAside(server) => {
+            Action::MoveDataAside(server) => {
                 self.on_disk(server, &format!("{{ [ ! -e raft ] || mv raft {aside}; }}"))?
             }
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
-            Action::SnapshotState(server) => vec![Command::Snapshot {
+            Action::SnapshotAgent(server) => vec![StepCommand::Snapshot {
                 server: server.clone(),
                 path: "/v1/snapshot?stale",
                 file: self.directory.join(format!("{server}.snap")),
             }],
-            Action::Lead {
+            Action::ForceLeader {
                 server,
                 lost,
                 uses_snapshot,
-            } => vec![self.lead(view.server(server)?, lost, *uses_snapshot)?],
+            } => vec![self.force_leader(view.server(server)?, lost, *uses_snapshot)?],
             Action::RemoveMarker => {
                 vec![run(self.delete(&["configmap", &marker_name(&view.name)]))]
             }
             Action::CorrectExpect => {
                 // A rolling update would replace the leader even if the others are not voters yet.
                 let pause = self.strategy(&json!({"type": "OnDelete", "rollingUpdate": null}));
-                let correct = match with_expect(view) {
+                let correct = match template_with_corrected_expect(view) {
                     Some(template) => self.apply(
                         &["patch", set, "--type=merge", "--patch-file"],
                         "expect",
@@ -225,10 +225,10 @@ impl Commands<'_> {
                     ),
                     None => vec![self.kubectl(&["rollout", "undo", set])],
                 };
-                self.change([vec![pause], correct].concat())
+                self.with_pause([vec![pause], correct].concat())
             }
-            Action::Renew(server) => vec![run(self.delete(&["pod", server]))],
-            Action::Resume => vec![self.strategy(view.paused_strategy()?)],
+            Action::RecreatePod(server) => vec![run(self.delete(&["pod", server]))],
+            Action::ResumeRollouts => vec![self.strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
                 let snapshots = format!(
                     r#"for f in raft/snapshots/*/{SNAPSHOT_MARK}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
@@ -248,7 +248,7 @@ impl Commands<'_> {
                 let path = format!("/v1/agent/force-leave/{}?prune", percent_encoded(node));
                 vec![call(leader?, Method::PUT, &path, "")]
             }
-            Action::NewToken => vec![Command::NewToken {
+            Action::NewToken => vec![StepCommand::NewToken {
                 server: leader?.to_owned(),
                 reset: self.script(leader?, &[r#"echo "$0" >acl-bootstrap-reset"#]),
                 file: self.directory.join("token"),
@@ -257,7 +257,7 @@ impl Commands<'_> {
         })
     }
 
-    fn kubectl(&self, words: &[&str]) -> Command {
+    fn kubectl(&self, words: &[&str]) -> StepCommand {
         run(self.view.kubectl.arguments(words))
     }
 
@@ -277,10 +277,10 @@ impl Commands<'_> {
         let container = &self.view.objects.container.name;
         self.view
             .kubectl
-            .shell(server, container, &self.in_data(server, commands))
+            .shell(server, container, &self.in_data_dir(server, commands))
     }
 
-    fn in_data(&self, server: &str, commands: &[&str]) -> String {
+    fn in_data_dir(&self, server: &str, commands: &[&str]) -> String {
         let data = match self.view.server(server) {
             Some(server) if server.disk.get().is_some() => server.settings.data_dir.clone(),
             _ => self.view.objects.data_path(),
@@ -289,14 +289,20 @@ impl Commands<'_> {
     }
 
     /// Writes `content` to a file, and runs `kubectl` with `words` followed by its path.
-    fn apply(&self, words: &[&str], name: &str, about: &str, content: Value) -> Vec<Command> {
+    fn apply(
+        &self,
+        words: &[&str],
+        name: &str,
+        description: &str,
+        content: Value,
+    ) -> Vec<StepCommand> {
         let file = self.directory.join(format!("{name}.json"));
         let kubectl = self.kubectl(&[words, &[&file.to_string_lossy()]].concat());
-        let about = about.to_owned();
+        let description = description.to_owned();
         vec![
-            Command::Write {
+            StepCommand::Write {
                 file,
-                about,
+                description,
                 content,
             },
             kubectl,
@@ -304,26 +310,26 @@ impl Commands<'_> {
     }
 
     /// Prefixes StatefulSet changes with a pause of the GitOps controller that would revert them.
-    fn change(&self, mut commands: Vec<Command>) -> Vec<Command> {
-        if let Some(manager) = Manager::of(self.view) {
+    fn with_pause(&self, mut commands: Vec<StepCommand>) -> Vec<StepCommand> {
+        if let Some(controller) = GitOpsController::of(self.view) {
             commands.insert(
                 0,
-                manager
+                controller
                     .pause(self.view)
-                    .map_or_else(Command::Hint, Command::Pause),
+                    .map_or_else(StepCommand::Hint, StepCommand::Pause),
             );
         }
         commands
     }
 
-    pub fn strategy(&self, strategy: &Value) -> Command {
+    pub fn strategy(&self, strategy: &Value) -> StepCommand {
         let change = json!({"spec": {"updateStrategy": strategy}});
         let set = format!("statefulset/{}", self.view.name);
         self.kubectl(&["patch", &set, "-p", &change.to_string()])
     }
 
     /// Returns the path for the `number`th version of a file that may be written repeatedly.
-    fn numbered(&self, name: &str, number: usize, extension: &str) -> PathBuf {
+    fn versioned_path(&self, name: &str, number: usize, extension: &str) -> PathBuf {
         self.directory.join(match number {
             ..=1 => format!("{name}.{extension}"),
             _ => format!("{name}.{number}.{extension}"),
@@ -332,29 +338,29 @@ impl Commands<'_> {
 
     fn save(&self, server: &String) -> Archive {
         let container = &self.view.objects.container.name;
-        let script = self.in_data(server, &[TAR]);
+        let script = self.in_data_dir(server, &[TAR]);
         Archive {
             server: server.clone(),
             arguments: self
                 .view
                 .kubectl
                 .shell_with_input(server, container, &script),
-            file: self.numbered(server, self.history.saves(server) + 1, "tar"),
+            file: self.versioned_path(server, self.history.saves(server) + 1, "tar"),
             size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
     }
 
     /// Takes a snapshot before restoring, to capture writes made since the disks were saved. Each
     /// attempt gets its own file, because a failed restore may still have replaced the data.
-    fn restore(&self, leader: &str) -> Option<Vec<Command>> {
-        let number = self.history.tries(&Action::Restore).count() + 1;
+    fn restore(&self, leader: &str) -> Option<Vec<StepCommand>> {
+        let number = self.history.attempts_at(&Action::Restore).count() + 1;
         Some(vec![
-            Command::Snapshot {
+            StepCommand::Snapshot {
                 server: leader.to_owned(),
                 path: "/v1/snapshot",
-                file: self.numbered("before-restore", number, "snap"),
+                file: self.versioned_path("before-restore", number, "snap"),
             },
-            Command::Restore {
+            StepCommand::Restore {
                 server: leader.to_owned(),
                 file: self.request.restore.clone()?,
             },
@@ -369,29 +375,29 @@ impl Commands<'_> {
         stopped: &[String],
         source: &String,
         aside: &str,
-    ) -> Vec<Command> {
+    ) -> Vec<StepCommand> {
         let unpack = "tar x -C raft.new raft";
         let container = &self.view.objects.container.name;
         let copy = servers.iter().map(|server| {
-            let script = self.in_data(server, &["rm -rf raft.new && mkdir raft.new", unpack]);
-            Command::Kubectl {
+            let script = self.in_data_dir(server, &["rm -rf raft.new && mkdir raft.new", unpack]);
+            StepCommand::Kubectl {
                 arguments: self
                     .view
                     .kubectl
                     .shell_with_input(server, container, &script),
-                input: Some(self.numbered(source, self.history.saves(source), "tar")),
+                input: Some(self.versioned_path(source, self.history.saves(source), "tar")),
             }
         });
         let stop = stopped
             .iter()
-            .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT}")])));
+            .map(|server| run(self.script(server, &[&format!("kill -STOP {AGENT_PID}")])));
         let replace = servers.iter().map(|server| {
             let swap = format!("mv raft {aside} && mv raft.new/raft . && rmdir raft.new");
             // A suspended process only reacts to SIGKILL.
             let end = if stopped.contains(server) {
-                format!("kill -KILL {AGENT}")
+                format!("kill -KILL {AGENT_PID}")
             } else {
-                end()
+                quit_agent()
             };
             run(self.script(server, &[&swap, &end]))
         });
@@ -400,7 +406,7 @@ impl Commands<'_> {
 
     /// Runs `convene recover`, which has less information than `convene rescue`. Lost voters are
     /// therefore also identified by their Raft address, which every version accepts.
-    fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> Command {
+    fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
         let (view, container) = (self.view, &self.view.objects.container);
         let addresses = view.voters_of(server).into_iter().filter_map(|voter| {
             let is_there = view.server_of(&voter).is_some_and(|server| {
@@ -426,25 +432,30 @@ impl Commands<'_> {
         )
     }
 
-    fn snapshot_log(&self, server: &Server) -> Option<Vec<Command>> {
+    fn snapshot_log(&self, server: &Server) -> Option<Vec<StepCommand>> {
         let lines: Vec<_> = SNAPSHOT_LOG
             .lines()
             .filter(|line| !line.starts_with('#'))
             .collect();
         let script = format!("{{ {}; }}", lines.join("\n         "));
         let mut make = self.script(&server.name, &[&script]);
-        make.push(alone(server)?);
+        make.push(single_peer_json(server)?);
         // An OOM kill can terminate the container while `kubectl` appears to succeed.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
         Some(vec![run(make), run(check)])
     }
 
-    fn lead(&self, server: &Server, lost: &[String], uses_snapshot: bool) -> Option<Command> {
+    fn force_leader(
+        &self,
+        server: &Server,
+        lost: &[String],
+        uses_snapshot: bool,
+    ) -> Option<StepCommand> {
         // With convene, the cluster marker must be updated too, which only `convene recover` does.
         if server.uses_convene() {
             return Some(self.recover(server, lost, &["--yes"]));
         }
-        let end = end();
+        let end = quit_agent();
         // Without peers.info, Consul deletes peers.json without reading it.
         let mut script = vec![r#"touch raft/peers.info && echo "$0" >raft/peers.new"#];
         if uses_snapshot {
@@ -452,20 +463,20 @@ impl Commands<'_> {
         }
         script.extend(["mv raft/peers.new raft/peers.json", &end]);
         let mut arguments = self.script(&server.name, &script);
-        arguments.push(alone(server)?);
+        arguments.push(single_peer_json(server)?);
         Some(run(arguments))
     }
 
     /// Runs a command in a server's data directory and restarts the server. If its container is not
     /// running, a helper Pod mounts the volume. The server's Pod owns the helper, so both are
     /// deleted together.
-    fn on_disk(&self, name: &str, command: &str) -> Option<Vec<Command>> {
+    fn on_disk(&self, name: &str, command: &str) -> Option<Vec<StepCommand>> {
         let server = self.view.server(name)?;
         if server.disk.get().is_some() {
             let script: &[&str] = if server.lacks_agent {
                 &[command]
             } else {
-                &[command, &end()]
+                &[command, &quit_agent()]
             };
             return Some(vec![run(self.script(name, script))]);
         }
@@ -473,10 +484,16 @@ impl Commands<'_> {
         let helper = format!("rescue-{}-{}", server.ordinal, self.view.now.as_second());
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": pod.metadata.uid});
-        let script = self.in_data(name, &[command]);
-        let beside = self.helper_pod(&helper, &owner, pod.spec.as_ref()?, &script, CHANGE_S)?;
-        let about = format!("mounts the disk, and runs: {command}");
-        let mut commands = self.apply(&["create", "-f"], &helper, &about, beside);
+        let script = self.in_data_dir(name, &[command]);
+        let helper_pod = self.helper_pod(
+            &helper,
+            &owner,
+            pod.spec.as_ref()?,
+            &script,
+            CHANGE_DEADLINE_SECS,
+        )?;
+        let description = format!("mounts the disk, and runs: {command}");
+        let mut commands = self.apply(&["create", "-f"], &helper, &description, helper_pod);
         commands.extend([
             self.kubectl(&[
                 "wait",
@@ -491,40 +508,45 @@ impl Commands<'_> {
     }
 
     /// Saves a PVC's data before its server starts, because a leader could then overwrite it.
-    fn save_stopped(&self, server: &str) -> Option<Vec<Command>> {
+    fn save_stopped(&self, server: &str) -> Option<Vec<StepCommand>> {
         let (view, helper) = (self.view, format!("rescue-{server}"));
         let owner = json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name,
             "uid": view.objects.metadata.uid,
         });
-        let (spec, script) = (view.objects.pod_spec_of(server), format!("sleep {SAVE_S}"));
-        let content = self.helper_pod(&helper, &owner, &spec, &script, SAVE_S)?;
+        let (spec, script) = (
+            view.objects.pod_spec_of(server),
+            format!("sleep {SAVE_DEADLINE_SECS}"),
+        );
+        let content = self.helper_pod(&helper, &owner, &spec, &script, SAVE_DEADLINE_SECS)?;
         let file = self.directory.join(format!("{helper}.json"));
         let create = view
             .kubectl
             .arguments(&["create", "-f", &file.to_string_lossy()]);
         let timeout = format!("--timeout={}m", SLOW_POD_TIMEOUT.as_mins());
         let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
-        let [list, print] = ["ls -d raft", TAR].map(|command| self.in_data(server, &[command]));
+        let [list, print] = ["ls -d raft", TAR].map(|command| self.in_data_dir(server, &[command]));
         let delete = self.delete(&["pod", &helper, "--ignore-not-found"]);
         Some(vec![
-            Command::Write {
+            StepCommand::Write {
                 file,
-                about: format!("is a Pod that only mounts the disk of {server}"),
+                description: format!("is a Pod that only mounts the disk of {server}"),
                 content,
             },
             // Remove any helper Pod left behind by a run that was killed.
-            Command::Mount(delete.clone()),
-            Command::Mount(create),
-            Command::Mount(view.kubectl.arguments(&wait)),
-            Command::Mount(view.kubectl.shell(&helper, HELPER, &list)),
-            Command::Save(vec![Archive {
+            StepCommand::Mount(delete.clone()),
+            StepCommand::Mount(create),
+            StepCommand::Mount(view.kubectl.arguments(&wait)),
+            StepCommand::Mount(view.kubectl.shell(&helper, HELPER_CONTAINER, &list)),
+            StepCommand::Save(vec![Archive {
                 server: server.to_owned(),
-                arguments: view.kubectl.shell_with_input(&helper, HELPER, &print),
+                arguments: view
+                    .kubectl
+                    .shell_with_input(&helper, HELPER_CONTAINER, &print),
                 file: self.directory.join(format!("{server}.stopped.tar")),
                 size: None,
             }]),
-            Command::CleanUp(delete),
+            StepCommand::CleanUp(delete),
         ])
     }
 
@@ -566,7 +588,7 @@ impl Commands<'_> {
                 "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
                 "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
                 "containers": [{
-                    "name": HELPER, "image": container.image, "imagePullPolicy": "IfNotPresent",
+                    "name": HELPER_CONTAINER, "image": container.image, "imagePullPolicy": "IfNotPresent",
                     "command": ["sh", "-c", script],
                     "volumeMounts": [mount], "securityContext": container.security_context,
                     "resources": resources,
@@ -575,7 +597,7 @@ impl Commands<'_> {
         }))
     }
 
-    fn replace_disk(&self, server: &Server) -> Vec<Command> {
+    fn replace_disk(&self, server: &Server) -> Vec<StepCommand> {
         let mut commands = Vec::new();
         if let Some(claim) = server.claim() {
             if let Some(volume) = &claim.volume {
@@ -594,7 +616,7 @@ impl Commands<'_> {
         commands
     }
 
-    fn create_pod(&self, server: &Server) -> Vec<Command> {
+    fn create_pod(&self, server: &Server) -> Vec<StepCommand> {
         let (view, objects) = (self.view, &self.view.objects);
         let mut metadata = objects
             .stateful_set
@@ -634,26 +656,26 @@ impl Commands<'_> {
 }
 
 /// Returns a `peers.json` that lists only this server.
-fn alone(server: &Server) -> Option<String> {
+fn single_peer_json(server: &Server) -> Option<String> {
     let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
     Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
 }
 
 /// Returns a shell command that terminates Consul without a leave, even as PID 1. Kubernetes then
 /// restarts the container in the same Pod.
-fn end() -> String {
-    format!("kill -QUIT {AGENT}")
+fn quit_agent() -> String {
+    format!("kill -QUIT {AGENT_PID}")
 }
 
-fn run(arguments: Vec<String>) -> Command {
-    Command::Kubectl {
+fn run(arguments: Vec<String>) -> StepCommand {
+    StepCommand::Kubectl {
         arguments,
         input: None,
     }
 }
 
-fn call(server: &str, method: Method, path: &str, body: &str) -> Command {
-    Command::Call {
+fn call(server: &str, method: Method, path: &str, body: &str) -> StepCommand {
+    StepCommand::Call {
         server: server.to_owned(),
         method,
         path: path.to_owned(),
@@ -662,7 +684,7 @@ fn call(server: &str, method: Method, path: &str, body: &str) -> Command {
 }
 
 /// Replaces a server's catalog entry. The leader would do the same, but can take up to a minute.
-fn register(server: &Server, leader: &str) -> Option<Vec<Command>> {
+fn register(server: &Server, leader: &str) -> Option<Vec<StepCommand>> {
     let name = &server.node_name;
     let entry = json!({
         "Node": name, "ID": server.node_id, "Address": server.addresses.first()?,

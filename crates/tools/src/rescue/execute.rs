@@ -1,8 +1,8 @@
 //! Executes an action's commands exactly as the plan printed them.
 
-use super::archive::{Content, content};
-use super::commands::{Archive, Command};
-use super::history::{Failed, FailureKind};
+use super::archive::{ArchiveContent, content};
+use super::commands::{Archive, StepCommand};
+use super::history::{ActionError, ActionErrorKind};
 use crate::agent::remote::{Bootstrap, Remote};
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::collect::Collector;
@@ -23,7 +23,7 @@ const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for all other commands. It must outlast a `kubectl wait` for a slow Pod.
 const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as_secs() + 60);
 /// The number of attempts to download an archive that arrives truncated.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 /// The exit code of `kubectl exec` when the container terminates, which is expected after a command
 /// kills the agent.
 const KILLED: i32 = 137;
@@ -32,19 +32,19 @@ const KILLED: i32 = 137;
 const NO_SECOND_AGENT: i32 = 69;
 /// How long a download may stall before it is considered over. A corrupt archive has no end marker
 /// to wait for.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-impl From<io::Error> for Failed {
+impl From<io::Error> for ActionError {
     fn from(error: io::Error) -> Self {
         Self {
             message: error.to_string(),
-            kind: FailureKind::Other,
+            kind: ActionErrorKind::Other,
         }
     }
 }
 
-impl From<consul::Error> for Failed {
+impl From<consul::Error> for ActionError {
     fn from(error: consul::Error) -> Self {
         let hint = if error.is_denied() {
             ". Set CONSUL_HTTP_TOKEN to a management token"
@@ -54,26 +54,30 @@ impl From<consul::Error> for Failed {
         Self {
             message: format!("{error}{hint}"),
             kind: if error.is_about_encryption() {
-                FailureKind::GossipKey
+                ActionErrorKind::GossipKey
             } else {
-                FailureKind::Other
+                ActionErrorKind::Other
             },
         }
     }
 }
 
-pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(), Failed> {
+pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result<(), ActionError> {
     match command {
-        Command::Save(archives) => save_all(archives).await?,
-        Command::Kubectl { arguments, input } => run(arguments, input.as_deref()).await?,
-        Command::Pause(arguments) | Command::CleanUp(arguments) => run(arguments, None).await?,
-        Command::Mount(arguments) => run(arguments, None).await.map_err(|error| Failed {
-            kind: FailureKind::NotMounted,
-            ..error
-        })?,
-        Command::Hint(_) => {}
-        Command::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
-        Command::Call {
+        StepCommand::Save(archives) => save_all(archives).await?,
+        StepCommand::Kubectl { arguments, input } => run(arguments, input.as_deref()).await?,
+        StepCommand::Pause(arguments) | StepCommand::CleanUp(arguments) => {
+            run(arguments, None).await?
+        }
+        StepCommand::Mount(arguments) => {
+            run(arguments, None).await.map_err(|error| ActionError {
+                kind: ActionErrorKind::NotMounted,
+                ..error
+            })?
+        }
+        StepCommand::Hint(_) => {}
+        StepCommand::Write { file, content, .. } => write!(create(file)?, "{content:#}")?,
+        StepCommand::Call {
             server,
             method,
             path,
@@ -83,31 +87,31 @@ pub async fn execute(command: &Command, collector: &mut Collector) -> Result<(),
                 .change(method.clone(), path, body)
                 .await?;
         }
-        Command::Snapshot { server, path, file } => {
+        StepCommand::Snapshot { server, path, file } => {
             snapshot(&api(collector, server)?, path, file).await?
         }
-        Command::Restore { server, file } => {
+        StepCommand::Restore { server, file } => {
             api(collector, server)?
                 .restore(fs::read(file)?, DATA_TIMEOUT)
                 .await?;
         }
-        Command::CopyKeys { from, to } => {
+        StepCommand::CopyKeys { from, to } => {
             api(collector, from)?
                 .copy_keys_to(&api(collector, to)?)
                 .await?
         }
-        Command::NewToken {
+        StepCommand::NewToken {
             server,
             reset,
             file,
         } => {
             let api = api(collector, server)?;
-            let mut answer = api.bootstrap_acls().await?;
-            if let Bootstrap::ResetIndex(index) = answer {
+            let mut response = api.bootstrap_acls().await?;
+            if let Bootstrap::ResetIndex(index) = response {
                 run(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
-                answer = api.bootstrap_acls().await?;
+                response = api.bootstrap_acls().await?;
             }
-            let Bootstrap::Token(token) = answer else {
+            let Bootstrap::Token(token) = response else {
                 return Err(io::Error::other("Consul rejected the ACL bootstrap reset").into());
             };
             create(file)?.write_all(token.0.as_bytes())?;
@@ -126,46 +130,46 @@ fn api(collector: &Collector, server: &str) -> io::Result<Remote> {
     })
 }
 
-async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), Failed> {
+async fn run(arguments: &[String], input: Option<&Path>) -> Result<(), ActionError> {
     let mut command = kubectl::command(arguments);
     if let Some(file) = input {
         command.stdin(File::open(file)?);
     }
-    let ended = kubectl::finish(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
-    match ended.status.code() {
+    let output = kubectl::finish(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
+    match output.status.code() {
         Some(0 | KILLED) => Ok(()),
-        Some(NO_SECOND_AGENT) => Err(Failed {
-            kind: FailureKind::NoSecondAgent,
-            ..kubectl::failure(&ended).into()
+        Some(NO_SECOND_AGENT) => Err(ActionError {
+            kind: ActionErrorKind::NoSecondAgent,
+            ..kubectl::failure(&output).into()
         }),
-        _ => Err(kubectl::failure(&ended).into()),
+        _ => Err(kubectl::failure(&output).into()),
     }
 }
 
 /// Streams the output of `kubectl` to a file. Its stdin stays open until the whole archive has
 /// arrived, which keeps the remote command running.
 async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
-    let (input, open_end) = io::pipe()?;
+    let (input, stdin_writer) = io::pipe()?;
     let mut command = kubectl::command(arguments);
     command.stdin(input).stdout(create(file)?);
     let mut running = pin!(kubectl::finish(&mut command, DATA_TIMEOUT));
-    let ended = tokio::select! {
-        ended = &mut running => ended?,
-        () = until_arrived(file) => {
-            drop(open_end);
+    let output = tokio::select! {
+        output = &mut running => output?,
+        () = wait_for_download(file) => {
+            drop(stdin_writer);
             running.await?
         }
     };
-    match ended.status.code() {
+    match output.status.code() {
         Some(0 | KILLED) => Ok(()),
-        _ => Err(kubectl::failure(&ended)),
+        _ => Err(kubectl::failure(&output)),
     }
 }
 
 /// Waits until the archive is complete or the download stalls.
-async fn until_arrived(file: &Path) {
+async fn wait_for_download(file: &Path) {
     let (mut size, mut grown) = (0, Instant::now());
-    while grown.elapsed() < SILENCE_TIMEOUT {
+    while grown.elapsed() < STALL_TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let now = fs::metadata(file).map_or(0, |file| file.len());
         if now > size {
@@ -207,15 +211,15 @@ fn free_space() -> Option<u64> {
 }
 
 /// A partial download. It is deleted on drop, including after Ctrl-C, unless it was renamed.
-struct Incomplete(PathBuf);
+struct PartialFile(PathBuf);
 
-impl Incomplete {
+impl PartialFile {
     fn has_data(&self) -> bool {
         fs::metadata(&self.0).is_ok_and(|file| file.len() > 0)
     }
 }
 
-impl Drop for Incomplete {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
@@ -224,9 +228,9 @@ impl Drop for Incomplete {
 /// Downloads an archive, retrying if the connection drops. `kubectl exec` does not always report
 /// that.
 async fn save(archive: &Archive) -> io::Result<()> {
-    let incomplete = Incomplete(archive.incomplete());
+    let incomplete = PartialFile(archive.incomplete());
     let mut cause = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         match download(&archive.arguments, &incomplete.0).await {
             Ok(()) if content_of(&incomplete.0).await.is_ok() => {
                 return fs::rename(&incomplete.0, &archive.file);
@@ -241,26 +245,26 @@ async fn save(archive: &Archive) -> io::Result<()> {
     Err(io::Error::other(format!(
         "{}{cause}. If the connection keeps dropping, run the rescue from a machine closer to the \
          cluster",
-        stays_incomplete(&archive.file)
+        incomplete_download(&archive.file)
     )))
 }
 
-async fn snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), Failed> {
+async fn snapshot(api: &Remote, path: &str, file: &Path) -> Result<(), ActionError> {
     let snapshot = api.snapshot(path, DATA_TIMEOUT).await?;
-    let incomplete = Incomplete(file.with_added_extension("incomplete"));
+    let incomplete = PartialFile(file.with_added_extension("incomplete"));
     create(&incomplete.0)?.write_all(&snapshot)?;
     match content_of(&incomplete.0).await {
-        Ok(Content::Snapshot) => Ok(fs::rename(&incomplete.0, file)?),
-        _ => Err(stays_incomplete(file).into()),
+        Ok(ArchiveContent::Snapshot) => Ok(fs::rename(&incomplete.0, file)?),
+        _ => Err(incomplete_download(file).into()),
     }
 }
 
-async fn content_of(file: &Path) -> io::Result<Content> {
+async fn content_of(file: &Path) -> io::Result<ArchiveContent> {
     let file = file.to_owned();
     spawn_blocking(move || content(&file)).await?
 }
 
-fn stays_incomplete(file: &Path) -> io::Error {
+fn incomplete_download(file: &Path) -> io::Error {
     io::Error::other(format!("the download of {} is incomplete", file.display()))
 }
 

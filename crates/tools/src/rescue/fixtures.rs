@@ -2,7 +2,7 @@
 //! needs it, and often on a similar one where it must not fire. `tests/votes` searches for cases
 //! that these tests miss.
 
-pub use super::commands::{Command, Commands};
+pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
 pub use crate::cluster::{
     Agent, Claim, ClusterView, Disk, Known, PodState, RaftServer, Server, Storage, Stored,
@@ -79,7 +79,7 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
         cluster_id: Some("c1".into()),
         ..Agent::default()
     };
-    lists(&mut agent, &all.clone().collect::<Vec<_>>());
+    set_voters(&mut agent, &all.clone().collect::<Vec<_>>());
     let pod = json!({"metadata": {"uid": "p"}, "spec": view.objects.pod_spec_of(&name(number))});
     Server {
         name: name(number),
@@ -115,7 +115,7 @@ pub fn server(view: &ClusterView, number: usize) -> Server {
 }
 
 /// Sets the agent's Raft configuration.
-pub fn lists(agent: &mut Agent, voters: &[usize]) {
+pub fn set_voters(agent: &mut Agent, voters: &[usize]) {
     agent.peers = voters.iter().map(|voter| socket(*voter)).collect();
     agent.raft = Some(
         voters
@@ -181,13 +181,13 @@ pub fn stop(view: &mut ClusterView, number: usize, state: PodState) {
     server.state = state;
 }
 
-pub fn crash(view: &mut ClusterView, number: usize, said: &str) {
+pub fn crash(view: &mut ClusterView, number: usize, message: &str) {
     let state = PodState::Down("is in CrashLoopBackOff".into());
     stop(view, number, state);
-    logs(view, number, &[(5, said)]);
+    logs(view, number, &[(5, message)]);
 }
 
-pub fn silence(view: &mut ClusterView, number: usize) {
+pub fn make_unresponsive(view: &mut ClusterView, number: usize) {
     view.servers[number].agent = Known::Unknown("no answer".into());
 }
 
@@ -210,7 +210,7 @@ pub fn isolate(view: &mut ClusterView, numbers: &[usize]) {
 }
 
 /// Three servers, of which only the first still has its data.
-pub fn two_disks() -> ClusterView {
+pub fn two_disks_lost() -> ClusterView {
     let mut view = leaderless(3);
     lose(&mut view, 1);
     lose(&mut view, 2);
@@ -223,7 +223,7 @@ pub fn two_clusters() -> ClusterView {
     (agent(&mut view, 1).leader, agent(&mut view, 2).leader) = (Some(socket(1)), Some(socket(1)));
     let first = agent(&mut view, 0);
     (first.keys, first.cluster_id) = (Some(0), Some("c2".into()));
-    lists(first, &[0]);
+    set_voters(first, &[0]);
     view.servers[0].stored = Some(Stored::default());
     view.servers[1].stored = stored(50, 0);
     view
@@ -237,14 +237,14 @@ pub fn stored(keys: usize, services: usize) -> Option<Stored> {
     })
 }
 
-pub fn lost(numbers: &[usize]) -> Request {
-    Request {
+pub fn lost(numbers: &[usize]) -> RescueRequest {
+    RescueRequest {
         lost: names(numbers).into_iter().collect(),
-        ..Request::default()
+        ..RescueRequest::default()
     }
 }
 
-pub type Outcome = Result<Vec<Action>, Needs>;
+pub type PlanOutcome = Result<Vec<Action>, Needs>;
 
 pub fn save(numbers: &[usize]) -> Action {
     Action::Save(names(numbers))
@@ -261,18 +261,18 @@ pub fn join(servers: &[usize], to: usize) -> Action {
     }
 }
 
-pub fn lead(server: usize, lost: &[usize]) -> Action {
-    Action::Lead {
+pub fn force_leader(server: usize, lost: &[usize]) -> Action {
+    Action::ForceLeader {
         server: name(server),
         lost: names(lost),
         uses_snapshot: false,
     }
 }
 
-pub fn commands(view: &ClusterView, action: &Action) -> Vec<Command> {
-    let (request, history) = (&Request::default(), &History::default());
+pub fn commands(view: &ClusterView, action: &Action) -> Vec<StepCommand> {
+    let (request, history) = (&RescueRequest::default(), &RescueHistory::default());
     let directory = "saved".as_ref();
-    Commands {
+    CommandBuilder {
         view,
         request,
         history,
@@ -283,10 +283,10 @@ pub fn commands(view: &ClusterView, action: &Action) -> Vec<Command> {
 }
 
 /// Returns an action's `kubectl` commands, without the context and namespace flags.
-pub fn kubectls(view: &ClusterView, action: &Action) -> Vec<String> {
+pub fn kubectl_calls(view: &ClusterView, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
-            Command::Kubectl { arguments, .. } | Command::Pause(arguments) => {
+            StepCommand::Kubectl { arguments, .. } | StepCommand::Pause(arguments) => {
                 Some(arguments[2..].join(" "))
             }
             _ => None,
@@ -306,12 +306,12 @@ pub fn with_1_22(mut view: ClusterView) -> ClusterView {
     view
 }
 
-pub fn snapshot() -> Action {
+pub fn snapshot_log() -> Action {
     Action::SnapshotLog(name(0))
 }
 
-pub fn lead_with_snapshot() -> Action {
-    Action::Lead {
+pub fn force_leader_with_snapshot() -> Action {
+    Action::ForceLeader {
         server: name(0),
         lost: names(&[1, 2]),
         uses_snapshot: true,
@@ -319,7 +319,7 @@ pub fn lead_with_snapshot() -> Action {
 }
 
 /// Every state in which a Pod can be slow.
-pub fn waits() -> [PodState; 3] {
+pub fn slow_states() -> [PodState; 3] {
     [
         PodState::Unscheduled("Insufficient cpu".into()),
         PodState::Changing("starts".into()),
@@ -334,25 +334,25 @@ pub fn replace(view: &mut ClusterView, number: usize, state: &PodState, seconds:
     (server.starts, server.created) = (0, Some(ago(seconds)));
 }
 
-pub fn without_two(state: &PodState, seconds: i64) -> ClusterView {
+pub fn two_slow_pods(state: &PodState, seconds: i64) -> ClusterView {
     changed(leaderless(3), |view| {
         (1..3).for_each(|number| replace(view, number, state, seconds));
     })
 }
 
 /// A rescue in progress. The cluster changes only when the test modifies the view.
-pub struct Rescue {
+pub struct TestRescue {
     pub view: ClusterView,
-    pub request: Request,
-    pub history: History,
+    pub request: RescueRequest,
+    pub history: RescueHistory,
 }
 
-impl Rescue {
+impl TestRescue {
     pub fn of(view: &ClusterView) -> Self {
-        Self::with(view, &Request::default())
+        Self::with(view, &RescueRequest::default())
     }
 
-    pub fn with(view: &ClusterView, request: &Request) -> Self {
+    pub fn with(view: &ClusterView, request: &RescueRequest) -> Self {
         Self {
             view: view.clone(),
             request: request.clone(),
@@ -360,35 +360,35 @@ impl Rescue {
         }
     }
 
-    pub fn did(&mut self, action: Action) -> &mut Self {
-        self.history.note_action(action, None, ago(0));
+    pub fn succeeded(&mut self, action: Action) -> &mut Self {
+        self.history.record_attempt(action, None, ago(0));
         self
     }
 
-    pub fn failed(&mut self, action: Action, kind: FailureKind) -> &mut Self {
+    pub fn failed(&mut self, action: Action, kind: ActionErrorKind) -> &mut Self {
         let message = String::new();
         self.history
-            .note_action(action, Some(Failed { message, kind }), ago(0));
+            .record_attempt(action, Some(ActionError { message, kind }), ago(0));
         self
     }
 
-    pub fn plan(&self) -> Result<Vec<Step>, Obstacle> {
+    pub fn plan(&self) -> Result<Vec<RescueStep>, Blocker> {
         plan(&self.view, &self.request, &self.history)
     }
 
-    pub fn outcome(&self) -> Outcome {
-        self.plan().map(actions).map_err(|obstacle| obstacle.needs)
+    pub fn outcome(&self) -> PlanOutcome {
+        self.plan().map(actions).map_err(|blocker| blocker.needs)
     }
 
     /// Advances the clock until the rescue stops waiting. Returns the elapsed seconds, and the
     /// resulting step or blocker.
-    pub fn wait(&mut self) -> (i64, Result<Step, Obstacle>) {
+    pub fn wait(&mut self) -> (i64, Result<RescueStep, Blocker>) {
         let end = loop {
             match next(&self.view, &self.request, &self.history) {
-                Next::Do(step) => break Ok(step),
-                Next::Stop(obstacle) => break Err(obstacle),
-                Next::Wait(obstacle) => self.history.note_wait(&obstacle, self.view.now),
-                Next::Healthy => panic!("the cluster is healthy"),
+                RescueDecision::Do(step) => break Ok(step),
+                RescueDecision::Stop(blocker) => break Err(blocker),
+                RescueDecision::Wait(blocker) => self.history.record_wait(&blocker, self.view.now),
+                RescueDecision::Healthy => panic!("the cluster is healthy"),
             }
             self.view.now += SignedDuration::from_secs(1);
         };
@@ -398,48 +398,48 @@ impl Rescue {
     /// Returns the next action and its loss, asserting that no wait precedes it.
     pub fn next_step(&mut self) -> Result<(Action, Loss), Needs> {
         let (seconds, end) = self.wait();
-        let step = end.map_err(|obstacle| obstacle.needs)?;
+        let step = end.map_err(|blocker| blocker.needs)?;
         assert_eq!(seconds, 0, "{step:?}");
         Ok((step.action, step.loss))
     }
 }
 
-pub fn actions(steps: Vec<Step>) -> Vec<Action> {
+pub fn actions(steps: Vec<RescueStep>) -> Vec<Action> {
     steps.into_iter().map(|step| step.action).collect()
 }
 
 /// Returns the plan's actions after a minute without changes.
-pub fn outcome_of(view: &ClusterView, request: &Request) -> Outcome {
-    let mut rescue = Rescue::with(view, request);
-    (rescue.history.led_at, rescue.history.acted_at) = (ago(60), ago(60));
+pub fn outcome_of(view: &ClusterView, request: &RescueRequest) -> PlanOutcome {
+    let mut rescue = TestRescue::with(view, request);
+    (rescue.history.leader_seen_at, rescue.history.last_action_at) = (ago(60), ago(60));
     rescue.outcome()
 }
 
-pub fn outcome(view: &ClusterView) -> Outcome {
-    outcome_of(view, &Request::default())
+pub fn outcome(view: &ClusterView) -> PlanOutcome {
+    outcome_of(view, &RescueRequest::default())
 }
 
 /// Returns the seconds until the rescue gives up without taking a step, and what it needs.
-pub fn stops(view: ClusterView) -> (i64, Needs) {
-    let (seconds, end) = Rescue::of(&view).wait();
+pub fn gives_up(view: ClusterView) -> (i64, Needs) {
+    let (seconds, end) = TestRescue::of(&view).wait();
     (seconds, end.unwrap_err().needs)
 }
 
 /// Returns the advice that is printed when the rescue gives up.
 pub fn advice(view: &ClusterView) -> String {
-    Rescue::of(view).wait().1.unwrap_err().advice
+    TestRescue::of(view).wait().1.unwrap_err().advice
 }
 
-pub fn allowing(consent: Option<Consent>) -> Request {
-    Request {
+pub fn allowing(consent: Option<Consent>) -> RescueRequest {
+    RescueRequest {
         allowed: consent.into_iter().collect(),
-        ..Request::default()
+        ..RescueRequest::default()
     }
 }
 
 /// The action that rolls back the last StatefulSet change.
-pub fn undo(servers: &[usize]) -> Action {
-    Action::Undo {
+pub fn roll_back(servers: &[usize]) -> Action {
+    Action::RollBack {
         from: 2,
         revision: 1,
         servers: names(servers),
@@ -449,7 +449,7 @@ pub fn undo(servers: &[usize]) -> Action {
 /// Returns the Pod that an action creates.
 pub fn created_pod(view: &ClusterView, action: &Action) -> Value {
     match commands(view, action).remove(0) {
-        Command::Write { content, .. } => content,
+        StepCommand::Write { content, .. } => content,
         other => panic!("{other:?}"),
     }
 }

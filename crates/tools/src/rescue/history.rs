@@ -1,6 +1,6 @@
 //! The operator's request, and the record of what the rescue has done and observed since.
 
-use super::action::{Action, Consent, Loss, Needs, Noted, Obstacle};
+use super::action::{Action, Blocker, Consent, Loss, Milestone, Needs};
 use crate::cluster::{ClusterView, Server};
 use convene_consul::raft_files::Replay;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The maximum number of attempts for each action.
-pub(super) const TRIES: usize = 2;
+pub(super) const MAX_ATTEMPTS: usize = 2;
 
 /// The options of `convene rescue`.
 #[derive(Debug, Clone, Default)]
-pub struct Request {
+pub struct RescueRequest {
     pub is_confirmed: bool,
     /// The names, addresses or node IDs of servers whose data is permanently lost.
     pub lost: BTreeSet<String>,
@@ -25,13 +25,13 @@ pub struct Request {
 
 /// Why an action failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failed {
+pub struct ActionError {
     pub message: String,
-    pub kind: FailureKind,
+    pub kind: ActionErrorKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureKind {
+pub enum ActionErrorKind {
     /// A join was rejected because of a gossip key mismatch.
     GossipKey,
     /// A stopped server's volume could not be mounted, or has no data.
@@ -43,19 +43,19 @@ pub enum FailureKind {
 
 /// One attempt at an action.
 #[derive(Debug, Clone)]
-pub struct Done {
+pub struct Attempt {
     pub action: Action,
     /// When its commands finished.
     pub at: Timestamp,
-    pub failed: Option<Failed>,
+    pub failed: Option<ActionError>,
 }
 
 /// The state that a rescue carries from one view to the next.
 #[derive(Debug, Clone, Default)]
-pub struct History {
-    pub done: Vec<Done>,
-    /// The [`Action::noted`] names recorded by this run and by earlier, unfinished runs.
-    pub(super) noted: BTreeSet<String>,
+pub struct RescueHistory {
+    pub attempts: Vec<Attempt>,
+    /// The [`Action::milestone`] names recorded by this run and by earlier, unfinished runs.
+    pub(super) milestones: BTreeSet<String>,
     /// The losses that the operator accepted with a flag.
     pub(super) allowed: BTreeSet<Consent>,
     /// The losses shown in the initial plan, which `--yes` accepts.
@@ -65,18 +65,18 @@ pub struct History {
     pub(super) emptied: BTreeSet<String>,
     /// The voters in the last two leaderless views. Two are kept because a new leader immediately
     /// removes dead voters, possibly while the last view is still being collected.
-    pub(super) voted: [BTreeSet<String>; 2],
+    pub(super) recent_voters: [BTreeSet<String>; 2],
     /// A summary of each server's saved log, and when it was saved.
     pub(super) logs: BTreeMap<String, (Replay, Timestamp)>,
     /// When a server last reported a leader, or else when this run started.
-    pub(super) led_at: Timestamp,
+    pub(super) leader_seen_at: Timestamp,
     /// When the last action finished, or else when this run started.
-    pub(super) acted_at: Timestamp,
+    pub(super) last_action_at: Timestamp,
     /// The kind of blocker being waited on, and when the wait started.
     pub(super) waiting: Option<((Needs, SignedDuration), Timestamp)>,
 }
 
-impl History {
+impl RescueHistory {
     /// Returns the consent that `loss` requires, unless the operator has already given it.
     pub(super) fn missing_consent(&self, loss: &Loss) -> Option<Consent> {
         let consent = loss.consent()?;
@@ -97,79 +97,96 @@ impl History {
     }
 
     /// Updates the history from a new view.
-    pub fn see(&mut self, view: &ClusterView) {
+    pub fn observe(&mut self, view: &ClusterView) {
         let empty = view.all().filter(|server| server.is_empty());
         self.emptied.extend(empty.map(|server| server.name.clone()));
         if view.all().any(Server::sees_leader) {
-            self.led_at = view.now;
+            self.leader_seen_at = view.now;
         } else {
-            self.voted = [std::mem::take(&mut self.voted[1]), view.voter_names()];
+            self.recent_voters = [
+                std::mem::take(&mut self.recent_voters[1]),
+                view.voter_names(),
+            ];
         }
     }
 
     /// Whether a server was a voter just before the current leader was elected.
-    pub(super) fn has_voted(&self, server: &Server) -> bool {
-        self.voted.iter().any(|names| names.contains(&server.name))
+    pub(super) fn was_voter(&self, server: &Server) -> bool {
+        self.recent_voters
+            .iter()
+            .any(|names| names.contains(&server.name))
     }
 
-    pub fn note_action(&mut self, action: Action, failed: Option<Failed>, at: Timestamp) {
+    pub fn record_attempt(&mut self, action: Action, failed: Option<ActionError>, at: Timestamp) {
         if failed.is_none() {
             match &action {
-                Action::SetAside(server) | Action::ReplaceDisk(server) => {
+                Action::MoveDataAside(server) | Action::ReplaceDisk(server) => {
                     self.emptied.insert(server.clone());
                 }
                 Action::Adopt { servers, .. } => self.emptied.extend(servers.iter().cloned()),
                 _ => {}
             }
         }
-        self.noted
-            .extend(action.noted().filter(|_| failed.is_none()).map(Noted::word));
-        self.done.push(Done { action, at, failed });
-        (self.acted_at, self.waiting) = (at, None);
+        self.milestones.extend(
+            action
+                .milestone()
+                .filter(|_| failed.is_none())
+                .map(Milestone::stored_name),
+        );
+        self.attempts.push(Attempt { action, at, failed });
+        (self.last_action_at, self.waiting) = (at, None);
     }
 
-    pub fn note_wait(&mut self, obstacle: &Obstacle, now: Timestamp) {
+    pub fn record_wait(&mut self, blocker: &Blocker, now: Timestamp) {
         self.waiting = Some((
-            (obstacle.needs, obstacle.timeout),
-            self.waits_since(obstacle, now),
+            (blocker.needs, blocker.timeout),
+            self.waiting_since(blocker, now),
         ));
     }
 
-    pub(super) fn waits_since(&self, obstacle: &Obstacle, now: Timestamp) -> Timestamp {
+    pub(super) fn waiting_since(&self, blocker: &Blocker, now: Timestamp) -> Timestamp {
         match self.waiting {
-            Some((kind, since)) if kind == (obstacle.needs, obstacle.timeout) => since,
+            Some((kind, since)) if kind == (blocker.needs, blocker.timeout) => since,
             _ => now,
         }
     }
 
     /// Whether this run or an earlier one performed an action of this kind.
-    pub(super) fn has(&self, noted: Noted) -> bool {
-        self.noted.contains(&noted.word())
+    pub(super) fn has_milestone(&self, milestone: Milestone) -> bool {
+        self.milestones.contains(&milestone.stored_name())
     }
 
     /// Whether this run attempted at least one action, and only read-only ones.
-    pub(super) fn has_only_read(&self) -> bool {
-        !self.done.is_empty() && self.done.iter().all(|done| done.action.only_reads())
+    pub(super) fn is_read_only_so_far(&self) -> bool {
+        !self.attempts.is_empty()
+            && self
+                .attempts
+                .iter()
+                .all(|attempt| attempt.action.is_read_only())
     }
 
-    pub(super) fn tries(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Done> {
-        self.done.iter().filter(move |done| done.action == *action)
+    pub(super) fn attempts_at(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Attempt> {
+        self.attempts
+            .iter()
+            .filter(move |attempt| attempt.action == *action)
     }
 
     pub(super) fn is_exhausted(&self, action: &Action) -> bool {
-        self.tries(action).count() >= TRIES
+        self.attempts_at(action).count() >= MAX_ATTEMPTS
     }
 
     /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
     pub(super) fn is_done_since_leader(&self, action: &Action) -> bool {
-        let last = self.tries(action).next_back();
-        last.is_some_and(|done| done.failed.is_none() && done.at >= self.led_at)
+        let last = self.attempts_at(action).next_back();
+        last.is_some_and(|attempt| attempt.failed.is_none() && attempt.at >= self.leader_seen_at)
     }
 
     /// This run's successful actions, in order.
     pub(super) fn successes(&self) -> impl DoubleEndedIterator<Item = &Action> {
-        let done = self.done.iter().filter(|done| done.failed.is_none());
-        done.map(|done| &done.action)
+        self.attempts
+            .iter()
+            .filter(|attempt| attempt.failed.is_none())
+            .map(|attempt| &attempt.action)
     }
 
     /// How many times a server's data has been saved.
@@ -180,9 +197,9 @@ impl History {
     }
 }
 
-impl Done {
+impl Attempt {
     /// Whether the action succeeded recently and may still take effect.
-    pub(super) fn is_under_way(&self, view: &ClusterView) -> bool {
-        self.failed.is_none() && view.is_within(self.action.takes(), self.at)
+    pub(super) fn is_in_progress(&self, view: &ClusterView) -> bool {
+        self.failed.is_none() && view.is_within(self.action.settle_time(), self.at)
     }
 }

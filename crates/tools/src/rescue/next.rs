@@ -1,9 +1,9 @@
 //! Decides what a rescue does next, by applying consent and timeouts to the plan. These are pure
 //! functions of the view and the history.
 
-use super::action::{Consent, Needs, Obstacle, Step};
-use super::history::{History, Request};
-use super::rules::{missing, plan};
+use super::action::{Blocker, Consent, Needs, RescueStep};
+use super::history::{RescueHistory, RescueRequest};
+use super::rules::{health_problems, plan};
 use crate::cluster::ClusterView;
 use crate::problems::{Problem, causes, known_cause, last_errors};
 use k8s_openapi::jiff::SignedDuration;
@@ -14,29 +14,29 @@ const MAX_IDLE: SignedDuration = SignedDuration::from_secs(300);
 const MAX_ACTIONS: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
-    Do(Step),
-    /// Call [`History::note_wait`], then collect a new view.
-    Wait(Obstacle),
+pub enum RescueDecision {
+    Do(RescueStep),
+    /// Call [`RescueHistory::record_wait`], then collect a new view.
+    Wait(Blocker),
     Healthy,
-    Stop(Obstacle),
+    Stop(Blocker),
 }
 
 /// Creates the initial history. `--yes` accepts the losses in the current plan, and `--lost`
 /// implies `--lose-writes`.
-pub fn begin(view: &ClusterView, request: &Request) -> History {
-    let mut history = History {
-        noted: view
+pub fn begin(view: &ClusterView, request: &RescueRequest) -> RescueHistory {
+    let mut history = RescueHistory {
+        milestones: view
             .rescue
             .iter()
             .flat_map(|note| note.done.clone())
             .collect(),
         allowed: request.allowed.clone(),
-        led_at: view.now,
-        acted_at: view.now,
-        ..History::default()
+        leader_seen_at: view.now,
+        last_action_at: view.now,
+        ..RescueHistory::default()
     };
-    history.see(view);
+    history.observe(view);
     let steps = plan(view, request, &history).unwrap_or_default();
     history.shown = steps.into_iter().map(|step| step.loss).collect();
     if !request.lost.is_empty() {
@@ -46,78 +46,81 @@ pub fn begin(view: &ClusterView, request: &Request) -> History {
 }
 
 /// Returns the next step, or whether to wait or stop.
-pub fn next(view: &ClusterView, request: &Request, history: &History) -> Next {
-    let obstacle = match plan(view, request, history).and_then(|steps| first(steps, view, history))
-    {
-        Ok(Some(step)) => return Next::Do(step),
-        Ok(None) => match not_healthy(view, history) {
-            Some(obstacle) => obstacle,
-            None => return Next::Healthy,
+pub fn next(
+    view: &ClusterView,
+    request: &RescueRequest,
+    history: &RescueHistory,
+) -> RescueDecision {
+    let blocker = match plan(view, request, history).and_then(|steps| first(steps, view, history)) {
+        Ok(Some(step)) => return RescueDecision::Do(step),
+        Ok(None) => match explain_unhealthy(view, history) {
+            Some(blocker) => blocker,
+            None => return RescueDecision::Healthy,
         },
-        Err(obstacle) => obstacle,
+        Err(blocker) => blocker,
     };
-    let has_time = view.is_within(obstacle.timeout, history.waits_since(&obstacle, view.now))
-        && view.is_within(MAX_IDLE, history.acted_at);
+    let has_time = view.is_within(blocker.timeout, history.waiting_since(&blocker, view.now))
+        && view.is_within(MAX_IDLE, history.last_action_at);
     // The cluster can look broken briefly after an action, so keep waiting. That does not apply to
     // a healthy cluster that only needs the operator's consent.
-    let is_under_way = history
-        .done
+    let is_in_progress = history
+        .attempts
         .last()
-        .is_some_and(|done| done.is_under_way(view))
-        && !missing(view, history).is_empty();
-    if has_time || is_under_way {
-        Next::Wait(obstacle)
+        .is_some_and(|attempt| attempt.is_in_progress(view))
+        && !health_problems(view, history).is_empty();
+    if has_time || is_in_progress {
+        RescueDecision::Wait(blocker)
     } else {
-        Next::Stop(obstacle)
+        RescueDecision::Stop(blocker)
     }
 }
 
 /// Returns the plan's first step if it may run now. That requires consent to every step in the
 /// plan.
 fn first(
-    steps: Vec<Step>,
+    steps: Vec<RescueStep>,
     view: &ClusterView,
-    history: &History,
-) -> Result<Option<Step>, Obstacle> {
+    history: &RescueHistory,
+) -> Result<Option<RescueStep>, Blocker> {
     for step in &steps {
         if let Some(consent) = history.missing_consent(&step.loss) {
-            let what = format!("{}. It can lose: {}", step.reason, step.loss.text());
-            return Err(Obstacle::person(what, consent.question()));
+            let problem = format!("{}. It can lose: {}", step.reason, step.loss.text());
+            return Err(Blocker::needs_operator(problem, consent.advice()));
         }
     }
     let Some(step) = steps.into_iter().next() else {
         return Ok(None);
     };
-    if history.done.len() >= MAX_ACTIONS {
-        let what = format!("the cluster is still unhealthy after {MAX_ACTIONS} steps");
-        return Err(Obstacle::person(
-            what,
+    if history.attempts.len() >= MAX_ACTIONS {
+        let problem = format!("the cluster is still unhealthy after {MAX_ACTIONS} steps");
+        return Err(Blocker::needs_operator(
+            problem,
             "Check whether a controller or script is modifying the servers.",
         ));
     }
     if history
-        .tries(&step.action)
-        .any(|done| done.is_under_way(view))
+        .attempts_at(&step.action)
+        .any(|attempt| attempt.is_in_progress(view))
     {
-        return Err(Obstacle::time("the last step has not taken effect yet"));
+        return Err(Blocker::transient("the last step has not taken effect yet"));
     }
     Ok(Some(step))
 }
 
 /// Explains why the cluster is unhealthy when no rule applies. `None` if it is healthy.
-pub(super) fn not_healthy(view: &ClusterView, history: &History) -> Option<Obstacle> {
-    let missing = missing(view, history);
+pub(super) fn explain_unhealthy(view: &ClusterView, history: &RescueHistory) -> Option<Blocker> {
+    let missing = health_problems(view, history);
     missing.first()?;
     let causes = causes(view);
     // A Pod that is merely slow may be reported as `PodNotRunning`.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
-        && let Some(obstacle) = Obstacle::slow(&view.slow())
+        && let Some(blocker) = Blocker::slow_pods(&view.slow())
     {
-        return Some(obstacle);
+        return Some(blocker);
     }
     let mut advice = last_errors(view);
     advice.extend(view.best().and_then(|(_, agent)| agent.withheld.clone()));
-    let obstacle = Obstacle::person(missing.join("; "), advice.join("\n"));
+    let blocker = Blocker::needs_operator(missing.join("; "), advice.join("\n"));
     Some(if !causes.is_empty() {
         let crashed = view
             .servers
@@ -135,11 +138,11 @@ pub(super) fn not_healthy(view: &ClusterView, history: &History) -> Option<Obsta
             "A rescue cannot fix the cause above.{}",
             hint.unwrap_or_default()
         );
-        Obstacle { advice, ..obstacle }.after(10, Needs::Person)
+        Blocker { advice, ..blocker }.with_timeout(10, Needs::Operator)
     } else if view.accepts_writes() {
-        obstacle.after(180, Needs::AllServers)
+        blocker.with_timeout(180, Needs::AllServers)
     } else {
         // A leader is never forced while a majority exists.
-        obstacle.after(60, Needs::Person)
+        blocker.with_timeout(60, Needs::Operator)
     })
 }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// How often to redraw the bar.
-pub const TICK: Duration = Duration::from_millis(200);
+pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to print a line when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
@@ -14,13 +14,13 @@ const MEGABYTE: u64 = 1_000_000;
 /// Moves the cursor to the start of the line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
-pub struct Progress<'a> {
+pub struct SaveProgress<'a> {
     archives: &'a [Archive],
     last_line: Instant,
     has_bar: bool,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> SaveProgress<'a> {
     pub fn new(archives: &'a [Archive]) -> Self {
         Self {
             archives,
@@ -29,7 +29,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub fn show(&mut self, tell: &dyn Fn(&str)) {
+    pub fn show(&mut self, print: &dyn Fn(&str)) {
         if self.archives.is_empty() {
             return;
         }
@@ -40,13 +40,13 @@ impl<'a> Progress<'a> {
             let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
             self.has_bar = true;
         } else if self.last_line.elapsed() >= LINE_INTERVAL {
-            tell(&line);
+            print(&line);
             self.last_line = Instant::now();
         }
     }
 }
 
-impl Drop for Progress<'_> {
+impl Drop for SaveProgress<'_> {
     fn drop(&mut self) {
         if self.has_bar {
             let _ = write!(io::stderr(), "{CLEAR_LINE}");
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_is_as_full_as_the_archive() {
+    fn bar_is_proportional_to_saved_bytes() {
         for (saved, total, full) in [
             (0, Some(0), 0),
             (50, Some(100), 15),

@@ -12,70 +12,70 @@ mod rollout;
 mod situation;
 mod start;
 
-pub use finish::missing;
-pub use rollout::with_expect;
+pub use finish::health_problems;
+pub use rollout::template_with_corrected_expect;
 
-use super::action::{Action, Obstacle, Step};
-use super::history::{History, Request, TRIES};
+use super::action::{Action, Blocker, RescueStep};
+use super::history::{MAX_ATTEMPTS, RescueHistory, RescueRequest};
 use crate::cluster::{ClusterView, names};
-use situation::{Plan, Situation};
+use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
 /// anything else.
-const RULES: [fn(&Situation) -> Plan; 22] = [
+const RULES: [fn(&Situation) -> RuleResult; 22] = [
     reverted::reverted,
     adopt::adopt,
     finish::full_disk,
     start::restart,
     start::repair,
     start::create_pods,
-    start::place,
+    start::bind_pods,
     start::scale,
-    join::left_over_key,
+    join::leftover_key,
     join::join,
     replay::crashed,
-    rollout::undo,
-    start::repair_by_hand,
-    force::fence_named,
-    force::force,
+    rollout::roll_back,
+    start::manual_repair,
+    force::fence_declared_lost,
+    force::force_leader,
     force::new_cluster,
-    rollout::expect,
+    rollout::correct_expect,
     join::missing_key,
-    finish::clean,
+    finish::clean_up,
     finish::untracked,
-    finish::token,
-    finish::last,
+    finish::reset_token,
+    finish::resume_and_restore,
 ];
 
 /// Returns the steps that apply now, in order. Further steps depend on their effect.
 pub fn plan(
     view: &ClusterView,
-    request: &Request,
-    history: &History,
-) -> Result<Vec<Step>, Obstacle> {
+    request: &RescueRequest,
+    history: &RescueHistory,
+) -> Result<Vec<RescueStep>, Blocker> {
     let situation = Situation::new(view, request, history);
     for rule in RULES {
-        let mut steps = rule(&situation).map_err(|obstacle| Obstacle {
-            by_hand: after_saves(&situation, obstacle.by_hand),
-            ..obstacle
+        let mut steps = rule(&situation).map_err(|blocker| Blocker {
+            manual_steps: prepend_saves(&situation, blocker.manual_steps),
+            ..blocker
         })?;
-        steps.retain(|step| is_needed(step) || !history.is_exhausted(&step.action));
-        let steps = after_saves(&situation, steps);
+        steps.retain(|step| is_required(step) || !history.is_exhausted(&step.action));
+        let steps = prepend_saves(&situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
             let failed = history
-                .tries(&step.action)
+                .attempts_at(&step.action)
                 .rev()
-                .find_map(|done| done.failed.clone());
-            let obstacle = Obstacle::person(
+                .find_map(|attempt| attempt.failed.clone());
+            let blocker = Blocker::needs_operator(
                 format!(
-                    "a required step did not succeed in {TRIES} attempts: {}",
+                    "a required step did not succeed in {MAX_ATTEMPTS} attempts: {}",
                     step.reason
                 ),
                 failed.map(|failed| failed.message).unwrap_or_default(),
             );
-            return Err(Obstacle {
-                by_hand: steps,
-                ..obstacle
+            return Err(Blocker {
+                manual_steps: steps,
+                ..blocker
             });
         }
         if !steps.is_empty() {
@@ -86,12 +86,12 @@ pub fn plan(
 }
 
 /// Whether later steps must not run unless this one takes effect.
-fn is_needed(step: &Step) -> bool {
-    step.action.is_destructive() || step.action.only_reads()
+fn is_required(step: &RescueStep) -> bool {
+    step.action.is_destructive() || step.action.is_read_only()
 }
 
 /// Prepends the saves that `steps` require.
-fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
+fn prepend_saves(situation: &Situation, steps: Vec<RescueStep>) -> Vec<RescueStep> {
     if !steps.iter().any(|step| step.action.needs_save()) {
         return steps;
     }
@@ -101,7 +101,7 @@ fn after_saves(situation: &Situation, steps: Vec<Step>) -> Vec<Step> {
 }
 
 /// Returns a step that saves every server not yet saved in this run.
-fn save(situation: &Situation, steps: &[Step]) -> Option<Step> {
+fn save(situation: &Situation, steps: &[RescueStep]) -> Option<RescueStep> {
     let mut unsaved = situation.unsaved();
     // For non-destructive steps, skip unreadable disks, because a join must also work in images
     // without a shell. Also skip followers that were empty, which hold only a copy.

@@ -1,15 +1,15 @@
 //! The main loop: collect a view, do what [`next`] returns, repeat. The decisions are made
 //! elsewhere.
 
-use super::action::{Loss, Noted, Obstacle, Step};
-use super::archive::{Content, content, replay};
-use super::commands::{Command, Commands};
+use super::action::{Blocker, Loss, Milestone, RescueStep};
+use super::archive::{ArchiveContent, content, replay};
+use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
-use super::history::{Failed, History, Request};
-use super::next::{Next, begin, next, not_healthy};
-use super::progress::{Progress, TICK};
+use super::history::{ActionError, RescueHistory, RescueRequest};
+use super::next::{RescueDecision, begin, explain_unhealthy, next};
+use super::progress::{REDRAW_INTERVAL, SaveProgress};
 use super::rules::plan;
-use super::signals::Signals;
+use super::signals::InterruptSignals;
 use super::{annotation, text};
 use crate::cluster::{ClusterView, Server};
 use crate::collect::Collector;
@@ -28,30 +28,30 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to retry a failing Kubernetes API in the middle of a rescue.
 const API_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to repeat an unchanged "waiting" message.
-const REPEAT: Duration = Duration::from_secs(20);
+const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 
 struct Rescue<'a> {
     collector: Collector,
-    request: &'a Request,
+    request: &'a RescueRequest,
     view: ClusterView,
-    history: History,
+    history: RescueHistory,
     directory: PathBuf,
-    began: Instant,
-    tell: &'a dyn Fn(&str),
+    started: Instant,
+    print: &'a dyn Fn(&str),
 }
 
 /// Inspects the cluster and prints a plan, or executes it if the operator has confirmed.
 pub async fn rescue(
     mut collector: Collector,
-    request: &Request,
-    tell: &dyn Fn(&str),
+    request: &RescueRequest,
+    print: &dyn Fn(&str),
 ) -> Result<Code, Failure> {
-    if let Some(refusal) = request.restore.as_deref().and_then(why_no_snapshot) {
-        tell(&wrapped(&refusal, "    "));
+    if let Some(refusal) = request.restore.as_deref().and_then(snapshot_problem) {
+        print(&wrapped(&refusal, "    "));
         return Ok(Code::NeedsPerson);
     }
-    let (began, view) = (Instant::now(), collector.collect().await?);
-    tell(&text::with_causes(show::placed_picture(&view), &view));
+    let (started, view) = (Instant::now(), collector.collect().await?);
+    print(&text::with_causes(show::placed_picture(&view), &view));
     check_names(&view, &request.lost)?;
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
@@ -60,14 +60,14 @@ pub async fn rescue(
         collector,
         request,
         view,
-        began,
-        tell,
+        started,
+        print,
     };
-    let is_healthy = next(&rescue.view, request, &rescue.history) == Next::Healthy;
+    let is_healthy = next(&rescue.view, request, &rescue.history) == RescueDecision::Healthy;
     if is_healthy && !(request.is_confirmed && rescue.view.rescue.is_some()) {
-        tell("Consul works: there is nothing to rescue.");
-        if let Some(waiting) = text::without_node(&rescue.view) {
-            tell(&format!(
+        print("Consul works: there is nothing to rescue.");
+        if let Some(waiting) = text::unscheduled_servers(&rescue.view) {
+            print(&format!(
                 "However, these servers still need a node: {waiting}."
             ));
         }
@@ -77,30 +77,32 @@ pub async fn rescue(
         return Ok(rescue.show_plan());
     }
     let earlier = rescue.view.rescue.clone();
-    let ended = rescue.carry_out().await;
+    let result = rescue.execute_plan().await;
     // A rescue that changed nothing must not lock out other operators.
-    if !matches!(ended, Ok(Code::Done))
-        && rescue.history.has_only_read()
+    if !matches!(result, Ok(Code::Done))
+        && rescue.history.is_read_only_so_far()
         && let Err(error) =
-            annotation::put_back(rescue.collector.kube(), &rescue.view.name, earlier).await
+            annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier).await
     {
-        tell(&format!(
+        print(&format!(
             "Could not remove this rescue's annotation: {error}"
         ));
     }
     for line in text::left_behind(&rescue.commands()) {
-        tell(&line);
+        print(&line);
     }
-    ended
+    result
 }
 
 /// Returns the reason why `file` cannot be restored, if any. A corrupt snapshot can crash the
 /// leader.
-fn why_no_snapshot(file: &Path) -> Option<String> {
+fn snapshot_problem(file: &Path) -> Option<String> {
     let why = match content(file) {
-        Ok(Content::Snapshot) => return None,
-        Ok(Content::SavedData) => format!("It contains a server's saved data. {}", text::WAY_BACK),
-        Ok(Content::Other) => "Create one with `consul snapshot save`.".to_owned(),
+        Ok(ArchiveContent::Snapshot) => return None,
+        Ok(ArchiveContent::SavedData) => {
+            format!("It contains a server's saved data. {}", text::RESTORE_HINT)
+        }
+        Ok(ArchiveContent::Other) => "Create one with `consul snapshot save`.".to_owned(),
         // Omit the error, because it can quote secrets from the file.
         Err(_) => "It is truncated, or was not written by `consul snapshot save`.".to_owned(),
     };
@@ -131,8 +133,8 @@ fn check_names(view: &ClusterView, lost: &BTreeSet<String>) -> Result<(), Failur
 }
 
 impl Rescue<'_> {
-    fn commands(&self) -> Commands<'_> {
-        Commands {
+    fn commands(&self) -> CommandBuilder<'_> {
+        CommandBuilder {
             view: &self.view,
             request: self.request,
             history: &self.history,
@@ -141,117 +143,124 @@ impl Rescue<'_> {
     }
 
     fn show_plan(&self) -> Code {
-        let obstacle = match plan(&self.view, self.request, &self.history) {
-            Ok(steps) if steps.is_empty() => not_healthy(&self.view, &self.history),
+        let blocker = match plan(&self.view, self.request, &self.history) {
+            Ok(steps) if steps.is_empty() => explain_unhealthy(&self.view, &self.history),
             Ok(steps) => {
                 self.show_steps(&steps);
-                (self.tell)(&text::confirmation(&steps, &self.history));
+                (self.print)(&text::confirmation(&steps, &self.history));
                 return Code::No;
             }
-            Err(obstacle) => Some(obstacle),
+            Err(blocker) => Some(blocker),
         };
-        obstacle.map_or(Code::Done, |obstacle| self.stop_at(&obstacle))
+        blocker.map_or(Code::Done, |blocker| self.stop_at(&blocker))
     }
 
-    fn show_steps(&self, steps: &[Step]) {
+    fn show_steps(&self, steps: &[RescueStep]) {
         for (number, step) in (1..).zip(steps) {
             let commands = self.commands().of(&step.action).unwrap_or_default();
-            (self.tell)(&text::step(number, step, &commands));
+            (self.print)(&text::step(number, step, &commands));
         }
     }
 
-    fn stop_at(&self, obstacle: &Obstacle) -> Code {
-        (self.tell)(&text::obstacle(obstacle));
-        if !obstacle.by_hand.is_empty() {
-            (self.tell)(&text::by_hand(&obstacle.by_hand, &self.commands()));
+    fn stop_at(&self, blocker: &Blocker) -> Code {
+        (self.print)(&text::blocker(blocker));
+        if !blocker.manual_steps.is_empty() {
+            (self.print)(&text::manual_steps(&blocker.manual_steps, &self.commands()));
         }
-        obstacle.code()
+        blocker.code()
     }
 
-    async fn carry_out(&mut self) -> Result<Code, Failure> {
+    async fn execute_plan(&mut self) -> Result<Code, Failure> {
         let replicas = self.view.servers.len();
-        let mut signals = Signals::catch();
-        let mut said = (String::new(), Instant::now());
+        let mut signals = InterruptSignals::catch();
+        let mut last_message = (String::new(), Instant::now());
         loop {
             match next(&self.view, self.request, &self.history) {
-                Next::Do(step) => {
-                    if let Some(obstacle) = why_not_saved_later(&step) {
-                        return Ok(self.stop_at(&obstacle));
+                RescueDecision::Do(step) => {
+                    if let Some(blocker) = check_can_save_later(&step) {
+                        return Ok(self.stop_at(&blocker));
                     }
-                    let (kube, noted) = (self.collector.kube(), step.action.noted());
-                    if let Some(other) = annotation::write(kube, &self.view.name, noted).await? {
-                        (self.tell)(&format!(
+                    let (kube, milestone) = (self.collector.kube(), step.action.milestone());
+                    if let Some(other) = annotation::write(kube, &self.view.name, milestone).await?
+                    {
+                        (self.print)(&format!(
                             "\n{other} is already rescuing this cluster. Wait, or contact them."
                         ));
                         return Ok(Code::TryAgain);
                     }
-                    let only_reads = step.action.only_reads();
-                    self.take(step, &mut signals).await;
+                    let is_read_only = step.action.is_read_only();
+                    self.run_step(step, &mut signals).await;
                     // After a change, collect one more view, to report what the rescue leaves
                     // behind.
-                    if only_reads && signals.has_come() {
+                    if is_read_only && signals.was_received() {
                         return Ok(self.stop_by_signal());
                     }
                 }
-                Next::Wait(obstacle) => {
-                    if said.0 != obstacle.what || said.1.elapsed() > REPEAT {
-                        let what = obstacle.what.replace("\n ", "");
-                        self.tell_time(&format!("waiting: {what}"));
-                        said = (obstacle.what.clone(), Instant::now());
+                RescueDecision::Wait(blocker) => {
+                    if last_message.0 != blocker.problem
+                        || last_message.1.elapsed() > WAIT_MESSAGE_INTERVAL
+                    {
+                        let problem = blocker.problem.replace("\n ", "");
+                        self.print_with_elapsed(&format!("waiting: {problem}"));
+                        last_message = (blocker.problem.clone(), Instant::now());
                     }
-                    self.history.note_wait(&obstacle, self.view.now);
+                    self.history.record_wait(&blocker, self.view.now);
                 }
-                Next::Healthy => return self.finish(replicas).await,
-                Next::Stop(obstacle) => {
-                    (self.tell)(&text::with_causes(
+                RescueDecision::Healthy => return self.finish(replicas).await,
+                RescueDecision::Stop(blocker) => {
+                    (self.print)(&text::with_causes(
                         format!("\n{}", show::picture(&self.view)),
                         &self.view,
                     ));
-                    return Ok(self.stop_at(&obstacle));
+                    return Ok(self.stop_at(&blocker));
                 }
             }
             self.collect_again(&mut signals).await?;
-            if signals.has_come() {
+            if signals.was_received() {
                 return Ok(self.stop_by_signal());
             }
         }
     }
 
     fn stop_by_signal(&self) -> Code {
-        (self.tell)(
+        (self.print)(
             "\nInterrupted. No change is partially applied; run the same command to resume.",
         );
         Code::TryAgain
     }
 
     /// Runs a step's commands until one fails, and records the result.
-    async fn take(&mut self, step: Step, signals: &mut Signals) {
+    async fn run_step(&mut self, step: RescueStep, signals: &mut InterruptSignals) {
         let commands = self.commands().of(&step.action).unwrap_or_default();
-        (self.tell)(&text::step(self.history.done.len() + 1, &step, &commands));
+        (self.print)(&text::step(
+            self.history.attempts.len() + 1,
+            &step,
+            &commands,
+        ));
         let mut failed = commands.is_empty().then(|| {
-            Failed::from(io::Error::other(
+            ActionError::from(io::Error::other(
                 "information required for this step is unavailable",
             ))
         });
         for command in &commands {
-            if failed.is_some() && !matches!(command, Command::CleanUp(_)) {
+            if failed.is_some() && !matches!(command, StepCommand::CleanUp(_)) {
                 continue;
             }
             if let Err(error) = self.run(command, signals).await {
-                (self.tell)(&wrapped(&format!("   failed: {}", error.message), "     "));
-                if !matches!(command, Command::Pause(_) | Command::CleanUp(_)) {
+                (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
+                if !matches!(command, StepCommand::Pause(_) | StepCommand::CleanUp(_)) {
                     failed = Some(error);
                 }
             }
         }
         let failed = failed.or_else(|| self.read_logs(&commands).err());
         self.history
-            .note_action(step.action, failed, Timestamp::now());
+            .record_attempt(step.action, failed, Timestamp::now());
     }
 
     /// Inspects the Raft logs that these commands saved, and records the results.
-    fn read_logs(&mut self, commands: &[Command]) -> Result<(), Failed> {
-        if let [Command::Save(archives)] = commands {
+    fn read_logs(&mut self, commands: &[StepCommand]) -> Result<(), ActionError> {
+        if let [StepCommand::Save(archives)] = commands {
             for archive in archives {
                 let log = (replay(&archive.file)?, Timestamp::now());
                 self.history.logs.insert(archive.server.clone(), log);
@@ -261,68 +270,70 @@ impl Rescue<'_> {
     }
 
     /// Runs a command and shows its progress. Signals abort only read-only commands.
-    async fn run(&mut self, command: &Command, signals: &mut Signals) -> Result<(), Failed> {
-        let mut progress = Progress::new(match command {
-            Command::Save(archives) => archives,
+    async fn run(
+        &mut self,
+        command: &StepCommand,
+        signals: &mut InterruptSignals,
+    ) -> Result<(), ActionError> {
+        let mut progress = SaveProgress::new(match command {
+            StepCommand::Save(archives) => archives,
             _ => &[],
         });
         let mut work = pin!(execute(command, &mut self.collector));
-        while !(command.only_reads() && signals.has_come()) {
+        while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
-                ended = &mut work => return ended,
-                () = sleep(TICK) => progress.show(self.tell),
-                () = signals.next() => if !command.only_reads() {
-                    (self.tell)("   The rescue will stop when this step finishes.");
+                result = &mut work => return result,
+                () = sleep(REDRAW_INTERVAL) => progress.show(self.print),
+                () = signals.next() => if !command.is_read_only() {
+                    (self.print)("   The rescue will stop when this step finishes.");
                 },
             }
         }
         Err(io::Error::from(io::ErrorKind::Interrupted).into())
     }
 
-    async fn collect_again(&mut self, signals: &mut Signals) -> Result<(), Failure> {
+    async fn collect_again(&mut self, signals: &mut InterruptSignals) -> Result<(), Failure> {
         let (since, wrote) = (Instant::now(), self.view.accepts_writes());
         // Give Kubernetes time to reflect an action. A save has no effect to wait for.
         let has_saved = self.history.waiting.is_none()
-            && self
-                .history
-                .done
-                .last()
-                .is_some_and(|done| done.failed.is_none() && done.action.takes().is_zero());
+            && self.history.attempts.last().is_some_and(|attempt| {
+                attempt.failed.is_none() && attempt.action.settle_time().is_zero()
+            });
         if !has_saved {
             sleep(COLLECT_INTERVAL).await;
         }
         self.view = loop {
             match self.collector.collect().await {
                 Ok(view) => break view,
-                Err(failure) if since.elapsed() > API_TIMEOUT || signals.has_come() => {
+                Err(failure) if since.elapsed() > API_TIMEOUT || signals.was_received() => {
                     return Err(failure);
                 }
-                Err(failure) => self.tell_time(&format!("waiting: {failure}")),
+                Err(failure) => self.print_with_elapsed(&format!("waiting: {failure}")),
             }
             sleep(COLLECT_INTERVAL * 3).await;
         };
-        self.history.see(&self.view);
+        self.history.observe(&self.view);
         if !wrote && self.view.accepts_writes() {
-            self.tell_time("Consul accepts writes");
+            self.print_with_elapsed("Consul accepts writes");
         }
         Ok(())
     }
 
-    fn tell_time(&self, text: &str) {
-        let seconds = self.began.elapsed().as_secs();
-        (self.tell)(&wrapped(&format!("{seconds:>4} s  {text}"), "        "));
+    fn print_with_elapsed(&self, text: &str) {
+        let seconds = self.started.elapsed().as_secs();
+        (self.print)(&wrapped(&format!("{seconds:>4} s  {text}"), "        "));
     }
 
     async fn finish(&self, replicas_before: usize) -> Result<Code, Failure> {
         if self.view.rescue.is_some() {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
-        let (picture, seconds) = (show::picture(&self.view), self.began.elapsed().as_secs());
-        (self.tell)(&format!(
+        let (picture, seconds) = (show::picture(&self.view), self.started.elapsed().as_secs());
+        (self.print)(&format!(
             "\n{picture}\nConsul works again, after {seconds} s."
         ));
         if let Some(advice) = text::advice(&self.commands(), replicas_before) {
-            (self.tell)(&advice);
+            (self.print)(&advice);
         }
         Ok(Code::Done)
     }
@@ -330,12 +341,12 @@ impl Rescue<'_> {
 
 /// Checks that the working directory is writable before starting stopped servers. Such a step can
 /// precede the first save, and must not run if that save is bound to fail.
-fn why_not_saved_later(step: &Step) -> Option<Obstacle> {
-    if step.action.noted() != Some(Noted::Start) || step.loss == Loss::Nothing {
+fn check_can_save_later(step: &RescueStep) -> Option<Blocker> {
+    if step.action.milestone() != Some(Milestone::Start) || step.loss == Loss::Nothing {
         return None;
     }
     let error = require_writable().err()?;
-    Some(Obstacle::person(
+    Some(Blocker::needs_operator(
         format!("cannot save data in the current directory: {error}"),
         "Run the rescue in another directory.",
     ))

@@ -5,12 +5,12 @@ use std::future::poll_fn;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-pub struct Signals {
+pub struct InterruptSignals {
     streams: Vec<Signal>,
-    has_come: bool,
+    was_received: bool,
 }
 
-impl Signals {
+impl InterruptSignals {
     /// Installs the handlers. From then on, these signals no longer terminate the process.
     pub fn catch() -> Self {
         let kinds = [
@@ -20,7 +20,7 @@ impl Signals {
         ];
         Self {
             streams: kinds.into_iter().flat_map(signal).collect(),
-            has_come: false,
+            was_received: false,
         }
     }
 
@@ -34,12 +34,12 @@ impl Signals {
             Poll::Pending
         })
         .await;
-        self.has_come = true;
+        self.was_received = true;
     }
 
     /// Whether any signal has been received so far.
-    pub fn has_come(&mut self) -> bool {
+    pub fn was_received(&mut self) -> bool {
         self.next().now_or_never();
-        self.has_come
+        self.was_received
     }
 }

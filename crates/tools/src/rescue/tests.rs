@@ -6,22 +6,22 @@ use crate::cluster::Writes;
 use crate::show;
 
 #[test]
-fn a_healthy_cluster_needs_nothing() {
+fn healthy_cluster_needs_no_steps() {
     let view = healthy(3);
     assert_eq!(
-        next(&view, &Request::default(), &History::default()),
-        Next::Healthy
+        next(&view, &RescueRequest::default(), &RescueHistory::default()),
+        RescueDecision::Healthy
     );
     assert_eq!(view.writes(), Writes::Accepted);
 }
 
 #[test]
-fn data_is_saved_without_gzip_and_also_without_an_answer() {
+fn saves_uncompressed_data_even_from_unresponsive_agents() {
     let mut view = changed(healthy(5), |view| isolate(view, &[4]));
-    silence(&mut view, 1);
+    make_unresponsive(&mut view, 1);
     view.servers[2].disk = Known::Unknown("no shell".into());
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 3, 4]), join(&[4], 0)]));
-    let Command::Save(archives) = commands(&view, &save(&[0, 1])).remove(0) else {
+    let StepCommand::Save(archives) = commands(&view, &save(&[0, 1])).remove(0) else {
         panic!()
     };
     let files = Vec::from_iter(archives.iter().map(|it| it.file.to_str().unwrap()));
@@ -30,19 +30,22 @@ fn data_is_saved_without_gzip_and_also_without_an_answer() {
 }
 
 #[test]
-fn if_the_data_cannot_be_saved_nothing_changes() {
-    let mut rescue = Rescue::of(&two_disks());
+fn failed_save_blocks_all_changes() {
+    let mut rescue = TestRescue::of(&two_disks_lost());
     for _ in 0..2 {
         assert_eq!(rescue.outcome().unwrap()[0], save(&[0]));
-        rescue.failed(save(&[0]), FailureKind::Other);
+        rescue.failed(save(&[0]), ActionErrorKind::Other);
     }
-    let obstacle = rescue.plan().unwrap_err();
-    assert_eq!(obstacle.needs, Needs::Person);
-    assert_eq!(Ok(actions(obstacle.by_hand)), outcome(&two_disks()));
+    let blocker = rescue.plan().unwrap_err();
+    assert_eq!(blocker.needs, Needs::Operator);
+    assert_eq!(
+        Ok(actions(blocker.manual_steps)),
+        outcome(&two_disks_lost())
+    );
 }
 
 #[test]
-fn a_loss_that_the_plan_did_not_show_needs_a_flag() {
+fn loss_not_shown_in_initial_plan_requires_a_flag() {
     let scaled_down = changed(leaderless(3), |view| scale(view, 1));
     let [three_lost, four_lost] = [2..5, 1..5].map(|numbers| {
         changed(leaderless(5), |view| {
@@ -52,26 +55,26 @@ fn a_loss_that_the_plan_did_not_show_needs_a_flag() {
     let flag = Some(Consent::LoseWrites);
     // The view for the initial plan, a later view, the consent flag, and the expected result.
     for (first, later, allowed, expected) in [
-        (&scaled_down, &two_disks(), None, Err(Needs::Person)),
-        (&scaled_down, &two_disks(), flag, Ok(())),
+        (&scaled_down, &two_disks_lost(), None, Err(Needs::Operator)),
+        (&scaled_down, &two_disks_lost(), flag, Ok(())),
         (&three_lost, &three_lost, None, Ok(())),
-        (&three_lost, &four_lost, None, Err(Needs::Person)),
+        (&three_lost, &four_lost, None, Err(Needs::Operator)),
         (&three_lost, &four_lost, flag, Ok(())),
     ] {
-        let mut rescue = Rescue::with(first, &allowing(allowed));
+        let mut rescue = TestRescue::with(first, &allowing(allowed));
         rescue.view = later.clone();
         assert_eq!(rescue.next_step().map(drop), expected);
     }
 }
 
 #[test]
-fn who_manages_the_stateful_set_is_paused_before_it_changes() {
+fn pauses_gitops_controller_before_changing_stateful_set() {
     let managed = |label: &str| {
         changed(healthy(3), |view| {
             view.objects.metadata.labels = Some([(label.into(), "app".into())].into())
         })
     };
-    let flux = kubectls(
+    let flux = kubectl_calls(
         &managed("kustomize.toolkit.fluxcd.io/name"),
         &Action::Scale(3),
     );
@@ -80,22 +83,24 @@ fn who_manages_the_stateful_set_is_paused_before_it_changes() {
         "{flux:?}"
     );
     let argo = commands(&managed("argocd.argoproj.io/instance"), &Action::Scale(3));
-    assert!(matches!(&argo[0], Command::Hint(hint) if hint.contains("argocd app set app ")));
+    assert!(matches!(&argo[0], StepCommand::Hint(hint) if hint.contains("argocd app set app ")));
 }
 
 #[test]
-fn kubectl_deletes_without_a_question_where_it_could_ask_one() {
+fn kubectl_delete_is_non_interactive_where_supported() {
     let mut view = changed(healthy(3), |view| crash(view, 1, ""));
     let actions = [
-        undo(&[2]),
-        Action::Renew(name(1)),
+        roll_back(&[2]),
+        Action::RecreatePod(name(1)),
         Action::RemoveMarker,
-        Action::SetAside(name(1)),
+        Action::MoveDataAside(name(1)),
         Action::ReplaceDisk(name(1)),
     ];
     for knows_interactive in [false, true] {
         view.kubectl.knows_interactive = knows_interactive;
-        let calls = actions.iter().flat_map(|action| kubectls(&view, action));
+        let calls = actions
+            .iter()
+            .flat_map(|action| kubectl_calls(&view, action));
         let flags: Vec<_> = calls
             .filter(|call| call.starts_with("delete "))
             .map(|call| call.ends_with(" --interactive=false"))
@@ -105,9 +110,9 @@ fn kubectl_deletes_without_a_question_where_it_could_ask_one() {
 }
 
 #[test]
-fn nothing_can_be_pasted_after_a_command_that_a_shell_cannot_run() {
+fn block_is_commented_out_after_first_non_shell_command() {
     let view = changed(healthy(3), |view| crash(view, 1, ""));
-    let block = text::block(&commands(&view, &Action::SetAside(name(1))));
+    let block = text::block(&commands(&view, &Action::MoveDataAside(name(1))));
     assert!(block.contains("kubectl"), "{block}");
     assert!(block.lines().all(|line| line.trim().starts_with('#')));
 }
@@ -115,9 +120,9 @@ fn nothing_can_be_pasted_after_a_command_that_a_shell_cannot_run() {
 /// The runbook shows the plan without its commands.
 #[test]
 fn the_plan_in_the_runbook_is_up_to_date() {
-    let view = with_1_22(two_disks());
+    let view = with_1_22(two_disks_lost());
     let mut lines = vec![show::placed_picture(&view)];
-    for (number, step) in (1..).zip(Rescue::of(&view).plan().unwrap()) {
+    for (number, step) in (1..).zip(TestRescue::of(&view).plan().unwrap()) {
         let text = text::step(number, &step, &commands(&view, &step.action));
         assert!(
             text.lines().all(|line| line.len() <= show::COLUMNS),
@@ -129,14 +134,14 @@ fn the_plan_in_the_runbook_is_up_to_date() {
 }
 
 #[test]
-fn one_slow_pod_beside_a_leader_ends_with_try_again() {
-    let [.., creating] = waits();
+fn slow_pod_in_a_working_cluster_suggests_a_retry() {
+    let [.., creating] = slow_states();
     let view = changed(healthy(3), |view| replace(view, 2, &creating, 200));
-    assert_eq!(stops(view).1, Needs::Time);
+    assert_eq!(gives_up(view).1, Needs::Time);
 }
 
 #[test]
-fn the_saving_pod_fits_the_policies_that_the_server_fits() {
+fn helper_pod_inherits_server_resources_and_service_account() {
     let own = json!({"requests": {"cpu": "50m"}});
     for (has_limit_range, is_own) in [(Some(true), true), (None, true), (Some(false), false)] {
         let mut view = healthy(3);
@@ -149,4 +154,14 @@ fn the_saving_pod_fits_the_policies_that_the_server_fits() {
         assert_eq!(*resources == own, is_own);
         assert_eq!(pod["spec"]["serviceAccountName"], "servers");
     }
+}
+
+/// Other versions of convene read these names from the annotation.
+#[test]
+fn milestones_keep_their_stored_names() {
+    use super::action::Milestone::*;
+    assert_eq!(
+        [Adopt, Start, Keyring, RollBack, ForceLeader, Expect].map(|it| it.stored_name()),
+        ["Adopt", "Start", "Keyring", "Undo", "Lead", "Expect"]
+    );
 }

@@ -1,9 +1,9 @@
 //! Formats the output of `convene rescue`.
 
-use super::action::{Consent, Loss, Noted, Obstacle, Step};
-use super::commands::{Command, Commands};
-use super::history::History;
-use super::manager::Manager;
+use super::action::{Blocker, Consent, Loss, Milestone, RescueStep};
+use super::commands::{CommandBuilder, StepCommand};
+use super::controller::GitOpsController;
+use super::history::RescueHistory;
 use crate::cluster::{ClusterView, PodState, names};
 use crate::kubectl::quoted;
 use crate::problems::causes;
@@ -11,38 +11,38 @@ use crate::show::{self, COLUMNS, wrapped};
 use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.
-pub const WAY_BACK: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
+pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/runbook.md#use-saved-data";
 /// The prefix of a shell comment in the plan.
 const COMMENT: &str = "   # ";
 
 /// Appends the causes that `doctor` would report to the cluster overview.
-pub fn with_causes(picture: String, view: &ClusterView) -> String {
+pub fn with_causes(overview: String, view: &ClusterView) -> String {
     let causes: Vec<_> = causes(view).iter().map(show::finding).collect();
-    format!("{picture}\n\n{}", causes.join("\n"))
+    format!("{overview}\n\n{}", causes.join("\n"))
         .trim_end()
         .to_owned()
 }
 
-pub fn step(number: usize, step: &Step, commands: &[Command]) -> String {
+pub fn step(number: usize, step: &RescueStep, commands: &[StepCommand]) -> String {
     let mut lines = vec![heading(number, step)];
     lines.extend(commands.iter().map(command));
     lines.join("\n")
 }
 
-fn heading(number: usize, step: &Step) -> String {
+fn heading(number: usize, step: &RescueStep) -> String {
     let reason = format!("\n{number}. {}.", sentence(&step.reason));
     let loss = format!("   It can lose: {}.", step.loss.text());
     format!("{}\n{}", wrapped(&reason, "   "), wrapped(&loss, "   "))
 }
 
 /// Returns the text below a plan, which explains `--yes` and the losses that it accepts.
-pub fn confirmation(steps: &[Step], history: &History) -> String {
+pub fn confirmation(steps: &[RescueStep], history: &RescueHistory) -> String {
     let mut text = "\nNothing was changed. To run this plan, add --yes".to_owned();
-    let can_lose = |step: &Step| !matches!(step.loss, Loss::Nothing | Loss::Acl);
+    let can_lose = |step: &RescueStep| !matches!(step.loss, Loss::Nothing | Loss::Acl);
     if steps.iter().any(can_lose) {
         text += "\nWith --yes, you accept the losses listed above.";
     }
-    let loses_writes = |step: &Step| step.loss.consent() == Some(Consent::LoseWrites);
+    let loses_writes = |step: &RescueStep| step.loss.consent() == Some(Consent::LoseWrites);
     if history.allowed.contains(&Consent::LoseWrites) {
         text += "\nBecause of --lost or --lose-writes, later steps may lose more writes without \
                  confirmation.";
@@ -55,7 +55,7 @@ pub fn confirmation(steps: &[Step], history: &History) -> String {
 }
 
 /// Lists the remaining steps, followed by their commands as one block to paste into a shell.
-pub fn by_hand(steps: &[Step], commands: &Commands) -> String {
+pub fn manual_steps(steps: &[RescueStep], commands: &CommandBuilder) -> String {
     let mut lines = vec!["\nThese steps remain:".to_owned()];
     lines.extend((1..).zip(steps).map(|(number, step)| heading(number, step)));
     let all: Vec<_> = steps
@@ -70,18 +70,18 @@ pub fn by_hand(steps: &[Step], commands: &Commands) -> String {
 
 /// Chains commands with `&&`. The first command that a shell cannot run, and everything after it,
 /// is commented out.
-pub fn block(commands: &[Command]) -> String {
+pub fn block(commands: &[StepCommand]) -> String {
     let (mut hints, mut chain, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for one in commands {
         let text = command(one);
         match one {
-            Command::Hint(_) => hints.push(text),
+            StepCommand::Hint(_) => hints.push(text),
             _ if text.starts_with(COMMENT) => rest.push(text),
             _ if !rest.is_empty() => {
                 rest.extend(text.lines().map(|line| format!("{COMMENT}{}", line.trim())));
             }
             // Verify each archive: `kubectl exec` can truncate output without reporting an error.
-            Command::Save(archives) => {
+            StepCommand::Save(archives) => {
                 chain.push(text);
                 let files = archives.iter().map(|archive| path(&archive.file));
                 chain.extend(files.map(|file| format!("   tar tf {file} >/dev/null")));
@@ -99,12 +99,12 @@ fn path(file: &Path) -> String {
 }
 
 /// Formats `kubectl` commands for pasting into a shell, and all others as comments.
-fn command(command: &Command) -> String {
+fn command(command: &StepCommand) -> String {
     let comment = match command {
-        Command::Kubectl { arguments, input } => {
+        StepCommand::Kubectl { arguments, input } => {
             return kubectl(arguments, input.iter().map(|it| format!("<{}", path(it))));
         }
-        Command::Save(archives) => {
+        StepCommand::Save(archives) => {
             let directory = archives.first().and_then(|archive| archive.file.parent());
             let lines: Vec<_> = directory
                 .map(|directory| format!("   mkdir -p -m 700 {}", path(directory)))
@@ -115,31 +115,35 @@ fn command(command: &Command) -> String {
                 .collect();
             return lines.join(" &&\n");
         }
-        Command::Pause(arguments) | Command::Mount(arguments) | Command::CleanUp(arguments) => {
+        StepCommand::Pause(arguments)
+        | StepCommand::Mount(arguments)
+        | StepCommand::CleanUp(arguments) => {
             return kubectl(arguments, []);
         }
-        Command::Hint(hint) => hint.clone(),
-        Command::Write { file, about, .. } => format!("{} {about}", path(file)),
-        Command::Call {
+        StepCommand::Hint(hint) => hint.clone(),
+        StepCommand::Write {
+            file, description, ..
+        } => format!("{} {description}", path(file)),
+        StepCommand::Call {
             server,
             method,
             path: call,
             body,
         } => format!("{server}: {method} {call} {}", body.replace(",\"", ", \"")),
-        Command::Snapshot {
+        StepCommand::Snapshot {
             server,
             path: call,
             file,
         } => {
             format!("{server}: GET {call}, into {}", path(file))
         }
-        Command::Restore { server, file } => {
+        StepCommand::Restore { server, file } => {
             format!("{server}: PUT /v1/snapshot with {}", path(file))
         }
-        Command::CopyKeys { from, to } => {
+        StepCommand::CopyKeys { from, to } => {
             format!("{from}: GET /v1/operator/keyring, and POST each key to {to}")
         }
-        Command::NewToken {
+        StepCommand::NewToken {
             server,
             reset,
             file,
@@ -169,12 +173,12 @@ fn kubectl(arguments: &[String], unquoted: impl IntoIterator<Item = String>) -> 
     text
 }
 
-pub fn obstacle(obstacle: &Obstacle) -> String {
+pub fn blocker(blocker: &Blocker) -> String {
     let mut lines = vec![wrapped(
-        &format!("\n{}.", sentence(obstacle.what.trim_end_matches('?'))),
+        &format!("\n{}.", sentence(blocker.problem.trim_end_matches('?'))),
         "    ",
     )];
-    for line in obstacle.advice.lines() {
+    for line in blocker.advice.lines() {
         let is_command = line.starts_with(' ');
         lines.push(if is_command {
             line.to_owned()
@@ -199,7 +203,7 @@ fn sentence(text: &str) -> String {
 
 /// Returns the names of the servers that remain unscheduled past the slow Pod timeout. Consul works
 /// without them.
-pub fn without_node(view: &ClusterView) -> Option<String> {
+pub fn unscheduled_servers(view: &ClusterView) -> Option<String> {
     let waiting = names(
         view.servers
             .iter()
@@ -210,7 +214,7 @@ pub fn without_node(view: &ClusterView) -> Option<String> {
 }
 
 /// Returns the manifest changes that would prevent a recurrence, if any.
-pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
+pub fn advice(commands: &CommandBuilder, replicas_before: usize) -> Option<String> {
     let (view, history, replicas) = (commands.view, commands.history, commands.view.servers.len());
     let undo = match view.objects.label("meta.helm.sh/release-name") {
         Some(release) => format!(
@@ -219,7 +223,7 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
         ),
         None => "revert the last StatefulSet change in your manifest too".to_owned(),
     };
-    let waiting = without_node(view).unwrap_or_default();
+    let waiting = unscheduled_servers(view).unwrap_or_default();
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
     let advice = [
@@ -227,16 +231,16 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
             replicas != replicas_before,
             format!("set replicas to {replicas} in your manifest"),
         ),
-        (history.has(Noted::Undo), undo),
+        (history.has_milestone(Milestone::RollBack), undo),
         (
-            history.has(Noted::Expect),
+            history.has_milestone(Milestone::Expect),
             format!(
                 "set bootstrap_expect to {replicas}: with 1, an empty server bootstraps its own \
                  cluster"
             ),
         ),
         (
-            history.has(Noted::Keyring),
+            history.has_milestone(Milestone::Keyring),
             "all servers now have all gossip keys: see `consul keyring -use` before you remove one"
                 .into(),
         ),
@@ -245,7 +249,7 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
             "add volumeClaimTemplates: without them, the data is lost with the Pod".into(),
         ),
         (
-            history.has(Noted::Start) && !is_parallel,
+            history.has_milestone(Milestone::Start) && !is_parallel,
             "set podManagementPolicy to Parallel: a server needs the others to become ready".into(),
         ),
         (!waiting.is_empty(), format!("find a node for {waiting}")),
@@ -266,14 +270,14 @@ pub fn advice(commands: &Commands, replicas_before: usize) -> Option<String> {
 }
 
 /// Describes the files and paused automation that a rescue leaves behind, whatever its outcome.
-pub fn left_behind(commands: &Commands) -> Vec<String> {
+pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
     let (view, mut lines) = (commands.view, Vec::new());
     if commands.directory.exists() {
         let directory = commands.directory.display();
         lines.push(wrapped(
             &format!(
                 "The files from this rescue are in {directory}. Saved data contains secrets, so \
-                 protect it like a token. {WAY_BACK}"
+                 protect it like a token. {RESTORE_HINT}"
             ),
             "",
         ));
@@ -285,14 +289,14 @@ pub fn left_behind(commands: &Commands) -> Vec<String> {
              voters:\n{resume}"
         ));
     }
-    if let Some(manager) = Manager::of(view).filter(|_| {
-        [Noted::Start, Noted::Undo, Noted::Expect]
+    if let Some(controller) = GitOpsController::of(view).filter(|_| {
+        [Milestone::Start, Milestone::RollBack, Milestone::Expect]
             .into_iter()
-            .any(|noted| commands.history.has(noted))
+            .any(|milestone| commands.history.has_milestone(milestone))
     }) {
         lines.push(format!(
             "Once your manifest is corrected, resume reconciliation:\n {}",
-            manager.resume(view)
+            controller.resume(view)
         ));
     }
     lines

@@ -3,20 +3,23 @@
 //! Instead, one cluster is kept, and the other servers receive a copy of its data. The operator
 //! chooses which, unless the other clusters are empty.
 
-use super::situation::{Plan, Situation, server_names};
+use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::{RaftRole, Server, Storage, Stored, names};
-use crate::rescue::action::{Action, Consent, Loss, Needs, Obstacle};
+use crate::rescue::action::{Action, Blocker, Consent, Loss, Needs};
 use std::cmp::Reverse;
 
-pub fn adopt(situation: &Situation) -> Plan {
+pub fn adopt(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let mut clusters = view.clusters().map_err(|server| {
-        let what = format!(
+        let problem = format!(
             "cannot determine whether {} belongs to the same cluster as the others",
             server.name
         );
-        Obstacle::person(what, "Set CONSUL_HTTP_TOKEN to a token with operator:read.")
-            .after(30, Needs::Person)
+        Blocker::needs_operator(
+            problem,
+            "Set CONSUL_HTTP_TOKEN to a token with operator:read.",
+        )
+        .with_timeout(30, Needs::Operator)
     })?;
     if clusters.len() < 2 {
         return Ok(Vec::new());
@@ -25,13 +28,13 @@ pub fn adopt(situation: &Situation) -> Plan {
         .iter()
         .map(|cluster| names(cluster.iter().copied()))
         .collect();
-    let what = format!(
+    let problem = format!(
         "the servers have data from several clusters ({})",
         groups.join("; ")
     );
     if view.all().any(Server::uses_convene) {
-        return Err(Obstacle::person(
-            what,
+        return Err(Blocker::needs_operator(
+            problem,
             "They are managed by convene, so choose one manually: see \
              docs/recovery.md#two-clusters",
         ));
@@ -47,15 +50,15 @@ pub fn adopt(situation: &Situation) -> Plan {
         .all()
         .find(|server| server.agent.get().is_none() && !server.is_down())
     {
-        let what = format!("{what}, and {} {}", server.name, view.role_text(server));
+        let problem = format!("{problem}, and {} {}", server.name, view.role_text(server));
         let advice = "Cannot determine which cluster this server belongs to. Restart it.";
-        return Err(Obstacle::person(what, advice).after(60, Needs::Person));
+        return Err(Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Operator));
     }
     let Some(kept) = choose(situation, &clusters) else {
-        return Err(ask_person(situation, &what, &clusters));
+        return Err(operator_choice(situation, &problem, &clusters));
     };
     let main = clusters.remove(kept);
-    let stopped = to_stop(situation, &what, &clusters)?;
+    let stopped = to_stop(situation, &problem, &clusters)?;
     let foreign = clusters.concat();
     foreign
         .iter()
@@ -71,7 +74,7 @@ pub fn adopt(situation: &Situation) -> Plan {
         }
     }
     let reason = format!(
-        "{what}. The others receive a copy of the data of {}, and their own data is moved aside",
+        "{problem}. The others receive a copy of the data of {}, and their own data is moved aside",
         source.name
     );
     let (servers, source) = (server_names(foreign), source.name.clone());
@@ -90,22 +93,27 @@ pub fn adopt(situation: &Situation) -> Plan {
 /// Returns the index of the cluster to keep, if all others may be discarded. If all are empty,
 /// keeps the one with the most servers.
 fn choose(situation: &Situation, clusters: &[Vec<&Server>]) -> Option<usize> {
-    let is_given_up =
-        |cluster: &[&Server]| cluster.iter().all(|server| situation.is_given_up(server));
+    let is_declared_lost = |cluster: &[&Server]| {
+        cluster
+            .iter()
+            .all(|server| situation.is_declared_lost(server))
+    };
     let (kept, _) = clusters
         .iter()
         .enumerate()
         .filter(|(kept, main)| {
             let mut others = clusters.iter().enumerate().filter(|(at, _)| at != kept);
-            !is_given_up(main)
-                && others.all(|(_, other)| is_given_up(other) || may_go(situation, other, main))
+            !is_declared_lost(main)
+                && others.all(|(_, other)| {
+                    is_declared_lost(other) || may_discard(situation, other, main)
+                })
         })
         .min_by_key(|(_, main)| Reverse(main.len()))?;
     Some(kept)
 }
 
 /// Whether a cluster may be discarded even though `--lost` does not list its servers.
-fn may_go(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
+fn may_discard(situation: &Situation, cluster: &[&Server], main: &[&Server]) -> bool {
     // After a recovery, two clusters share an ID, and the emptier one may be the current one.
     if id(cluster).is_some() && id(cluster) == id(main) {
         return false;
@@ -132,7 +140,7 @@ fn stored(cluster: &[&Server]) -> Option<Stored> {
 }
 
 /// Returns a blocker that describes each cluster, with the command that keeps it.
-fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> Obstacle {
+fn operator_choice(situation: &Situation, problem: &str, clusters: &[Vec<&Server>]) -> Blocker {
     let mut advice = "Only you can decide which data to keep. Each command prints a plan that \
                       saves all clusters and then keeps one:"
         .to_owned();
@@ -155,16 +163,17 @@ fn ask_person(situation: &Situation, what: &str, clusters: &[Vec<&Server>]) -> O
     }
     // A cluster that has just started needs time to elect a leader that can be queried.
     let is_counted = clusters.iter().all(|cluster| stored(cluster).is_some());
-    Obstacle::person(what, advice).after(if is_counted { 2 } else { 15 }, Needs::Person)
+    Blocker::needs_operator(problem, advice)
+        .with_timeout(if is_counted { 2 } else { 15 }, Needs::Operator)
 }
 
 /// Returns the servers that must be suspended before any of them receives new data. Otherwise their
 /// leader would append its own entries to it.
 fn to_stop(
     situation: &Situation,
-    what: &str,
+    problem: &str,
     foreign: &[Vec<&Server>],
-) -> Result<Vec<String>, Obstacle> {
+) -> Result<Vec<String>, Blocker> {
     let shared = foreign.iter().filter(|cluster| cluster.len() > 1);
     let servers: Vec<_> = shared.flatten().copied().collect();
     if servers.iter().all(|server| !server.is_first_process) {
@@ -178,21 +187,21 @@ fn to_stop(
         names(servers),
         situation.view.servers.len()
     );
-    Err(Obstacle::person(what, advice))
+    Err(Blocker::needs_operator(problem, advice))
 }
 
 /// Fails unless the server's files are accessible and survive a container restart.
-pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
+pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
     if server.storage != Storage::Container && server.disk.get().is_some() {
         return Ok(());
     }
     Err(match server.disk.why_unknown() {
-        Some(why) => Obstacle::person(
+        Some(why) => Blocker::needs_operator(
             format!("cannot access the files of {}: {why}", server.name),
             "",
         )
-        .after(30, Needs::Access),
-        None => Obstacle::person(
+        .with_timeout(30, Needs::Access),
+        None => Blocker::needs_operator(
             format!(
                 "the data of {} would not survive a restart of its container",
                 server.name
@@ -203,19 +212,19 @@ pub fn require_restartable(server: &Server) -> Result<(), Obstacle> {
 }
 
 /// Fails if the server's disk is known to have fewer than `needed` bytes free.
-pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Obstacle> {
+pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Blocker> {
     let free = server.disk.get().and_then(|disk| disk.free);
     let Some(free) = free.filter(|free| *free < needed) else {
         return Ok(());
     };
-    let what = format!(
+    let problem = format!(
         "{} has {} MB of free space, but may need up to {} MB: {why}",
         server.name,
         free / 1_000_000,
         needed.div_ceil(1_000_000)
     );
     let advice = "Free up space, and run the rescue again: docs/runbook.md#the-disk-is-full";
-    Err(Obstacle::person(what, advice))
+    Err(Blocker::needs_operator(problem, advice))
 }
 
 #[cfg(test)]
@@ -223,7 +232,7 @@ mod tests {
     use crate::cluster::Writes;
     use crate::rescue::fixtures::*;
 
-    fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> Outcome {
+    fn adopt(servers: &[usize], stopped: &[usize], source: usize) -> PlanOutcome {
         let adopt = Action::Adopt {
             servers: names(servers),
             stopped: names(stopped),
@@ -233,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn while_two_clusters_exist_nothing_else_happens() {
+    fn split_cluster_is_resolved_before_anything_else() {
         assert_eq!(two_clusters().writes(), Writes::SeveralLeaders);
         for change in [
             (|view| isolate(view, &[0])) as fn(&mut ClusterView),
@@ -252,11 +261,11 @@ mod tests {
         let returned = changed(two_clusters(), |view| {
             agent(view, 0).cluster_id = Some("c1".into())
         });
-        assert_eq!(outcome(&returned), Err(Needs::Person));
+        assert_eq!(outcome(&returned), Err(Needs::Operator));
     }
 
     #[test]
-    fn a_person_chooses_between_two_clusters_with_data() {
+    fn operator_chooses_between_two_clusters_with_data() {
         let smaller = allowing(Some(Consent::LoseSmallerCluster));
         for (stray, main, is_smaller) in [
             (stored(1, 0), stored(50, 0), true),
@@ -269,7 +278,7 @@ mod tests {
         ] {
             let mut view = two_clusters();
             (view.servers[0].stored, view.servers[1].stored) = (stray, main);
-            assert_eq!(outcome(&view), Err(Needs::Person), "{stray:?} {main:?}");
+            assert_eq!(outcome(&view), Err(Needs::Operator), "{stray:?} {main:?}");
             let both = ["--lost=consul-0\n", "--lost=consul-1,consul-2\n"];
             assert!(
                 both.iter()
@@ -279,32 +288,32 @@ mod tests {
             let expected = if is_smaller {
                 adopt(&[0], &[], 1)
             } else {
-                Err(Needs::Person)
+                Err(Needs::Operator)
             };
             assert_eq!(outcome_of(&view, &smaller), expected, "{stray:?} {main:?}");
         }
     }
 
     #[test]
-    fn all_servers_of_a_cluster_stop_before_one_gets_other_data() {
+    fn suspends_all_agents_of_a_cluster_before_replacing_data() {
         let (mut view, request) = (two_clusters(), lost(&[1, 2]));
         assert_eq!(outcome_of(&view, &request), adopt(&[1, 2], &[1, 2], 0));
-        let calls = kubectls(&view, &outcome_of(&view, &request).unwrap()[1]);
+        let calls = kubectl_calls(&view, &outcome_of(&view, &request).unwrap()[1]);
         let last_stop = calls.iter().rposition(|call| call.contains("kill -STOP"));
         let first_move = calls.iter().position(|call| call.contains("mv raft "));
         assert_eq!((last_stop, first_move), (Some(3), Some(4)));
         view.servers[2].is_first_process = true;
-        assert_eq!(outcome_of(&view, &request), Err(Needs::Person));
+        assert_eq!(outcome_of(&view, &request), Err(Needs::Operator));
         // A single-server cluster has no peers that must be suspended first.
         view.servers[0].is_first_process = true;
         assert_eq!(outcome(&view), adopt(&[0], &[], 1));
     }
 
     #[test]
-    fn a_server_that_has_got_a_copy_keeps_it() {
-        let mut rescue = Rescue::with(&leaderless(3), &lost(&[1, 2]));
+    fn server_that_received_a_copy_is_not_fenced() {
+        let mut rescue = TestRescue::with(&leaderless(3), &lost(&[1, 2]));
         for action in adopt(&[1, 2], &[], 0).unwrap() {
-            rescue.history.note_action(action, None, ago(60));
+            rescue.history.record_attempt(action, None, ago(60));
         }
         for number in 1..3 {
             let server = &mut rescue.view.servers[number];
@@ -313,6 +322,6 @@ mod tests {
                 (Some(format!("-{number}")), vec![ip(number + 10)]);
             server.settings.bootstraps_alone = true;
         }
-        assert_eq!(rescue.outcome(), Ok(vec![lead(0, &[1, 2])]));
+        assert_eq!(rescue.outcome(), Ok(vec![force_leader(0, &[1, 2])]));
     }
 }

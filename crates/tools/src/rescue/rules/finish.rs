@@ -1,19 +1,19 @@
 //! The definition of a healthy cluster, the full disk check, and the cleanup rules that run once
 //! Consul accepts writes.
 
-use super::situation::{Plan, Situation, server_names};
+use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::{Agent, ClusterView, Disk, PodState, Server, Voter, Writes};
 use crate::problems::{Problem, is_found, untracking};
-use crate::rescue::action::{Action, Loss, Needs, Noted, Obstacle};
-use crate::rescue::history::History;
+use crate::rescue::action::{Action, Blocker, Loss, Milestone, Needs};
+use crate::rescue::history::RescueHistory;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::OldVolume;
 
 /// The Serf status of a failed member.
-const FAILED: u8 = 4;
+const SERF_FAILED: u8 = 4;
 /// Problems with which Consul may work briefly and then fail again.
-const RELAPSES: [Problem; 4] = [
+const RECURRING_PROBLEMS: [Problem; 4] = [
     Problem::DiskFull,
     Problem::LogSealed,
     Problem::ProbeKillsServers,
@@ -22,7 +22,7 @@ const RELAPSES: [Problem; 4] = [
 
 /// Lists the reasons why applications cannot rely on Consul yet. Empty if the cluster is healthy.
 /// Unscheduled Pods are ignored, unless a majority are unscheduled and may have data.
-pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
+pub fn health_problems(view: &ClusterView, history: &RescueHistory) -> Vec<String> {
     let mut missing = Vec::from_iter(match view.writes() {
         Writes::Accepted => None,
         Writes::Refused => Some("there is no leader".to_owned()),
@@ -39,7 +39,11 @@ pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
                 .iter()
                 .filter(|server| may_be_cluster || !is_unscheduled(server))
                 .filter_map(|server| {
-                    Some(format!("{} {}", server.name, lack(view, history, server)?))
+                    Some(format!(
+                        "{} {}",
+                        server.name,
+                        server_problem(view, history, server)?
+                    ))
                 }),
         );
     }
@@ -48,7 +52,7 @@ pub fn missing(view: &ClusterView, history: &History) -> Vec<String> {
             .map(|voter| format!("the lost server at {} is still a voter", voter.address)),
     );
     missing.extend(
-        RELAPSES
+        RECURRING_PROBLEMS
             .iter()
             .filter(|cause| is_found(view, **cause))
             .map(|cause| format!("{cause:?} was detected")),
@@ -61,7 +65,7 @@ fn is_unscheduled(server: &Server) -> bool {
 }
 
 /// Returns the reason why a server is unhealthy even though Consul accepts writes, if any.
-fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String> {
+fn server_problem(view: &ClusterView, history: &RescueHistory, server: &Server) -> Option<String> {
     let never_votes = server.tag("read_replica").or(server.tag("nonvoter"));
     if !view.votes(server) && never_votes.is_none() {
         return Some(view.role_text(server));
@@ -71,8 +75,9 @@ fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String
         .and_then(|leader| leader.agent.get()?.catalog.as_ref());
     let address = server.addresses.first().map(ToString::to_string);
     // After changing the template, wait for Kubernetes to roll out the remaining Pods.
-    let rolls_out =
-        history.has(Noted::Expect) && !view.rollout.is_manual && !view.rollout.has_partition;
+    let rolls_out = history.has_milestone(Milestone::Expect)
+        && !view.rollout.is_manual
+        && !view.rollout.has_partition;
     let text = if server.agent.get()?.commits != Some(true) {
         "cannot commit writes"
     } else if !server.is_ready || server.state != PodState::Running {
@@ -94,50 +99,50 @@ fn lack(view: &ClusterView, history: &History, server: &Server) -> Option<String
 
 fn has_failed(agent: &Agent, server: &Server) -> bool {
     let mut members = agent.members.iter().flatten();
-    members.any(|member| member.name == server.node_name && member.status == FAILED)
+    members.any(|member| member.name == server.node_name && member.status == SERF_FAILED)
 }
 
 /// Returns the voters that were replaced by a follower with a different node ID.
 fn replaced_voters(view: &ClusterView) -> impl Iterator<Item = Voter> {
     view.voters().into_iter().filter(|voter| {
         view.server_of(voter)
-            .is_some_and(|server| server.sees_leader() && is_other(server, voter.id.as_ref()))
+            .is_some_and(|server| server.sees_leader() && has_other_id(server, voter.id.as_ref()))
     })
 }
 
 /// Whether the leader keeps quorum without a lost voter. The new server at that voter's address
 /// responds in its place, and the leader may depend on those responses.
-fn can_spare(view: &ClusterView, lost: &Voter) -> bool {
+fn can_remove_voter(view: &ClusterView, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
-    let answer = voters.iter().filter(|voter| {
+    let responding = voters.iter().filter(|voter| {
         view.all()
             .any(|server| server.sees_leader() && voter.reaches(server))
     });
-    is_majority(answer.count(), voters.len())
+    is_majority(responding.count(), voters.len())
 }
 
-fn is_other(server: &Server, id: Option<&String>) -> bool {
+fn has_other_id(server: &Server, id: Option<&String>) -> bool {
     id.zip(server.node_id.as_ref())
         .is_some_and(|(id, own)| id != own && !id.is_empty())
 }
 
 /// Saves the data and stops if a disk is full. No action fixes that, and most would write to the
 /// disk.
-pub fn full_disk(situation: &Situation) -> Plan {
-    let is_given_up = situation
+pub fn full_disk(situation: &Situation) -> RuleResult {
+    let is_declared_lost = situation
         .view
         .servers
         .iter()
-        .any(|server| situation.is_given_up(server));
+        .any(|server| situation.is_declared_lost(server));
     if !is_found(situation.view, Problem::DiskFull)
-        || is_given_up && situation.view.accepts_writes()
+        || is_declared_lost && situation.view.accepts_writes()
     {
         return Ok(Vec::new());
     }
     let unsaved = server_names(situation.unsaved());
     if unsaved.is_empty() {
-        let obstacle = Obstacle::person(
+        let blocker = Blocker::needs_operator(
             "a disk is full",
             "Free up space as described above. Then run the rescue again: it restarts the agents \
              that need it.",
@@ -145,9 +150,9 @@ pub fn full_disk(situation: &Situation) -> Plan {
         // A logged error counts for a minute, even if space has been freed since. Wait it out.
         let mut disks = situation.view.servers.iter().map(|it| it.disk.get());
         if disks.all(|disk| disk.and_then(Disk::has_room) == Some(true)) {
-            return Err(obstacle.after(70, Needs::Person));
+            return Err(blocker.with_timeout(70, Needs::Operator));
         }
-        return Err(obstacle);
+        return Err(blocker);
     }
     let reason = format!("a disk is full: save the data of {}", unsaved.join(", "));
     Ok(vec![Action::Save(unsaved).because(reason)])
@@ -156,7 +161,7 @@ pub fn full_disk(situation: &Situation) -> Plan {
 /// Removes what lost servers left behind: stale catalog entries that Consul's DNS would return,
 /// Raft peers and gossip members. Also removes a leftover `peers.json`, which would reconfigure the
 /// cluster at the next start.
-pub fn clean(situation: &Situation) -> Plan {
+pub fn clean_up(situation: &Situation) -> RuleResult {
     let (view, mut steps) = (situation.view, Vec::new());
     let Some(leader) = view.leader().and_then(|leader| leader.agent.get()) else {
         return Ok(steps);
@@ -172,17 +177,20 @@ pub fn clean(situation: &Situation) -> Plan {
             steps.push(Action::RemovePeersJson(name.clone()).because(reason));
         }
         let mut catalog = leader.catalog.iter().flatten();
-        if catalog.any(|node| node.node == server.node_name && is_other(server, Some(&node.id))) {
+        if catalog.any(|node| node.node == server.node_name && has_other_id(server, Some(&node.id)))
+        {
             let reason = format!("Consul's DNS returns the lost predecessor of {name}: replace it");
             steps.push(Action::Register(name).because(reason));
         }
     }
-    for Voter { id, address, .. } in replaced_voters(view).filter(|voter| can_spare(view, voter)) {
+    for Voter { id, address, .. } in
+        replaced_voters(view).filter(|voter| can_remove_voter(view, voter))
+    {
         let reason = format!("remove the lost server at {address} from the Raft configuration");
         steps.extend(id.map(|id| Action::RemovePeer(id).because(reason)));
     }
     for member in leader.members.iter().flatten() {
-        if member.status == FAILED && situation.named.contains(&member.name) {
+        if member.status == SERF_FAILED && situation.declared_lost.contains(&member.name) {
             let reason = format!("remove the lost server {} from gossip", member.name);
             steps.push(Action::Prune(member.name.clone()).because(reason));
         }
@@ -191,7 +199,7 @@ pub fn clean(situation: &Situation) -> Plan {
 }
 
 /// Restarts one follower that cannot forward requests to the leader, if the quorum can spare it.
-pub fn untracked(situation: &Situation) -> Plan {
+pub fn untracked(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let Some(leader) = view.leader() else {
         return Ok(Vec::new());
@@ -211,7 +219,7 @@ pub fn untracked(situation: &Situation) -> Plan {
 /// Creates a management token, through a reset file on the leader's disk, if none was provided.
 /// Consul's DNS keeps returning a replaced server, and ACLs prevent checking for that. Not needed
 /// with convene, which cleans up after lost servers itself.
-pub fn token(situation: &Situation) -> Plan {
+pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)
     });
@@ -222,7 +230,8 @@ pub fn token(situation: &Situation) -> Plan {
             .any(|action| *action == Action::NewToken);
     if !is_denied
         || has_token
-        || !(situation.history.has(Noted::Lead) || situation.history.has(Noted::Adopt))
+        || !(situation.history.has_milestone(Milestone::ForceLeader)
+            || situation.history.has_milestone(Milestone::Adopt))
     {
         return Ok(Vec::new());
     }
@@ -232,12 +241,12 @@ pub fn token(situation: &Situation) -> Plan {
 }
 
 /// Once all servers are healthy, restores the update strategy and then the `--restore` snapshot.
-pub fn last(situation: &Situation) -> Plan {
-    if !missing(situation.view, situation.history).is_empty() {
+pub fn resume_and_restore(situation: &Situation) -> RuleResult {
+    if !health_problems(situation.view, situation.history).is_empty() {
         return Ok(Vec::new());
     }
     if situation.view.paused_strategy().is_some() {
-        return Ok(vec![Action::Resume.because("resume rollouts")]);
+        return Ok(vec![Action::ResumeRollouts.because("resume rollouts")]);
     }
     let is_restored = situation
         .history
@@ -248,7 +257,7 @@ pub fn last(situation: &Situation) -> Plan {
         .map(|file| {
             Action::Restore
                 .because(format!("restore {}", file.display()))
-                .loses(Loss::Present)
+                .loses(Loss::CurrentData)
         })
         .collect())
 }

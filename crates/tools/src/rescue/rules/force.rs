@@ -5,17 +5,19 @@
 
 use super::adopt::{require_restartable, require_space};
 use super::join::is_all_lost;
-use super::replay::{self, Entries};
-use super::rollout::with_expect;
-use super::situation::{ELECTION, Plan, START_TIME, Situation, server_names};
-use super::start::{can_reach_disk, scale_by_hand};
+use super::replay::{self, ReplayOutcome};
+use super::rollout::template_with_corrected_expect;
+use super::situation::{
+    AGENT_START_TIMEOUT, ELECTION_TIMEOUT, RuleResult, Situation, server_names,
+};
+use super::start::{can_reach_disk, manual_scale_advice};
 use crate::cluster::loss::Data;
 use crate::cluster::{PodState, Server, Storage, Voter, names};
-use crate::rescue::action::{Action, Loss, Obstacle, Step};
+use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::{OldVolume, space_for_recovery};
 
-pub fn force(situation: &Situation) -> Plan {
+pub fn force_leader(situation: &Situation) -> RuleResult {
     let view = situation.view;
     if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
         return Ok(Vec::new());
@@ -26,9 +28,12 @@ pub fn force(situation: &Situation) -> Plan {
         let advice = if view.extra.is_empty() {
             String::new()
         } else {
-            scale_by_hand(situation)
+            manual_scale_advice(situation)
         };
-        return Err(Obstacle::person("no running server has data", advice));
+        return Err(Blocker::needs_operator(
+            "no running server has data",
+            advice,
+        ));
     }
     let chosen = situation.newest(&present)?;
     // If the newest log is a copy of a voter's log, choose that voter instead.
@@ -48,14 +53,14 @@ pub fn force(situation: &Situation) -> Plan {
     require_all_accounted_for(situation, chosen, &voters)?;
     require_restartable(chosen)?;
     if chosen.node_id.is_none() {
-        let what = format!("the node ID of {} is unknown", chosen.name);
-        return Err(Obstacle::person(
-            what,
+        let problem = format!("the node ID of {} is unknown", chosen.name);
+        return Err(Blocker::needs_operator(
+            problem,
             "Set CONSUL_HTTP_TOKEN to a token with agent:read.",
         ));
     }
     let mut steps = fence_others(situation, chosen)?;
-    let (new_claims, warning) = fence_unseen(situation, chosen);
+    let (new_claims, warning) = fence_unmounted(situation, chosen);
     steps.extend(new_claims);
     let mut lost = server_names(
         view.all()
@@ -80,24 +85,24 @@ pub fn force(situation: &Situation) -> Plan {
         "only {count} of {all} voters have their data, and {server} has the newest: make it the \
          only member, so that the others can rejoin it{warning}"
     );
-    steps.splice(..0, check_lead(situation, chosen, &steps, &lost));
+    steps.splice(..0, check_recovery(situation, chosen, &steps, &lost));
     let (preparation, entries) = replay::prepare(situation, chosen)?;
     steps.splice(..0, preparation);
-    let loss = if entries == Entries::Dropped {
+    let loss = if entries == ReplayOutcome::Dropped {
         Loss::WritesAndIntentions(lost.clone())
     } else {
         Loss::Writes(lost.clone())
     };
-    let lead = Action::Lead {
+    let lead = Action::ForceLeader {
         server,
         lost,
-        uses_snapshot: entries == Entries::InCopy,
+        uses_snapshot: entries == ReplayOutcome::InCopy,
     };
     steps.push(lead.because(reason).loses(loss));
-    match lack_of_space(chosen) {
-        Some(obstacle) => Err(Obstacle {
-            by_hand: steps,
-            ..obstacle
+    match space_blocker(chosen) {
+        Some(blocker) => Err(Blocker {
+            manual_steps: steps,
+            ..blocker
         }),
         None => Ok(steps),
     }
@@ -105,32 +110,32 @@ pub fn force(situation: &Situation) -> Plan {
 
 /// Checks that the chosen server has room for its recovery snapshot. Without it, Consul crashes on
 /// every start.
-fn lack_of_space(chosen: &Server) -> Option<Obstacle> {
+fn space_blocker(chosen: &Server) -> Option<Blocker> {
     let disk = chosen.disk.get()?;
     let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
-    let what = "the recovery first writes a snapshot of all data";
-    require_space(chosen, needed, what).err()
+    let problem = "the recovery first writes a snapshot of all data";
+    require_space(chosen, needed, problem).err()
 }
 
 /// Returns a step that checks the preconditions of `convene recover` before intact data is moved
 /// aside. Skipped while data declared lost is still in place, because that command would count it.
-fn check_lead(
+fn check_recovery(
     situation: &Situation,
     chosen: &Server,
-    fences: &[Step],
+    fences: &[RescueStep],
     lost: &[String],
-) -> Option<Step> {
+) -> Option<RescueStep> {
     let mut successes = situation.history.successes();
     if !chosen.uses_convene()
         || fences.is_empty()
         || fences.iter().any(|step| step.loss != Loss::Nothing)
-        || successes.any(|action| matches!(action, Action::CheckLead { .. }))
+        || successes.any(|action| matches!(action, Action::CheckRecovery { .. }))
     {
         return None;
     }
     let (server, lost) = (chosen.name.clone(), lost.to_vec());
     let reason = format!("before moving data aside, check that `convene recover` accepts {server}");
-    Some(Action::CheckLead { server, lost }.because(reason))
+    Some(Action::CheckRecovery { server, lost }.because(reason))
 }
 
 /// Fails if a voter may be alive elsewhere, or if a server may have joined while `chosen` was down.
@@ -138,7 +143,7 @@ fn require_all_accounted_for(
     situation: &Situation,
     chosen: &Server,
     voters: &[Voter],
-) -> Result<(), Obstacle> {
+) -> Result<(), Blocker> {
     let view = situation.view;
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
     situation.require_known(view.extra.iter().filter(|extra| {
@@ -161,7 +166,7 @@ fn require_all_accounted_for(
     if unknown.is_empty() {
         return Ok(());
     }
-    Err(Obstacle::person(
+    Err(Blocker::needs_operator(
         format!(
             "this cluster has voters outside this StatefulSet's running Pods that may be alive: {}",
             unknown.join(", ")
@@ -174,7 +179,7 @@ fn require_all_accounted_for(
 }
 
 /// Returns the steps that leave `chosen` as the only server able to start with data.
-fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
+fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     let view = situation.view;
     let has_marker = has_marker(situation, chosen);
     let mut others: Vec<_> = view
@@ -182,14 +187,14 @@ fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
         .iter()
         .filter(|other| other.name != chosen.name && may_have_data(situation, other))
         .filter(|other| !is_copy(situation, other, chosen))
-        .filter(|other| !has_marker || situation.is_given_up(other))
+        .filter(|other| !has_marker || situation.is_declared_lost(other))
         .collect();
     if others
         .iter()
-        .any(|other| situation.is_given_up(other) && other.has_data())
-        && view.is_within(ELECTION, situation.history.led_at)
+        .any(|other| situation.is_declared_lost(other) && other.has_data())
+        && view.is_within(ELECTION_TIMEOUT, situation.history.leader_seen_at)
     {
-        return Err(Obstacle::time(
+        return Err(Blocker::transient(
             "servers declared lost still respond with data, and may yet elect a leader",
         ));
     }
@@ -203,7 +208,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> Plan {
             None if has_marker => {}
             // Its Raft configuration is unknown, and empty servers would vote for it.
             None => {
-                return Err(Obstacle::person(
+                return Err(Blocker::needs_operator(
                     format!(
                         "the data of {} is unreachable, and could come back and win an election",
                         server.name
@@ -235,7 +240,7 @@ fn is_copy(situation: &Situation, server: &Server, original: &Server) -> bool {
 /// Replaces the PVCs of servers whose data was declared lost but cannot be moved aside, because the
 /// volume may just be unmounted or its ordinal is beyond the replica count. Returns those steps,
 /// and a warning about any servers whose PVC cannot be replaced.
-fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
+fn fence_unmounted(situation: &Situation, chosen: &Server) -> (Vec<RescueStep>, String) {
     let (view, mut steps, mut unfenced) = (situation.view, Vec::new(), Vec::new());
     if has_marker(situation, chosen) {
         return (steps, String::new());
@@ -253,7 +258,7 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
         .map(|server| (server, true));
     for (server, is_possible) in unmounted.chain(beyond) {
         let (name, action) = (&server.name, Action::ReplaceDisk(server.name.clone()));
-        if !situation.is_given_up(server) {
+        if !situation.is_declared_lost(server) {
             continue;
         }
         if !is_possible || situation.history.is_exhausted(&action) {
@@ -279,7 +284,7 @@ fn fence_unseen(situation: &Situation, chosen: &Server) -> (Vec<Step>, String) {
 }
 
 /// Fails if the server would bootstrap its own cluster once its data is removed.
-fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obstacle> {
+fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Blocker> {
     let view = situation.view;
     let has_setting = if server.disk.get().is_some() {
         server.settings.bootstraps_alone
@@ -287,10 +292,12 @@ fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obs
         view.all().any(|other| other.settings.bootstraps_alone)
     };
     // convene overrides this setting while a cluster exists.
-    if view.all().any(Server::uses_convene) || !has_setting && with_expect(view).is_none() {
+    if view.all().any(Server::uses_convene)
+        || !has_setting && template_with_corrected_expect(view).is_none()
+    {
         return Ok(());
     }
-    let what = format!(
+    let problem = format!(
         "{} must restart without data, but has bootstrap_expect=1 and would bootstrap its own \
          cluster",
         server.name
@@ -301,7 +308,7 @@ fn require_joins_empty(situation: &Situation, server: &Server) -> Result<(), Obs
         view.servers.len(),
         server.name
     );
-    Err(Obstacle::person(what, advice))
+    Err(Blocker::needs_operator(problem, advice))
 }
 
 fn may_have_data(situation: &Situation, server: &Server) -> bool {
@@ -310,18 +317,22 @@ fn may_have_data(situation: &Situation, server: &Server) -> bool {
 
 /// Returns the step that prevents a server from starting with its data, or `None` if that is
 /// impossible.
-fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacle> {
+fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, Blocker> {
     let name = server.name.clone();
     // Wait for a Pod that is starting or stopping, unless it is slow and was declared lost.
-    let is_overdue = situation.is_given_up(server)
+    let is_overdue = situation.is_declared_lost(server)
         && situation.view.is_slow(server)
-        && (server.created).is_some_and(|time| !situation.view.is_within(START_TIME, time));
+        && (server.created)
+            .is_some_and(|time| !situation.view.is_within(AGENT_START_TIMEOUT, time));
     if matches!(server.state, PodState::Changing(_)) && !is_overdue {
-        return Err(Obstacle::time(format!("{name} {}", server.state.text())));
+        return Err(Blocker::transient(format!(
+            "{name} {}",
+            server.state.text()
+        )));
     }
     require_joins_empty(situation, server)?;
-    let aside = Action::SetAside(name.clone());
-    if !situation.is_given_up(server) {
+    let aside = Action::MoveDataAside(name.clone());
+    if !situation.is_declared_lost(server) {
         require_restartable(server)?;
         let reason = format!(
             "{name} has no newer data, but could be elected as a second leader: move its data \
@@ -352,7 +363,7 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<Step>, Obstacl
 }
 
 /// While a healthy majority exists, makes the servers declared lost rejoin without data.
-pub fn fence_named(situation: &Situation) -> Plan {
+pub fn fence_declared_lost(situation: &Situation) -> RuleResult {
     let view = situation.view;
     if !view.accepts_writes() {
         return Ok(Vec::new());
@@ -368,7 +379,7 @@ pub fn fence_named(situation: &Situation) -> Plan {
         .servers
         .iter()
         .filter(|server| {
-            situation.is_given_up(server) && may_have_data(situation, server) && !works(server)
+            situation.is_declared_lost(server) && may_have_data(situation, server) && !works(server)
         })
         .filter_map(|server| fence(situation, server).transpose())
         .collect::<Result<_, _>>()?;
@@ -381,7 +392,7 @@ pub fn fence_named(situation: &Situation) -> Plan {
 
 /// Deletes the cluster marker if all data was declared lost. Empty servers with convene do not
 /// bootstrap while the marker records an existing cluster.
-pub fn new_cluster(situation: &Situation) -> Plan {
+pub fn new_cluster(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let all_wait = view
         .servers
@@ -391,7 +402,7 @@ pub fn new_cluster(situation: &Situation) -> Plan {
         .history
         .successes()
         .any(|it| *it == Action::RemoveMarker);
-    if view.has_marker != Some(true) || situation.named.is_empty() || is_removed {
+    if view.has_marker != Some(true) || situation.declared_lost.is_empty() || is_removed {
         return Ok(Vec::new());
     }
     if !all_wait || !is_all_lost(situation) {

@@ -1,19 +1,19 @@
 //! Rules that reconnect servers in separate gossip pools, and fix mismatched gossip keys.
 
-use super::situation::{Plan, Situation, server_names};
+use super::situation::{RuleResult, Situation, server_names};
 use super::start::can_restart;
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, Server, names};
 use crate::problems::{KeySplit, Problem, is_found};
-use crate::rescue::action::{Action, Loss, Obstacle};
-use crate::rescue::history::FailureKind;
+use crate::rescue::action::{Action, Blocker, Loss};
+use crate::rescue::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
 /// the `encrypt` setting is removed.
-pub fn left_over_key(situation: &Situation) -> Plan {
-    let Some(split) = refused_split(situation) else {
+pub fn leftover_key(situation: &Situation) -> RuleResult {
+    let Some(split) = rejected_key_split(situation) else {
         return Ok(Vec::new());
     };
     Ok(split
@@ -21,7 +21,7 @@ pub fn left_over_key(situation: &Situation) -> Plan {
         .iter()
         .filter(|server| can_restart(server))
         .map(|server| {
-            Action::SetKeyAside(server.name.clone()).because(format!(
+            Action::MoveKeyringAside(server.name.clone()).because(format!(
                 "{} still uses a gossip key that is no longer configured: move it aside",
                 server.name
             ))
@@ -31,9 +31,9 @@ pub fn left_over_key(situation: &Situation) -> Plan {
 
 /// Stops at any other mix of servers with and without a gossip key. Only the operator knows whether
 /// the cluster should use encryption.
-pub fn missing_key(situation: &Situation) -> Plan {
-    match refused_split(situation) {
-        Some(split) => Err(Obstacle::person(
+pub fn missing_key(situation: &Situation) -> RuleResult {
+    match rejected_key_split(situation) {
+        Some(split) => Err(Blocker::needs_operator(
             split.text(),
             format!("Either {}", split.advice()),
         )),
@@ -43,43 +43,47 @@ pub fn missing_key(situation: &Situation) -> Plan {
 
 /// Returns the servers with and without a gossip key, but only if that has caused a rejected
 /// connection. Both kinds interoperate while encryption is being rolled out.
-fn refused_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
+fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     let view = situation.view;
     let split = KeySplit::of(view)?;
-    let mut failures = situation.history.done.iter().flat_map(|done| &done.failed);
-    let is_refused = failures.any(|failed| failed.kind == FailureKind::GossipKey)
+    let mut failures = situation
+        .history
+        .attempts
+        .iter()
+        .flat_map(|attempt| &attempt.failed);
+    let is_refused = failures.any(|failed| failed.kind == ActionErrorKind::GossipKey)
         || is_found(view, Problem::GossipKeyDiffers);
     is_refused.then_some(split)
 }
 
 /// Joins isolated servers to the hub, which is the server with the best data.
-pub fn join(situation: &Situation) -> Plan {
+pub fn join(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let Some((hub, _)) = view.best().or(view.agents().next()) else {
         return Ok(Vec::new());
     };
-    let alone: Vec<_> = view
+    let isolated: Vec<_> = view
         .servers
         .iter()
         .filter(|server| server.name != hub.name && may_join(situation, server))
         .filter(|server| server.knows(hub) == Some(false) || hub.knows(server) == Some(false))
         .collect();
-    let Some(&to) = hub.addresses.first().filter(|_| !alone.is_empty()) else {
+    let Some(&to) = hub.addresses.first().filter(|_| !isolated.is_empty()) else {
         return Ok(Vec::new());
     };
-    let harmless = harmless(view, hub, &alone);
-    let (first, loss) = if !harmless.is_empty() {
-        (harmless, loss(situation, hub))
-    } else if has_majority(view, &met(view, hub, &[])) && !situation.is_election_over() {
-        return Err(Obstacle::time(format!(
+    let safe_to_join = safe_to_join(view, hub, &isolated);
+    let (first, loss) = if !safe_to_join.is_empty() {
+        (safe_to_join, loss(situation, hub))
+    } else if has_majority(view, &merged_pool(view, hub, &[])) && !situation.is_election_over() {
+        return Err(Blocker::transient(format!(
             "{} has the newest log, and should be elected before servers with older logs join",
             hub.name
         )));
     } else {
-        (alone.clone(), Loss::Entries(newest_entries(view, hub)))
+        (isolated.clone(), Loss::Entries(newest_entries(view, hub)))
     };
     let both = format!("{} and {}", names(first.iter().copied()), hub.name);
-    let later = if first.len() < alone.len() {
+    let later = if first.len() < isolated.len() {
         format!(
             ". The others join once there is a leader, because their older logs could outvote {}",
             hub.name
@@ -90,10 +94,10 @@ pub fn join(situation: &Situation) -> Plan {
     let servers = server_names(first);
     let failed = situation
         .history
-        .done
+        .attempts
         .last()
-        .and_then(|done| done.failed.as_ref());
-    let is_refused = failed.is_some_and(|failed| failed.kind == FailureKind::GossipKey);
+        .and_then(|attempt| attempt.failed.as_ref());
+    let is_refused = failed.is_some_and(|failed| failed.kind == ActionErrorKind::GossipKey);
     // Keys can only be shared if every agent already has a keyring.
     let step = if is_refused && KeySplit::of(view).is_none() {
         let with = hub.name.clone();
@@ -110,16 +114,20 @@ pub fn join(situation: &Situation) -> Plan {
 
 /// Returns as many servers as can join without letting a log older than the hub's win an election.
 /// Raft guarantees that on its own only if no disk was restored from an older copy.
-fn harmless<'a>(view: &'a ClusterView, hub: &'a Server, alone: &[&'a Server]) -> Vec<&'a Server> {
+fn safe_to_join<'a>(
+    view: &'a ClusterView,
+    hub: &'a Server,
+    isolated: &[&'a Server],
+) -> Vec<&'a Server> {
     if hub.sees_leader() {
-        return alone.to_vec();
+        return isolated.to_vec();
     }
-    let mut newest_first = alone.to_vec();
+    let mut newest_first = isolated.to_vec();
     newest_first.sort_by_key(|server| Reverse(server.log_end()));
     let mut joined = Vec::new();
     for server in newest_first {
         joined.push(server);
-        if can_overrule(view, hub, &met(view, hub, &joined)) {
+        if can_outvote(view, hub, &merged_pool(view, hub, &joined)) {
             joined.pop();
         }
     }
@@ -128,7 +136,7 @@ fn harmless<'a>(view: &'a ClusterView, hub: &'a Server, alone: &[&'a Server]) ->
 }
 
 /// Returns the gossip pool that results from these servers joining `hub`.
-fn met<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
+fn merged_pool<'a>(view: &'a ClusterView, hub: &Server, joined: &[&Server]) -> Vec<&'a Server> {
     view.all()
         .filter(|other| {
             let mut members = joined.iter().chain([&hub]);
@@ -146,7 +154,7 @@ fn has_majority(view: &ClusterView, servers: &[&Server]) -> bool {
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
-fn can_overrule(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
+fn can_outvote(view: &ClusterView, hub: &Server, servers: &[&Server]) -> bool {
     let mut older = servers
         .iter()
         .filter(|server| server.log_end().is_some() && server.log_end() < hub.log_end());
@@ -215,7 +223,8 @@ fn loss(situation: &Situation, hub: &Server) -> Loss {
 fn may_join(situation: &Situation, server: &Server) -> bool {
     let view = situation.view;
     if view.accepts_writes() {
-        return server.is_empty() || !situation.is_given_up(server) && !view.has_diverged(server);
+        return server.is_empty()
+            || !situation.is_declared_lost(server) && !view.has_diverged(server);
     }
     let voters = view.voters();
     let is_safe = server.has_data() || !voters.iter().any(|voter| voter.reaches(server));

@@ -5,18 +5,18 @@
 //! agent's own snapshot contains only what it has applied, but needs no memory for additional
 //! agents, and it reassembles chunked entries.
 
-use super::situation::{Plan, Situation};
+use super::situation::{RuleResult, Situation};
 use crate::cluster::Server;
 use crate::problems::is_convenes_init;
-use crate::rescue::action::{Action, Loss, Obstacle, Step};
-use crate::rescue::history::{Failed, FailureKind};
+use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
+use crate::rescue::history::{ActionError, ActionErrorKind};
 use convene_consul::log::Logged;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 use convene_consul::survivors::{self, recovery_drops_entries};
 
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Entries {
+pub enum ReplayOutcome {
     Kept,
     /// Preserved, provided that the leader starts from the snapshot of [`Action::SnapshotLog`].
     InCopy,
@@ -24,18 +24,18 @@ pub enum Entries {
 }
 
 /// The preparatory step, if one is needed, and the expected outcome of the replay.
-type Preparation = Result<(Option<Step>, Entries), Obstacle>;
+type ReplayPreparation = Result<(Option<RescueStep>, ReplayOutcome), Blocker>;
 
 /// Chooses the preparation for `chosen`. Its log is unknown until it has been saved, but saving is
 /// always the first step, so the plan can still change afterwards.
-pub fn prepare(situation: &Situation, chosen: &Server) -> Preparation {
+pub fn prepare(situation: &Situation, chosen: &Server) -> ReplayPreparation {
     let name = &chosen.name;
     let saved = situation.history.logs.get(name);
-    if saved.is_some_and(|(_, at)| *at < situation.history.led_at) {
+    if saved.is_some_and(|(_, at)| *at < situation.history.leader_seen_at) {
         let reason = format!("a leader may have changed the log of {name}: save it again");
         return Ok((
             Some(Action::Save(vec![name.clone()]).because(reason)),
-            Entries::Kept,
+            ReplayOutcome::Kept,
         ));
     }
     let saved = saved.map(|(log, _)| *log).unwrap_or_default();
@@ -49,36 +49,36 @@ pub fn prepare(situation: &Situation, chosen: &Server) -> Preparation {
         ..saved
     };
     if log.crashes() {
-        return own_snapshot(situation, name, SPLIT_CRASHES);
+        return agent_snapshot(situation, name, SPLIT_CRASHES);
     }
     if !needs_copy(situation, chosen) {
-        return Ok((None, Entries::Kept));
+        return Ok((None, ReplayOutcome::Kept));
     }
     let copy = Action::SnapshotLog(name.clone());
     if situation.history.is_done_since_leader(&copy) {
-        return Ok((None, Entries::InCopy));
+        return Ok((None, ReplayOutcome::InCopy));
     }
     require_no_crash(situation, name)?;
-    let hindrance = why_no_agents(situation, chosen, &log);
-    if log.has_droppable() == Some(false) && (hindrance.is_some() || newer_snapshot.is_some()) {
-        return Ok((None, Entries::Kept));
+    let limitation = why_no_extra_agents(situation, chosen, &log);
+    if log.has_droppable() == Some(false) && (limitation.is_some() || newer_snapshot.is_some()) {
+        return Ok((None, ReplayOutcome::Kept));
     }
-    if let Some(why) = hindrance.filter(|_| newer_snapshot.is_none()) {
-        return own_snapshot(situation, name, why);
+    if let Some(why) = limitation.filter(|_| newer_snapshot.is_none()) {
+        return agent_snapshot(situation, name, why);
     }
     // `convene recover` takes the snapshot itself, or refuses to proceed.
     if chosen.uses_convene() {
-        return Ok((None, Entries::Kept));
+        return Ok((None, ReplayOutcome::Kept));
     }
-    if hindrance.is_some() || has_room_for_copy(chosen) == Some(false) {
-        return Ok((None, Entries::Dropped));
+    if limitation.is_some() || has_room_for_copy(chosen) == Some(false) {
+        return Ok((None, ReplayOutcome::Dropped));
     }
     let step = copy.because(format!(
         "as a forced leader, {name} would drop its most recent intentions, proxies and \
          configuration entries: first take a snapshot from a copy of its log. The agent's own \
          snapshot can lack some of them, so it is used only if the saved log requires it"
     ));
-    Ok((Some(step), Entries::InCopy))
+    Ok((Some(step), ReplayOutcome::InCopy))
 }
 
 /// Whether a snapshot from a log copy is needed. `convene run` preserves the entries without one.
@@ -90,23 +90,29 @@ fn needs_copy(situation: &Situation, server: &Server) -> bool {
 }
 
 /// Fails if Consul could not recover the copy, because the original would fail in the same way.
-fn require_no_crash(situation: &Situation, name: &str) -> Result<(), Obstacle> {
+fn require_no_crash(situation: &Situation, name: &str) -> Result<(), Blocker> {
     let copy = Action::SnapshotLog(name.to_owned());
     match last_failure(situation, &copy) {
-        Some(failed) if failed.kind != FailureKind::NoSecondAgent => Err(Obstacle::person(
-            format!(
-                "the recovery failed on a copy of the log of {name}, so it was not applied to the \
+        Some(failed) if failed.kind != ActionErrorKind::NoSecondAgent => {
+            Err(Blocker::needs_operator(
+                format!(
+                    "the recovery failed on a copy of the log of {name}, so it was not applied to the \
                  original: {}",
-                failed.message
-            ),
-            format!("If you can fix that cause, run the rescue again.\n{ELECT_INSTEAD}"),
-        )),
+                    failed.message
+                ),
+                format!("If you can fix that cause, run the rescue again.\n{ELECT_INSTEAD}"),
+            ))
+        }
         _ => Ok(()),
     }
 }
 
 /// Returns the reason why additional agents cannot run in the server's container, if any.
-fn why_no_agents(situation: &Situation, server: &Server, log: &Replay) -> Option<&'static str> {
+fn why_no_extra_agents(
+    situation: &Situation,
+    server: &Server,
+    log: &Replay,
+) -> Option<&'static str> {
     if last_failure(situation, &Action::SnapshotLog(server.name.clone())).is_some() {
         return Some("cannot start the additional agents needed to preserve its recent intentions");
     }
@@ -115,19 +121,19 @@ fn why_no_agents(situation: &Situation, server: &Server, log: &Replay) -> Option
     )
 }
 
-fn own_snapshot(situation: &Situation, name: &str, why: &str) -> Preparation {
-    let action = Action::SnapshotState(name.to_owned());
+fn agent_snapshot(situation: &Situation, name: &str, why: &str) -> ReplayPreparation {
+    let action = Action::SnapshotAgent(name.to_owned());
     if !situation.history.is_exhausted(&action) {
         let step = action.because(format!(
             "{name} {why}: first have its agent take a snapshot"
         ));
-        return Ok((Some(step.loses(Loss::DroppedAtStart)), Entries::Kept));
+        return Ok((Some(step.loses(Loss::DroppedAtStart)), ReplayOutcome::Kept));
     }
     let cause = last_failure(situation, &action)
         .map_or("it does not cover the end of the log", |failed| {
             &failed.message
         });
-    Err(Obstacle::person(
+    Err(Blocker::needs_operator(
         format!("{name} {why}. Its agent's snapshot did not help: {cause}"),
         format!(
             "A server that has restarted since it last had a leader cannot take such a \
@@ -136,8 +142,13 @@ fn own_snapshot(situation: &Situation, name: &str, why: &str) -> Preparation {
     ))
 }
 
-fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a Failed> {
-    situation.history.tries(action).next_back()?.failed.as_ref()
+fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a ActionError> {
+    situation
+        .history
+        .attempts_at(action)
+        .next_back()?
+        .failed
+        .as_ref()
 }
 
 /// Whether the disk has room to copy the Raft data and recover the copy.
@@ -152,16 +163,16 @@ fn has_room_for_copy(server: &Server) -> Option<bool> {
 
 /// Reports a server that crashes on the `peers.json` of an earlier recovery. Removing the file is
 /// left to the operator, because the other servers' data may be considered stale by now.
-pub fn crashed(situation: &Situation) -> Plan {
+pub fn crashed(situation: &Situation) -> RuleResult {
     let found = situation.view.servers.iter().find(|server| {
         let mut of_init = server.init.iter().flat_map(|init| &init.log);
         server.is_down()
-            && !situation.is_given_up(server)
+            && !situation.is_declared_lost(server)
             && (server.has_logged(Logged::SplitWrite)
                 || of_init.any(|line| Logged::SplitWrite.is_in(&line.text)))
     });
     match found.filter(|_| !situation.has_leader()) {
-        Some(server) => Err(Obstacle::person(
+        Some(server) => Err(Blocker::needs_operator(
             format!("{} {SPLIT_CRASHES}", server.name),
             format!("Its data is intact. Remove its raft/peers.json.\n{ELECT_INSTEAD}"),
         )),

@@ -1,18 +1,18 @@
 //! Stops the rescue if its change to the StatefulSet was reverted. Reapplying the change would only
 //! recreate more Pods.
 
-use super::rollout::with_expect;
-use super::situation::{Plan, Situation};
-use crate::rescue::action::{Action, Obstacle};
-use crate::rescue::manager::Manager;
+use super::rollout::template_with_corrected_expect;
+use super::situation::{RuleResult, Situation};
+use crate::rescue::action::{Action, Blocker};
+use crate::rescue::controller::GitOpsController;
 
-pub fn reverted(situation: &Situation) -> Plan {
+pub fn reverted(situation: &Situation) -> RuleResult {
     let Some(change) = reverted_change(situation) else {
         return Ok(Vec::new());
     };
-    let manager = Manager::of(situation.view);
-    let name = manager.map_or("a user or controller", |manager| manager.name());
-    Err(Obstacle::person(
+    let controller = GitOpsController::of(situation.view);
+    let name = controller.map_or("a user or controller", |controller| controller.name());
+    Err(Blocker::needs_operator(
         format!("{name} changed the StatefulSet again after this rescue had {change}"),
         "Make the same change in your manifest, or pause the tool that applies it. Then run the \
          rescue again.",
@@ -32,13 +32,13 @@ fn reverted_change(situation: &Situation) -> Option<String> {
     let last = situation
         .history
         .successes()
-        .rfind(|action| matches!(action, Action::Undo { .. } | Action::CorrectExpect))?;
-    if let Action::Undo { from, .. } = last {
+        .rfind(|action| matches!(action, Action::RollBack { .. } | Action::CorrectExpect))?;
+    if let Action::RollBack { from, .. } = last {
         // Every template change, including a rollback, increments the revision number.
         let newest = rollout.numbers.get(rollout.newest.as_ref()?)?;
         return (*newest > from + 1).then(|| "rolled back its last change".to_owned());
     }
-    with_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
+    template_with_corrected_expect(view).map(|_| "corrected bootstrap_expect".to_owned())
 }
 
 #[cfg(test)]
@@ -46,19 +46,20 @@ mod tests {
     use crate::rescue::fixtures::*;
 
     #[test]
-    fn a_change_that_somebody_takes_back_is_not_repeated() {
-        let after = |view: &ClusterView, action| Rescue::of(view).did(action).outcome().map(drop);
+    fn reverted_change_is_not_reapplied() {
+        let after =
+            |view: &ClusterView, action| TestRescue::of(view).succeeded(action).outcome().map(drop);
         let scaled = changed(leaderless(3), |view| scale(view, 1));
-        assert_eq!(after(&scaled, Action::Scale(3)), Err(Needs::Person));
+        assert_eq!(after(&scaled, Action::Scale(3)), Err(Needs::Operator));
         assert_eq!(after(&scaled, Action::Scale(1)), Ok(()));
         let mut view = healthy(3);
-        for (newest, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Person))] {
+        for (newest, expected) in [(2, Ok(())), (3, Ok(())), (4, Err(Needs::Operator))] {
             view.rollout.numbers.insert("new".into(), newest);
-            assert_eq!(after(&view, undo(&[2])), expected);
+            assert_eq!(after(&view, roll_back(&[2])), expected);
         }
         assert_eq!(after(&view, Action::CorrectExpect), Ok(()));
         let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
         pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
-        assert_eq!(after(&view, Action::CorrectExpect), Err(Needs::Person));
+        assert_eq!(after(&view, Action::CorrectExpect), Err(Needs::Operator));
     }
 }

@@ -1,17 +1,17 @@
 //! Rules that roll back a failed rollout and correct `bootstrap_expect`.
 
-use super::situation::{Plan, Situation, server_names};
+use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::{ClusterView, PodState, RaftRole, Server, names};
-use crate::rescue::action::{Action, Noted, Obstacle};
+use crate::rescue::action::{Action, Blocker, Milestone};
 use convene_consul::log::Logged;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::{Value, json};
 
 /// How long a new server may take to become a voter. Consul itself waits 10 to 25 s.
-const VOTES_AFTER: SignedDuration = SignedDuration::from_secs(60);
+const PROMOTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// Rolls back a rollout, but only if it is still in progress and none of its updated servers works.
-pub fn undo(situation: &Situation) -> Plan {
+pub fn roll_back(situation: &Situation) -> RuleResult {
     let (view, rollout) = (situation.view, &situation.view.rollout);
     let (new, old): (Vec<_>, Vec<_>) = view
         .servers
@@ -19,9 +19,9 @@ pub fn undo(situation: &Situation) -> Plan {
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
     // The last change may be the rescue's own.
-    if new.iter().all(|server| situation.is_given_up(server))
+    if new.iter().all(|server| situation.is_declared_lost(server))
         || new.iter().any(|server| view.votes(server))
-        || situation.history.has(Noted::Expect)
+        || situation.history.has_milestone(Milestone::Expect)
     {
         return Ok(Vec::new());
     }
@@ -30,55 +30,58 @@ pub fn undo(situation: &Situation) -> Plan {
             && !view.is_slow(server)
     };
     // With `OnDelete`, Kubernetes may never mark a rollout as complete.
-    let is_under_way = rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
+    let is_in_progress =
+        rollout.current != rollout.newest && !(rollout.is_manual && old.is_empty());
     let good = match old.iter().find(|server| view.votes(server)) {
         Some(server) => server.revision.as_ref(),
         None => rollout
             .current
             .as_ref()
-            .filter(|_| is_under_way && new.iter().all(fails)),
+            .filter(|_| is_in_progress && new.iter().all(fails)),
     };
     let Some(&revision) = good.and_then(|name| rollout.numbers.get(name)) else {
         return Ok(Vec::new());
     };
     let from = rollout.numbers.values().fold(revision, |a, b| a.max(*b));
-    let what = format!(
+    let problem = format!(
         "unavailable since the StatefulSet was changed: {}",
         names(new.iter().copied())
     );
     let mut slow = new.clone();
     slow.retain(|server| view.is_slow(server));
-    if let Some(obstacle) = Obstacle::slow(&slow) {
-        return Err(obstacle);
+    if let Some(blocker) = Blocker::slow_pods(&slow) {
+        return Err(blocker);
     }
     let had_time = new.iter().all(|server| {
         let is_old = server
             .started
-            .is_some_and(|started| !view.is_within(VOTES_AFTER, started));
+            .is_some_and(|started| !view.is_within(PROMOTION_TIMEOUT, started));
         fails(server) || is_old || server.has_logged(Logged::WrongDatacenter)
     });
     if !had_time {
-        return Err(Obstacle::time(format!("{what}. They may still join")));
+        return Err(Blocker::transient(format!(
+            "{problem}. They may still join"
+        )));
     }
     if !new.iter().all(|server| server.keeps_data()) {
-        return Err(Obstacle::person(
-            what,
+        return Err(Blocker::needs_operator(
+            problem,
             "Recreating the Pod would lose its data, so revert the change manually.",
         ));
     }
     let unread = names(new.iter().copied().filter(|it| it.disk.get().is_none()));
-    let undo = Action::Undo {
+    let undo = Action::RollBack {
         from,
         revision,
         servers: server_names(new),
     };
-    let step = undo.because(format!("{what}. Roll the change back"));
-    Ok(vec![situation.starting(step, &unread)])
+    let step = undo.because(format!("{problem}. Roll the change back"));
+    Ok(vec![situation.with_start_risk(step, &unread)])
 }
 
 /// Corrects `bootstrap_expect=1`, recreating one Pod at a time. A leader never adds servers that
 /// are in bootstrap mode themselves.
-pub fn expect(situation: &Situation) -> Plan {
+pub fn correct_expect(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let alone: Vec<_> = view
         .with_data()
@@ -100,45 +103,48 @@ pub fn expect(situation: &Situation) -> Plan {
     // Wait until recreated servers report a leader, not until they vote: while two servers have
     // this setting, the leader may not promote any.
     for action in situation.history.successes() {
-        if let Action::Renew(name) = action
+        if let Action::RecreatePod(name) = action
             && let Some(server) = view.server(name).filter(|server| !server.sees_leader())
         {
-            return Err(Obstacle::time(format!("{name} {}", view.role_text(server))));
+            return Err(Blocker::transient(format!(
+                "{name} {}",
+                view.role_text(server)
+            )));
         }
     }
-    let what = format!(
+    let problem = format!(
         "{} have bootstrap_expect=1, so no leader adds them",
         names(alone.iter().copied())
     );
-    let renew = Action::Renew(first.name.clone()).because(format!(
+    let renew = Action::RecreatePod(first.name.clone()).because(format!(
         "recreate the Pods one at a time, next {}",
         first.name
     ));
-    if situation.history.has(Noted::Expect) {
+    if situation.history.has_milestone(Milestone::Expect) {
         return Ok(vec![renew]);
     }
     let replicas = view.servers.len();
-    let how = match with_expect(view) {
+    let how = match template_with_corrected_expect(view) {
         Some(_) => format!("set it to {replicas}"),
         None if view.rollout.numbers.len() > 1 => {
             "roll back the last StatefulSet change".to_owned()
         }
         None => {
-            return Err(Obstacle::person(
-                what,
+            return Err(Blocker::needs_operator(
+                problem,
                 format!("Set it to {replicas} in the servers' configuration."),
             ));
         }
     };
     Ok(vec![
-        Action::CorrectExpect.because(format!("{what}: {how}")),
+        Action::CorrectExpect.because(format!("{problem}: {how}")),
         renew,
     ])
 }
 
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
-pub fn with_expect(view: &ClusterView) -> Option<Value> {
+pub fn template_with_corrected_expect(view: &ClusterView) -> Option<Value> {
     corrected(
         &json!(view.objects.stateful_set.template),
         view.servers.len(),
@@ -147,7 +153,7 @@ pub fn with_expect(view: &ClusterView) -> Option<Value> {
 
 fn corrected(template: &Value, replicas: usize) -> Option<Value> {
     // Only punctuation such as `=` or `": ` separates the name from its value.
-    let is_sign = |next: char| !next.is_alphanumeric();
+    let is_punctuation = |next: char| !next.is_alphanumeric();
     let text = template.to_string();
     let mut parts = text.split("expect");
     let mut corrected = parts.next()?.to_owned();
@@ -156,9 +162,9 @@ fn corrected(template: &Value, replicas: usize) -> Option<Value> {
             .trim_end_matches(['-', '_'])
             .ends_with("bootstrap");
         let is_one = part
-            .trim_start_matches(is_sign)
+            .trim_start_matches(is_punctuation)
             .strip_prefix('1')
-            .is_some_and(|rest| rest.starts_with(is_sign));
+            .is_some_and(|rest| rest.starts_with(is_punctuation));
         corrected += "expect";
         corrected += &part.replacen('1', &replicas.to_string(), usize::from(is_name && is_one));
     }
@@ -174,13 +180,13 @@ mod tests {
     use crate::rescue::fixtures::*;
 
     #[test]
-    fn only_a_rollout_that_is_under_way_is_taken_back() {
+    fn rolls_back_only_a_rollout_in_progress() {
         let ended = changed(healthy(3), |view| crash(view, 2, ""));
         assert_eq!(outcome(&ended), Ok(vec![]));
         let mut view = ended;
         (view.servers[0].revision, view.servers[1].revision) =
             (Some("old".into()), Some("old".into()));
-        assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), undo(&[2])]));
+        assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), roll_back(&[2])]));
         // The new revision works on another server.
         assert_eq!(
             outcome(&changed(view.clone(), |view| view.servers[1].revision =
@@ -189,7 +195,7 @@ mod tests {
         );
         assert_eq!(
             outcome(&changed(view.clone(), |view| view.servers[2].storage = Storage::Pod)),
-            Err(Needs::Person)
+            Err(Needs::Operator)
         );
         // The last change is the rescue's own.
         view.rescue = Some(RescueNote {
@@ -201,15 +207,15 @@ mod tests {
         let mut all_crash = changed(healthy(3), |view| {
             (0..3).for_each(|number| crash(view, number, ""))
         });
-        assert_eq!(outcome(&all_crash), Err(Needs::Person));
+        assert_eq!(outcome(&all_crash), Err(Needs::Operator));
         all_crash.rollout.current = Some("old".into());
-        assert_eq!(outcome(&all_crash), Ok(vec![undo(&[0, 1, 2])]));
+        assert_eq!(outcome(&all_crash), Ok(vec![roll_back(&[0, 1, 2])]));
         all_crash.rollout.is_manual = true;
-        assert_eq!(outcome(&all_crash), Err(Needs::Person));
+        assert_eq!(outcome(&all_crash), Err(Needs::Operator));
     }
 
     #[test]
-    fn a_slow_rollout_is_taken_back_only_after_ten_minutes() {
+    fn rolls_back_a_slow_rollout_only_after_ten_minutes() {
         let rollout = |state: &PodState, seconds| {
             changed(healthy(3), |view| {
                 view.rollout.current = Some("old".into());
@@ -217,17 +223,19 @@ mod tests {
                 replace(view, 2, state, seconds);
             })
         };
-        for state in waits() {
-            assert_eq!(stops(rollout(&state, 200)).1, Needs::Time, "{state:?}");
+        for state in slow_states() {
+            assert_eq!(gives_up(rollout(&state, 200)).1, Needs::Time, "{state:?}");
         }
-        let undoes = |view: &ClusterView| {
+        let rolls_back = |view: &ClusterView| {
             let actions = outcome(view).unwrap_or_default();
-            actions.iter().any(|it| matches!(it, Action::Undo { .. }))
+            actions
+                .iter()
+                .any(|it| matches!(it, Action::RollBack { .. }))
         };
-        let [unscheduled, _, creating] = waits();
-        assert!(undoes(&rollout(&unscheduled, 600)) && undoes(&rollout(&creating, 600)));
+        let [unscheduled, _, creating] = slow_states();
+        assert!(rolls_back(&rollout(&unscheduled, 600)) && rolls_back(&rollout(&creating, 600)));
         let crashed = changed(rollout(&creating, 20), |view| view.servers[2].starts = 2);
-        assert!(undoes(&crashed));
+        assert!(rolls_back(&crashed));
     }
 
     #[test]

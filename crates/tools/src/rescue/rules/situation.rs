@@ -3,52 +3,56 @@
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, PodState, Server, Voter, names};
 use crate::problems::known_cause;
-use crate::rescue::action::{Loss, Needs, Obstacle, Step};
-use crate::rescue::history::{History, Request};
+use crate::rescue::action::{Blocker, Loss, Needs, RescueStep};
+use crate::rescue::history::{RescueHistory, RescueRequest};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
 /// How long an agent may take to respond after its container starts.
-pub const START_TIME: SignedDuration = SignedDuration::from_secs(30);
+pub const AGENT_START_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 /// How long a majority may take to elect a leader.
-pub const ELECTION: SignedDuration = SignedDuration::from_secs(30);
+pub const ELECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
 /// A rule's steps, which are empty if it does not apply.
-pub type Plan = Result<Vec<Step>, Obstacle>;
+pub type RuleResult = Result<Vec<RescueStep>, Blocker>;
 
 pub struct Situation<'a> {
     pub view: &'a ClusterView,
-    pub request: &'a Request,
-    pub history: &'a History,
+    pub request: &'a RescueRequest,
+    pub history: &'a RescueHistory,
     /// The `--lost` names, excluding servers that have since received new data.
-    pub named: BTreeSet<String>,
+    pub declared_lost: BTreeSet<String>,
 }
 
 impl<'a> Situation<'a> {
-    pub fn new(view: &'a ClusterView, request: &'a Request, history: &'a History) -> Self {
-        let mut named = request.lost.clone();
+    pub fn new(
+        view: &'a ClusterView,
+        request: &'a RescueRequest,
+        history: &'a RescueHistory,
+    ) -> Self {
+        let mut declared_lost = request.lost.clone();
         for server in view.all() {
             if history.emptied.contains(&server.name) && !server.is_empty() {
-                named.retain(|name| server.labels().all(|label| label != *name));
+                declared_lost.retain(|name| server.labels().all(|label| label != *name));
             }
         }
         Self {
             view,
             request,
             history,
-            named,
+            declared_lost,
         }
     }
 
     pub fn data(&self, server: &Server) -> Data {
-        self.view.data(server, &self.named)
+        self.view.data(server, &self.declared_lost)
     }
 
     /// Whether the operator declared this server's data lost.
-    pub fn is_given_up(&self, server: &Server) -> bool {
-        server.is_in(&self.named)
+    pub fn is_declared_lost(&self, server: &Server) -> bool {
+        server.is_in(&self.declared_lost)
     }
 
     pub fn has_leader(&self) -> bool {
@@ -86,7 +90,7 @@ impl<'a> Situation<'a> {
         if is_replaced {
             return Data::Lost;
         }
-        self.view.data_of_voter(voter, &self.named)
+        self.view.data_of_voter(voter, &self.declared_lost)
     }
 
     /// Whether the voters that are running with their data form a quorum.
@@ -99,7 +103,7 @@ impl<'a> Situation<'a> {
 
     /// Sets the loss of a step that starts the servers in `unread`. If there is no leader, they
     /// will take part in an election before their logs have been compared.
-    pub fn starting(&self, step: Step, unread: &str) -> Step {
+    pub fn with_start_risk(&self, step: RescueStep, unread: &str) -> RescueStep {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
         }
@@ -110,14 +114,14 @@ impl<'a> Situation<'a> {
 
     /// Whether enough time for an election has passed since the last leader or action.
     pub fn is_election_over(&self) -> bool {
-        let since = self.history.led_at.max(self.history.acted_at);
-        !self.view.is_within(ELECTION, since)
+        let since = self.history.leader_seen_at.max(self.history.last_action_at);
+        !self.view.is_within(ELECTION_TIMEOUT, since)
     }
 
     pub fn is_starting(&self, server: &Server) -> bool {
         let is_young = server
             .started
-            .is_some_and(|started| self.view.is_within(START_TIME, started));
+            .is_some_and(|started| self.view.is_within(AGENT_START_TIMEOUT, started));
         match server.state {
             PodState::Changing(_) => true,
             PodState::Running => is_young && server.agent.get().is_none(),
@@ -127,14 +131,14 @@ impl<'a> Situation<'a> {
 
     /// Returns the server with the most up-to-date log. All servers must belong to the same
     /// cluster.
-    pub fn newest(&self, servers: &[&'a Server]) -> Result<&'a Server, Obstacle> {
+    pub fn newest(&self, servers: &[&'a Server]) -> Result<&'a Server, Blocker> {
         newest(servers, |server| (server.log_end(), &server.node_id)).ok_or_else(|| {
-            let what = format!(
+            let problem = format!(
                 "cannot determine which of {} has the newest data",
                 names(servers.iter().copied())
             );
-            Obstacle::person(what, "Set CONSUL_HTTP_TOKEN to a token with agent:read.")
-                .after(30, Needs::Person)
+            Blocker::needs_operator(problem, "Set CONSUL_HTTP_TOKEN to a token with agent:read.")
+                .with_timeout(30, Needs::Operator)
         })
     }
 
@@ -142,15 +146,15 @@ impl<'a> Situation<'a> {
     pub fn require_known(
         &self,
         servers: impl IntoIterator<Item = &'a Server>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), Blocker> {
         let unknown: Vec<_> = servers
             .into_iter()
             .filter(|server| self.data(server) == Data::Unknown)
             .collect();
         let mut slow = unknown.clone();
         slow.retain(|server| self.view.is_slow(server));
-        if let Some(obstacle) = Obstacle::slow(&slow) {
-            return Err(obstacle);
+        if let Some(blocker) = Blocker::slow_pods(&slow) {
+            return Err(blocker);
         }
         let starting = names(
             unknown
@@ -159,30 +163,30 @@ impl<'a> Situation<'a> {
                 .filter(|server| self.is_starting(server)),
         );
         if !starting.is_empty() {
-            return Err(Obstacle::time(format!(
+            return Err(Blocker::transient(format!(
                 "servers that may have data are starting or stopping: {starting}"
             )));
         }
         if unknown.is_empty() {
             return Ok(());
         }
-        let mut what = "these servers may have data that the cluster needs:".to_owned();
+        let mut problem = "these servers may have data that the cluster needs:".to_owned();
         for server in &unknown {
-            what += &format!("\n  {} {}", server.name, self.view.role_text(server));
+            problem += &format!("\n  {} {}", server.name, self.view.role_text(server));
             if server.is_empty() {
-                what += ": was its disk wiped, or is it just not mounted?";
+                problem += ": was its disk wiped, or is it just not mounted?";
             }
             if let Some(cause) = known_cause(self.view, server) {
-                what += &format!(": {cause}");
+                problem += &format!(": {cause}");
             }
         }
         let has_cause = (unknown.iter()).any(|server| known_cause(self.view, server).is_some());
         // Never suggest `--lost` for the only servers that may still have data.
-        let can_go_on =
+        let can_suggest_lost =
             self.view.all().any(Server::has_data) || unknown.iter().all(|server| server.is_empty());
         let advice = if has_cause {
             "There is no sign that their data is lost. Fix that cause first.".to_owned()
-        } else if can_go_on {
+        } else if can_suggest_lost {
             let lost = server_names(unknown.iter().copied()).join(",");
             format!(
                 "Restore access to their data. Only if it is permanently lost, set --lost={lost}"
@@ -190,14 +194,16 @@ impl<'a> Situation<'a> {
         } else {
             "Restore access to their data.".to_owned()
         };
-        let obstacle = Obstacle::person(what, advice);
-        let mut silent = unknown
+        let blocker = Blocker::needs_operator(problem, advice);
+        let mut unresponsive = unknown
             .iter()
             .filter(|server| server.state == PodState::Running && !server.is_empty());
-        Err(match silent.next() {
-            None => obstacle,
-            Some(server) if server.disk.get().is_some() => obstacle.after(60, Needs::Person),
-            Some(_) => obstacle.after(60, Needs::Access),
+        Err(match unresponsive.next() {
+            None => blocker,
+            Some(server) if server.disk.get().is_some() => {
+                blocker.with_timeout(60, Needs::Operator)
+            }
+            Some(_) => blocker.with_timeout(60, Needs::Access),
         })
     }
 }

@@ -1,19 +1,19 @@
 //! Rules that start servers that are down but may have data. A PVC beyond the replica count is
 //! started only if it belongs to a voter, because stale disks could elect a second leader.
 
-use super::situation::{Plan, Situation, server_names};
+use super::situation::{RuleResult, Situation, server_names};
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, Known, PodState, Server, Storage, names};
 use crate::problems::sealed;
-use crate::rescue::action::{Action, Obstacle, Step};
-use crate::rescue::history::FailureKind;
+use crate::rescue::action::{Action, Blocker, RescueStep};
+use crate::rescue::history::ActionErrorKind;
 use convene_consul::log::Logged;
 use kube::ResourceExt;
 
 /// The replica count for a new cluster.
 const DEFAULT_REPLICAS: u32 = 3;
 /// Startup errors, each with the file that causes it. These files hold no Consul data.
-const FILES: [(Logged, &str); 3] = [
+const BLOCKING_FILES: [(Logged, &str); 3] = [
     (Logged::OffTooLong, "server_metadata.json"),
     (Logged::BadPeersJson, "raft/peers.json"),
     (Logged::BadNodeId, "node-id"),
@@ -21,9 +21,9 @@ const FILES: [(Logged, &str); 3] = [
 
 /// Restarts agents whose Raft log was sealed by a full disk, since nothing else makes them write
 /// again. They persist no entries, so the leader loses nothing while they are down.
-pub fn restart(situation: &Situation) -> Plan {
+pub fn restart(situation: &Situation) -> RuleResult {
     let mut servers = sealed(situation.view);
-    servers.retain(|server| can_restart(server) && !situation.is_given_up(server));
+    servers.retain(|server| can_restart(server) && !situation.is_declared_lost(server));
     if servers.is_empty() {
         return Ok(Vec::new());
     }
@@ -43,7 +43,7 @@ pub fn can_restart(server: &Server) -> bool {
 
 /// Saves the PVCs of the servers that `steps` would start. Without a leader, a majority of older
 /// copies could otherwise overwrite the newest disk before it has been read.
-pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
+pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueStep> {
     let view = situation.view;
     view.all()
         .filter(|server| {
@@ -62,8 +62,9 @@ pub fn save_stopped(situation: &Situation, steps: &[Step]) -> Vec<Step> {
         })
         .filter(|step| {
             // An unmountable volume must not keep the other servers from starting.
-            situation.history.tries(&step.action).all(|done| {
-                (done.failed.as_ref()).is_some_and(|failed| failed.kind != FailureKind::NotMounted)
+            situation.history.attempts_at(&step.action).all(|attempt| {
+                (attempt.failed.as_ref())
+                    .is_some_and(|failed| failed.kind != ActionErrorKind::NotMounted)
             })
         })
         .collect()
@@ -87,19 +88,21 @@ fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
 }
 
 /// Removes a file that prevents an agent from starting, but only if the agent's log identifies it.
-pub fn repair(situation: &Situation) -> Plan {
+pub fn repair(situation: &Situation) -> RuleResult {
     let (view, mut steps) = (situation.view, Vec::new());
     for server in view
         .servers
         .iter()
-        .filter(|server| server.is_down() && !situation.is_given_up(server))
+        .filter(|server| server.is_down() && !situation.is_declared_lost(server))
     {
         // Consul refuses to start a server that was offline for too long, because its cluster may
         // have moved on. Override that only if it is still a voter.
         let is_listed = view.best().is_none()
             || view.voter_names().contains(&server.name)
-            || situation.history.has_voted(server);
-        let found = FILES.iter().find(|(logged, _)| server.has_logged(*logged));
+            || situation.history.was_voter(server);
+        let found = BLOCKING_FILES
+            .iter()
+            .find(|(logged, _)| server.has_logged(*logged));
         if let Some((_, file)) = found.filter(|_| is_listed && can_reach_disk(view, server)) {
             let reason = format!(
                 "{} cannot start because of {file}, which holds no data: remove it",
@@ -108,7 +111,8 @@ pub fn repair(situation: &Situation) -> Plan {
             let unread = names(Some(server).filter(|it| it.disk.get().is_none()));
             let server = server.name.clone();
             steps.push(
-                situation.starting(Action::RemoveFile { server, file }.because(reason), &unread),
+                situation
+                    .with_start_risk(Action::RemoveFile { server, file }.because(reason), &unread),
             );
         }
     }
@@ -120,11 +124,11 @@ pub fn can_reach_disk(view: &ClusterView, server: &Server) -> bool {
     let has_mounted =
         server.starts > 0 && matches!(server.state, PodState::Running | PodState::Down(_));
     server.disk.get().is_some()
-        || has_mounted && server.keeps_data() && !is_for_one_pod(view, server)
+        || has_mounted && server.keeps_data() && !is_read_write_once_pod(view, server)
 }
 
 /// Whether the server's PVC is `ReadWriteOncePod`, so that no helper Pod can mount it.
-fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
+fn is_read_write_once_pod(view: &ClusterView, server: &Server) -> bool {
     (view.objects.claims.seen().iter())
         .filter(|claim| {
             server
@@ -136,16 +140,18 @@ fn is_for_one_pod(view: &ClusterView, server: &Server) -> bool {
 }
 
 /// Reports a file that [`repair`] cannot remove. The server's data is intact in that case.
-pub fn repair_by_hand(situation: &Situation) -> Plan {
+pub fn manual_repair(situation: &Situation) -> RuleResult {
     let view = situation.view;
     for server in &view.servers {
         if server.is_down()
             && server.disk.get().is_none()
-            && !situation.is_given_up(server)
-            && is_for_one_pod(view, server)
-            && let Some((_, file)) = FILES.iter().find(|(logged, _)| server.has_logged(*logged))
+            && !situation.is_declared_lost(server)
+            && is_read_write_once_pod(view, server)
+            && let Some((_, file)) = BLOCKING_FILES
+                .iter()
+                .find(|(logged, _)| server.has_logged(*logged))
         {
-            return Err(Obstacle::person(
+            return Err(Blocker::needs_operator(
                 format!("{} cannot start because of {file}", server.name),
                 "Its PVC is ReadWriteOncePod, so a second Pod cannot mount it. Stop this server, \
                  and remove the file from another Pod: docs/operate.md#stop-one-server",
@@ -158,9 +164,9 @@ pub fn repair_by_hand(situation: &Situation) -> Plan {
 /// Creates the Pods that the StatefulSet controller is holding back. With `OrderedReady` it waits
 /// for the previous Pod to be ready, which never happens without a leader. After a rejection, for
 /// example by a quota, it backs off for up to 15 minutes.
-pub fn create_pods(situation: &Situation) -> Plan {
+pub fn create_pods(situation: &Situation) -> RuleResult {
     // `--lost` needs every Pod, because no server is emptied while another's data is unknown.
-    if situation.view.accepts_writes() && situation.named.is_empty() {
+    if situation.view.accepts_writes() && situation.declared_lost.is_empty() {
         return Ok(Vec::new());
     }
     Ok(situation
@@ -174,7 +180,7 @@ pub fn create_pods(situation: &Situation) -> Plan {
                 "Kubernetes has not created {} yet: create the Pod now",
                 server.name
             );
-            situation.starting(
+            situation.with_start_risk(
                 Action::CreatePod(server.name.clone()).because(reason),
                 &server.name,
             )
@@ -184,7 +190,7 @@ pub fn create_pods(situation: &Situation) -> Plan {
 
 /// Binds a Pod that is blocked only by anti-affinity to another server's node, unless an autoscaler
 /// is adding a node for it.
-pub fn place(situation: &Situation) -> Plan {
+pub fn bind_pods(situation: &Situation) -> RuleResult {
     let (view, mut steps) = (situation.view, Vec::new());
     if view.accepts_writes() {
         return Ok(steps);
@@ -201,8 +207,8 @@ pub fn place(situation: &Situation) -> Plan {
             .servers
             .iter()
             .filter(|other| other.state == PodState::Running);
-        let neighbour = running.find(|other| can_mount_beside(server, other));
-        if let Some(node) = neighbour
+        let neighbor = running.find(|other| can_mount_on_node_of(server, other));
+        if let Some(node) = neighbor
             .and_then(|other| other.node.clone())
             .filter(|_| is_kept_apart)
         {
@@ -210,18 +216,18 @@ pub fn place(situation: &Situation) -> Plan {
                 "{} is unschedulable because it may not share a node: start it on {node}",
                 server.name
             );
-            let place = Action::Place {
+            let place = Action::BindPod {
                 server: server.name.clone(),
                 node,
             };
-            steps.push(situation.starting(place.because(reason), &server.name));
+            steps.push(situation.with_start_risk(place.because(reason), &server.name));
         }
     }
     Ok(steps)
 }
 
 /// Whether the volume of `server` can be mounted on the node of `other`.
-fn can_mount_beside(server: &Server, other: &Server) -> bool {
+fn can_mount_on_node_of(server: &Server, other: &Server) -> bool {
     match server.claim() {
         // An unbound PVC gets its volume only through the scheduler.
         Some(claim) if claim.volume.is_none() => false,
@@ -237,7 +243,7 @@ fn can_mount_beside(server: &Server, other: &Server) -> bool {
 }
 
 /// Scales the StatefulSet up to include the voters that a quorum needs.
-pub fn scale(situation: &Situation) -> Plan {
+pub fn scale(situation: &Situation) -> RuleResult {
     let view = situation.view;
     if view.servers.is_empty() {
         return scale_from_zero(situation);
@@ -261,7 +267,7 @@ pub fn scale(situation: &Situation) -> Plan {
     // Only the newest log has the authoritative Raft configuration.
     situation.require_known(&view.servers)?;
     situation.newest(&situation.present())?;
-    let what = format!(
+    let problem = format!(
         "the StatefulSet's replica count excludes the voters {}",
         names(needed.iter().copied())
     );
@@ -275,37 +281,37 @@ pub fn scale(situation: &Situation) -> Plan {
             "Scaling up would also start {below}, whose data may be from an earlier cluster. \
              Delete those PVCs first, if you do not need them."
         );
-        return Err(Obstacle::person(what, advice));
+        return Err(Blocker::needs_operator(problem, advice));
     }
-    let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(what);
-    Ok(vec![situation.starting(step, &names(needed))])
+    let step = Action::Scale(last.ordinal - view.first_ordinal + 1).because(problem);
+    Ok(vec![situation.with_start_risk(step, &names(needed))])
 }
 
 /// Starts only the first server, whose Raft configuration then reveals the other voters.
-fn scale_from_zero(situation: &Situation) -> Plan {
-    let (view, what) = (situation.view, "the StatefulSet was scaled to 0");
+fn scale_from_zero(situation: &Situation) -> RuleResult {
+    let (view, problem) = (situation.view, "the StatefulSet was scaled to 0");
     let may_have_data = view.objects.keeps_data()
         && (!view.has_claim_templates || view.objects.claims.get().is_none());
     match view.extra.first() {
-        Some(first) if first.ordinal != view.first_ordinal => Err(Obstacle::person(
-            format!("{what}, and its first server has no PVC from which to read the voters"),
-            scale_by_hand(situation),
+        Some(first) if first.ordinal != view.first_ordinal => Err(Blocker::needs_operator(
+            format!("{problem}, and its first server has no PVC from which to read the voters"),
+            manual_scale_advice(situation),
         )),
         None if !may_have_data => {
-            let reason = format!("{what}, and no server has data");
+            let reason = format!("{problem}, and no server has data");
             Ok(vec![Action::Scale(DEFAULT_REPLICAS).because(reason)])
         }
         _ => {
             let reason =
-                format!("{what}: start the first server to find out which others are voters");
+                format!("{problem}: start the first server to find out which others are voters");
             let step = Action::Scale(1).because(reason);
-            Ok(vec![situation.starting(step, "the stopped servers")])
+            Ok(vec![situation.with_start_risk(step, "the stopped servers")])
         }
     }
 }
 
 /// Returns instructions for scaling up to include every PVC.
-pub fn scale_by_hand(situation: &Situation) -> String {
+pub fn manual_scale_advice(situation: &Situation) -> String {
     let view = situation.view;
     let last = view.all().map(|server| server.ordinal).max();
     let count = last.unwrap_or_default().saturating_sub(view.first_ordinal) + 1;

@@ -4,19 +4,19 @@ use crate::cluster::CatalogNode;
 use crate::rescue::fixtures::*;
 
 #[test]
-fn a_cluster_is_not_healthy_while_most_disks_are_without_a_node() {
+fn unhealthy_while_most_servers_with_data_are_unscheduled() {
     let mut view = two_clusters();
     (1..3).for_each(|number| stop(&mut view, number, PodState::Unscheduled(String::new())));
-    assert_eq!(missing(&view, &History::default()).len(), 2);
+    assert_eq!(health_problems(&view, &RescueHistory::default()).len(), 2);
     // New PVCs have no data.
     for server in &mut view.servers[1..] {
         claim(server).created = ago(DAY);
     }
-    assert_eq!(missing(&view, &History::default()).len(), 0);
+    assert_eq!(health_problems(&view, &RescueHistory::default()).len(), 0);
 }
 
 #[test]
-fn a_lost_voter_stays_while_the_leader_needs_the_answers_of_its_successor() {
+fn keeps_lost_voter_while_quorum_depends_on_its_replacement() {
     let mut view = changed(healthy(3), |view| empty(view, 1));
     view.servers[2].node_id = Some(id(7));
     agent(&mut view, 0).members = None;
@@ -24,15 +24,15 @@ fn a_lost_voter_stays_while_the_leader_needs_the_answers_of_its_successor() {
 }
 
 #[test]
-fn nothing_is_written_onto_a_full_disk() {
-    let view = changed(two_disks(), |view| disk(view, 0).used = Some(100));
+fn full_disk_is_saved_but_never_written_to() {
+    let view = changed(two_disks_lost(), |view| disk(view, 0).used = Some(100));
     assert_eq!(outcome(&view), Ok(vec![save(&[0])]));
-    let after_save = Rescue::of(&view).did(save(&[0])).outcome();
-    assert_eq!(after_save, Err(Needs::Person));
+    let after_save = TestRescue::of(&view).succeeded(save(&[0])).outcome();
+    assert_eq!(after_save, Err(Needs::Operator));
 }
 
 #[test]
-fn what_lost_servers_left_behind_is_removed() {
+fn cleans_up_after_lost_servers() {
     let view = changed(healthy(3), |view| disk(view, 1).has_peers_json = true);
     assert_eq!(outcome(&view), Ok(vec![Action::RemovePeersJson(name(1))]));
     let node = CatalogNode {
@@ -51,24 +51,27 @@ fn what_lost_servers_left_behind_is_removed() {
 
 #[test]
 fn a_snapshot_is_restored_last_and_only_once() {
-    let request = Request {
+    let request = RescueRequest {
         restore: Some("backup.snap".into()),
-        ..Request::default()
+        ..RescueRequest::default()
     };
-    assert_eq!(outcome_of(&two_disks(), &request), outcome(&two_disks()));
-    let (view, mut history) = (healthy(3), History::default());
+    assert_eq!(
+        outcome_of(&two_disks_lost(), &request),
+        outcome(&two_disks_lost())
+    );
+    let (view, mut history) = (healthy(3), RescueHistory::default());
     assert_eq!(
         outcome_of(&view, &request),
         Ok(vec![save(&[0, 1, 2]), Action::Restore])
     );
-    history.note_action(save(&[0, 1, 2]), None, ago(90));
-    history.note_action(lead(0, &[1, 2]), None, ago(80));
+    history.record_attempt(save(&[0, 1, 2]), None, ago(90));
+    history.record_attempt(force_leader(0, &[1, 2]), None, ago(80));
     // Applications have written since.
     let steps = plan(&view, &request, &history);
     assert_eq!(steps.map(actions), Ok(vec![Action::Restore]));
-    let snapshot = |history: &History| {
+    let snapshot = |history: &RescueHistory| {
         let (view, request, directory) = (&view, &request, "saved".as_ref());
-        let commands = Commands {
+        let commands = CommandBuilder {
             view,
             request,
             history,
@@ -76,24 +79,24 @@ fn a_snapshot_is_restored_last_and_only_once() {
         };
         match commands.of(&Action::Restore).unwrap().as_slice() {
             [
-                Command::Snapshot { server, file, .. },
-                Command::Restore { .. },
+                StepCommand::Snapshot { server, file, .. },
+                StepCommand::Restore { .. },
             ] if *server == name(0) => file.clone(),
             other => panic!("{other:?}"),
         }
     };
     let first = snapshot(&history);
     let timeout = std::io::Error::other("no answer").into();
-    history.note_action(Action::Restore, Some(timeout), ago(9));
+    history.record_attempt(Action::Restore, Some(timeout), ago(9));
     assert_ne!(snapshot(&history), first);
-    history.note_action(Action::Restore, None, ago(0));
-    assert_eq!(next(&view, &request, &history), Next::Healthy);
+    history.record_attempt(Action::Restore, None, ago(0));
+    assert_eq!(next(&view, &request, &history), RescueDecision::Healthy);
 }
 
 #[test]
-fn a_cluster_works_only_if_applications_see_that() {
+fn healthy_only_if_applications_can_use_every_server() {
     let count = |change: fn(&mut ClusterView)| {
-        missing(&changed(healthy(3), change), &History::default()).len()
+        health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
     };
     assert_eq!(count(|view| view.servers[1].is_ready = false), 1);
     assert_eq!(count(|view| agent(view, 1).log_end = Some((2, 145))), 1);
@@ -108,7 +111,7 @@ fn a_cluster_works_only_if_applications_see_that() {
 /// The fixture is the annotation as written by the first release, which must also be able to read
 /// what this version writes.
 #[test]
-fn a_rescue_that_an_earlier_version_began_is_finished() {
+fn resumes_a_rescue_started_by_an_earlier_version() {
     let note = include_str!("annotation.json");
     let mut view = healthy(3);
     (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(note).unwrap()), true);
@@ -116,13 +119,16 @@ fn a_rescue_that_an_earlier_version_began_is_finished() {
         json!(view.rescue),
         serde_json::from_str::<Value>(note).unwrap()
     );
-    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), Action::Resume]));
-    let resume = kubectls(&view, &Action::Resume).remove(0);
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0, 1, 2]), Action::ResumeRollouts])
+    );
+    let resume = kubectl_calls(&view, &Action::ResumeRollouts).remove(0);
     assert!(resume.contains(r#""type":"RollingUpdate""#) && resume.contains(r#""partition":0"#));
     // That run had forced a leader, and was then blocked by ACLs.
     agent(&mut view, 0).is_denied = true;
     assert_eq!(outcome(&view), Ok(vec![Action::NewToken]));
-    assert_eq!(stops(view), (2, Needs::Person));
+    assert_eq!(gives_up(view), (2, Needs::Operator));
 }
 
 #[test]
@@ -135,6 +141,6 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
     let restarted = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
     assert_eq!(outcome(&view), Ok(restarted));
     // The quorum needs the second follower until the first is back.
-    silence(&mut view, 1);
+    make_unresponsive(&mut view, 1);
     assert_eq!(outcome(&view), Ok(vec![]));
 }

@@ -3,16 +3,22 @@
 use crate::rescue::fixtures::*;
 
 #[test]
-fn a_certain_loss_of_the_majority_waits_for_nothing() {
-    let view = two_disks();
-    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
-    let forced = (lead(0, &[1, 2]), Loss::Writes(names(&[1, 2])));
-    assert_eq!(Rescue::of(&view).did(save(&[0])).next_step(), Ok(forced));
+fn forces_leader_immediately_if_majority_is_provably_lost() {
+    let view = two_disks_lost();
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0]), force_leader(0, &[1, 2])])
+    );
+    let forced = (force_leader(0, &[1, 2]), Loss::Writes(names(&[1, 2])));
+    assert_eq!(
+        TestRescue::of(&view).succeeded(save(&[0])).next_step(),
+        Ok(forced)
+    );
 }
 
 #[test]
-fn no_leader_is_forced_beside_a_majority() {
-    assert_eq!(stops(leaderless(3)), (60, Needs::Person));
+fn never_forces_leader_while_a_majority_may_exist() {
+    assert_eq!(gives_up(leaderless(3)), (60, Needs::Operator));
     assert_eq!(
         outcome(&changed(leaderless(3), |view| lose(view, 2))),
         Ok(vec![save(&[0, 1]), join(&[2], 1)])
@@ -21,46 +27,52 @@ fn no_leader_is_forced_beside_a_majority() {
         crash(view, 1, "");
         lose(view, 2);
     });
-    assert_eq!(stops(may_have_one), (2, Needs::Person));
+    assert_eq!(gives_up(may_have_one), (2, Needs::Operator));
 }
 
 #[test]
-fn the_newest_log_leads_after_the_older_ones_are_fenced() {
+fn forces_newest_log_after_fencing_older_ones() {
     let mut view = leaderless(5);
     (2..5).for_each(|number| lose(&mut view, number));
     agent(&mut view, 1).log_end = Some((2, 101));
     let expected = vec![
         save(&[0, 1]),
-        Action::SetAside(name(0)),
-        lead(1, &[2, 3, 4]),
+        Action::MoveDataAside(name(0)),
+        force_leader(1, &[2, 3, 4]),
     ];
     assert_eq!(outcome(&view), Ok(expected));
-    let peers = kubectls(&view, &lead(1, &[])).remove(0);
+    let peers = kubectl_calls(&view, &force_leader(1, &[])).remove(0);
     assert!(
         peers.starts_with("exec consul-1 ") && peers.contains(&id(1)) && !peers.contains(&id(0))
     );
     // An unknown log must not be treated as stale.
     agent(&mut view, 1).log_end = None;
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
     // With convene, the cluster marker is the fence.
     agent(&mut view, 1).log_end = Some((2, 100));
     (disk(&mut view, 0).has_convene, view.has_marker) = (true, Some(true));
-    assert_eq!(outcome(&view), Ok(vec![save(&[0, 1]), lead(0, &[2, 3, 4])]));
-    let recover = kubectls(&view, &lead(0, &[2, 3, 4])).remove(0);
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0, 1]), force_leader(0, &[2, 3, 4])])
+    );
+    let recover = kubectl_calls(&view, &force_leader(0, &[2, 3, 4])).remove(0);
     assert!(recover.ends_with(
         "convene recover --yes --stopped=consul-2,consul-3,consul-4,10.0.0.2,10.0.0.3,10.0.0.4"
     ));
 }
 
 #[test]
-fn data_that_the_person_gives_up_is_fenced_first() {
+fn data_declared_lost_is_fenced_first() {
     let fenced = |state: PodState| {
         let mut view = changed(leaderless(3), |view| lose(view, 2));
         stop(&mut view, 1, state);
-        assert_eq!(outcome(&view), Err(Needs::Person));
+        assert_eq!(outcome(&view), Err(Needs::Operator));
         let actions = outcome_of(&view, &lost(&[1])).unwrap();
-        assert_eq!((&actions[0], &actions[2]), (&save(&[0]), &lead(0, &[1, 2])));
-        kubectls(&view, &actions[1])
+        assert_eq!(
+            (&actions[0], &actions[2]),
+            (&save(&[0]), &force_leader(0, &[1, 2]))
+        );
+        kubectl_calls(&view, &actions[1])
     };
     let beside = fenced(PodState::Down("crashes".into()));
     assert!(beside[0].starts_with("create ") && beside[2].starts_with("delete pod consul-1 "));
@@ -70,25 +82,25 @@ fn data_that_the_person_gives_up_is_fenced_first() {
 }
 
 #[test]
-fn no_leader_is_forced_beside_data_that_cannot_be_fenced() {
+fn never_forces_leader_if_other_data_cannot_be_fenced() {
     let mut view = changed(leaderless(3), |view| lose(view, 2));
     stop(&mut view, 1, PodState::OutOfReach);
     view.servers[1].storage = Storage::Volume;
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
     // Its Pod has started on another node.
     empty(&mut view, 1);
     view.servers[1].state = PodState::Running;
-    let forced = vec![save(&[0]), lead(0, &[1, 2])];
+    let forced = vec![save(&[0]), force_leader(0, &[1, 2])];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(forced));
 }
 
 #[test]
-fn beside_a_leader_no_server_is_emptied_while_other_data_is_unknown() {
+fn never_empties_a_server_while_other_data_is_unknown() {
     let mut view = changed(healthy(5), |view| crash(view, 1, ""));
-    let emptied = vec![save(&[0, 2, 3, 4]), Action::SetAside(name(1))];
+    let emptied = vec![save(&[0, 2, 3, 4]), Action::MoveDataAside(name(1))];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
     crash(&mut view, 2, "");
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
     // With OrderedReady, Kubernetes would wait for the damaged server.
     stop(&mut view, 2, PodState::Missing);
     let created = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
@@ -96,46 +108,48 @@ fn beside_a_leader_no_server_is_emptied_while_other_data_is_unknown() {
 }
 
 #[test]
-fn servers_that_answer_get_time_to_elect_before_they_are_given_up() {
+fn waits_for_an_election_before_fencing_responsive_servers() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
     agent(&mut view, 2).log_end = Some((2, 99));
-    assert_eq!(Rescue::with(&view, &request).wait().0, 30);
-    let oldest_first = [2, 1].map(|number| Action::SetAside(name(number)));
+    assert_eq!(TestRescue::with(&view, &request).wait().0, 30);
+    let oldest_first = [2, 1].map(|number| Action::MoveDataAside(name(number)));
     assert_eq!(outcome_of(&view, &request).unwrap()[1..3], oldest_first);
 }
 
 #[test]
-fn a_voter_outside_of_the_stateful_set_is_alive_until_the_person_names_it() {
-    let view = changed(two_disks(), |view| lists(agent(view, 0), &[0, 1, 2, 9]));
-    assert_eq!(outcome(&view), Err(Needs::Person));
-    let request = Request {
+fn external_voter_is_presumed_alive_until_declared_lost() {
+    let view = changed(two_disks_lost(), |view| {
+        set_voters(agent(view, 0), &[0, 1, 2, 9])
+    });
+    assert_eq!(outcome(&view), Err(Needs::Operator));
+    let request = RescueRequest {
         lost: ["10.0.0.9".to_owned()].into(),
-        ..Request::default()
+        ..RescueRequest::default()
     };
     assert_eq!(
         outcome_of(&view, &request),
-        Ok(vec![save(&[0]), lead(0, &[1, 2, 9])])
+        Ok(vec![save(&[0]), force_leader(0, &[1, 2, 9])])
     );
 }
 
 #[test]
-fn no_server_is_emptied_that_would_form_a_cluster_of_its_own() {
+fn never_empties_a_server_that_would_bootstrap_alone() {
     let mut view = changed(healthy(3), |view| crash(view, 1, ""));
-    let emptied = vec![save(&[0, 2]), Action::SetAside(name(1))];
+    let emptied = vec![save(&[0, 2]), Action::MoveDataAside(name(1))];
     assert_eq!(outcome_of(&view, &lost(&[1])), Ok(emptied));
     view.servers[0].settings.bootstraps_alone = true;
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Person));
+    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
 }
 
 #[test]
-fn a_disk_that_may_only_not_be_mounted_cannot_return() {
+fn possibly_unmounted_disk_is_fenced_or_warned_about() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
     (1..3).for_each(|number| empty(&mut view, number));
     let reason = |view: &ClusterView| {
-        let steps = plan(view, &request, &History::default());
+        let steps = plan(view, &request, &RescueHistory::default());
         steps.unwrap().pop().unwrap().reason
     };
-    let (unfenced, warned) = (vec![save(&[0]), lead(0, &[1, 2])], reason(&view));
+    let (unfenced, warned) = (vec![save(&[0]), force_leader(0, &[1, 2])], reason(&view));
     assert_eq!(outcome_of(&view, &request), Ok(unfenced));
     for server in &mut view.servers[1..] {
         claim(server).is_replaceable = true;
@@ -149,20 +163,20 @@ fn a_disk_that_may_only_not_be_mounted_cannot_return() {
 }
 
 #[test]
-fn the_marker_goes_only_if_the_person_gives_up_all_volumes() {
+fn deletes_marker_only_if_all_volumes_are_declared_lost() {
     let mut view = leaderless(3);
     view.has_marker = Some(true);
     for number in 0..3 {
         empty(&mut view, number);
-        silence(&mut view, number);
+        make_unresponsive(&mut view, number);
         view.servers[number].lacks_agent = true;
         (
             disk(&mut view, number).has_raft,
             disk(&mut view, number).has_convene,
         ) = (false, true);
     }
-    assert_eq!(outcome(&view), Err(Needs::Person));
-    assert_eq!(outcome_of(&view, &lost(&[0, 1])), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
+    assert_eq!(outcome_of(&view, &lost(&[0, 1])), Err(Needs::Operator));
     assert_eq!(
         outcome_of(&view, &lost(&[0, 1, 2])),
         Ok(vec![Action::RemoveMarker])
@@ -170,103 +184,121 @@ fn the_marker_goes_only_if_the_person_gives_up_all_volumes() {
 }
 
 #[test]
-fn claims_of_an_earlier_cluster_stay_off() {
+fn pvcs_of_an_earlier_cluster_are_not_started() {
     let mut view = leaderless(5);
     scale(&mut view, 3);
     (1..3).for_each(|number| lose(&mut view, number));
-    lists(agent(&mut view, 0), &[0, 1, 2]);
-    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2, 3, 4])]));
+    set_voters(agent(&mut view, 0), &[0, 1, 2]);
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0]), force_leader(0, &[1, 2, 3, 4])])
+    );
     // This server may have joined while the first was reachable by gossip but received no entries.
     claim(&mut view.extra[0]).created = ago(DAY);
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn data_in_the_container_itself_is_not_restarted() {
-    let view = changed(two_disks(), |view| {
+fn never_restarts_a_server_whose_data_is_not_on_a_volume() {
+    let view = changed(two_disks_lost(), |view| {
         view.servers[0].storage = Storage::Container
     });
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn no_step_begins_whose_data_may_not_fit() {
-    let mut view = two_disks();
+fn insufficient_disk_space_blocks_the_plan() {
+    let mut view = two_disks_lost();
     let first = disk(&mut view, 0);
     (first.raft_size, first.snapshot_sizes) = (Some(300 * MB), vec![90 * MB, 100 * MB]);
     first.free = Some(270 * MB);
-    let forced = vec![save(&[0]), lead(0, &[1, 2])];
-    let obstacle = plan(&view, &Request::default(), &History::default()).unwrap_err();
-    let by_hand = actions(obstacle.by_hand);
-    assert_eq!((obstacle.needs, &by_hand), (Needs::Person, &forced));
+    let forced = vec![save(&[0]), force_leader(0, &[1, 2])];
+    let blocker = plan(&view, &RescueRequest::default(), &RescueHistory::default()).unwrap_err();
+    let manual_steps = actions(blocker.manual_steps);
+    assert_eq!((blocker.needs, &manual_steps), (Needs::Operator, &forced));
     disk(&mut view, 0).free = Some(280 * MB);
     assert_eq!(outcome(&view), Ok(forced));
 
     let mut view = two_clusters();
     disk(&mut view, 1).raft_size = Some(100 * MB);
     disk(&mut view, 0).free = Some(99 * MB);
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn convene_agrees_to_a_recovery_before_good_data_moves_aside() {
+fn dry_runs_recover_before_moving_intact_data_aside() {
     // Two servers have left, and the disk of the only voter is lost.
     let mut view = changed(leaderless(3), |view| lose(view, 0));
     for number in 1..3 {
-        lists(agent(&mut view, number), &[0]);
+        set_voters(agent(&mut view, number), &[0]);
         disk(&mut view, number).has_convene = true;
     }
     agent(&mut view, 1).log_end = Some((2, 101));
-    let check = Action::CheckLead {
+    let check = Action::CheckRecovery {
         server: name(1),
         lost: names(&[0]),
     };
-    let aside = Action::SetAside(name(2));
-    let expected = vec![save(&[1, 2]), check.clone(), aside.clone(), lead(1, &[0])];
+    let aside = Action::MoveDataAside(name(2));
+    let expected = vec![
+        save(&[1, 2]),
+        check.clone(),
+        aside.clone(),
+        force_leader(1, &[0]),
+    ];
     assert_eq!(outcome(&view), Ok(expected));
-    assert!(kubectls(&view, &check)[0].ends_with("recover --stopped=consul-0,10.0.0.0"));
-    let mut rescue = Rescue::of(&view);
-    rescue.did(save(&[1, 2]));
+    assert!(kubectl_calls(&view, &check)[0].ends_with("recover --stopped=consul-0,10.0.0.0"));
+    let mut rescue = TestRescue::of(&view);
+    rescue.succeeded(save(&[1, 2]));
     for _ in 0..2 {
-        rescue.failed(check.clone(), FailureKind::Other);
+        rescue.failed(check.clone(), ActionErrorKind::Other);
     }
-    assert_eq!(rescue.outcome(), Err(Needs::Person));
-    assert_eq!(rescue.did(check).outcome(), Ok(vec![aside, lead(1, &[0])]));
+    assert_eq!(rescue.outcome(), Err(Needs::Operator));
+    assert_eq!(
+        rescue.succeeded(check).outcome(),
+        Ok(vec![aside, force_leader(1, &[0])])
+    );
 }
 
 #[test]
 fn a_server_without_convene_gets_a_snapshot_unless_its_version_is_known_to_need_none() {
-    let with_snapshot = Ok(vec![save(&[0]), snapshot(), lead_with_snapshot()]);
-    let without = Ok(vec![save(&[0]), lead(0, &[1, 2])]);
-    assert_eq!(outcome(&with_1_22(two_disks())), with_snapshot);
-    assert_eq!(outcome(&two_disks()), without);
-    let unknown = changed(two_disks(), |view| agent(view, 0).members = None);
+    let with_snapshot = Ok(vec![
+        save(&[0]),
+        snapshot_log(),
+        force_leader_with_snapshot(),
+    ]);
+    let without = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
+    assert_eq!(outcome(&with_1_22(two_disks_lost())), with_snapshot);
+    assert_eq!(outcome(&two_disks_lost()), without);
+    let unknown = changed(two_disks_lost(), |view| agent(view, 0).members = None);
     assert_eq!(outcome(&unknown), with_snapshot);
-    let with_convene = changed(with_1_22(two_disks()), |view| {
+    let with_convene = changed(with_1_22(two_disks_lost()), |view| {
         disk(view, 0).has_convene = true;
     });
     assert_eq!(outcome(&with_convene), without);
 }
 
 #[test]
-fn a_snapshot_from_before_the_last_leader_is_made_again() {
-    let mut rescue = Rescue::of(&with_1_22(two_disks()));
-    rescue.did(save(&[0])).did(snapshot());
-    let forced = (lead_with_snapshot(), Loss::Writes(names(&[1, 2])));
+fn retakes_snapshot_that_predates_the_last_leader() {
+    let mut rescue = TestRescue::of(&with_1_22(two_disks_lost()));
+    rescue.succeeded(save(&[0])).succeeded(snapshot_log());
+    let forced = (force_leader_with_snapshot(), Loss::Writes(names(&[1, 2])));
     assert_eq!(rescue.next_step(), Ok(forced));
     let led = changed(healthy(3), |view| view.now = ago(-1));
-    rescue.history.see(&led);
-    assert_eq!(rescue.next_step(), Ok((snapshot(), Loss::Nothing)));
+    rescue.history.observe(&led);
+    assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
 }
 
 #[test]
 fn without_room_for_a_copy_the_first_plan_shows_the_loss_of_entries() {
-    let mut view = with_1_22(two_disks());
+    let mut view = with_1_22(two_disks_lost());
     disk(&mut view, 0).raft_size = Some(100 << 20);
     disk(&mut view, 0).free = Some((264 << 20) - 1);
-    let forced = (lead(0, &[1, 2]), Loss::WritesAndIntentions(names(&[1, 2])));
-    let mut rescue = Rescue::of(&view);
-    assert_eq!(rescue.did(save(&[0])).next_step(), Ok(forced));
+    let forced = (
+        force_leader(0, &[1, 2]),
+        Loss::WritesAndIntentions(names(&[1, 2])),
+    );
+    let mut rescue = TestRescue::of(&view);
+    assert_eq!(rescue.succeeded(save(&[0])).next_step(), Ok(forced));
     disk(&mut rescue.view, 0).free = Some(264 << 20);
-    assert_eq!(rescue.next_step(), Ok((snapshot(), Loss::Nothing)));
+    assert_eq!(rescue.next_step(), Ok((snapshot_log(), Loss::Nothing)));
 }

@@ -6,7 +6,7 @@ use crate::show;
 
 /// Returns the loss of the plan's last step.
 fn loss(view: &ClusterView) -> Loss {
-    let steps = plan(view, &Request::default(), &History::default());
+    let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
     steps.unwrap().pop().unwrap().loss
 }
 
@@ -30,19 +30,19 @@ fn the_newest_log_joins_just_enough_others_for_a_majority() {
 }
 
 #[test]
-fn older_logs_join_an_election_only_after_the_plan_has_named_the_loss() {
+fn older_logs_join_an_election_only_after_the_loss_is_shown() {
     let mut view = changed(leaderless(3), |view| isolate(view, &[1]));
     for number in [0, 2] {
         agent(&mut view, number).members.as_mut().unwrap().remove(1);
     }
     agent(&mut view, 2).log_end = Some((2, 105));
-    assert_eq!(stops(view.clone()), (32, Needs::Person));
+    assert_eq!(gives_up(view.clone()), (32, Needs::Operator));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[1], 2)]));
     assert!(matches!(loss(&view), Loss::Entries(_)));
 }
 
 #[test]
-fn only_a_log_that_is_part_of_the_leaders_loses_nothing() {
+fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
     let loss_of = |end| {
         let mut view = changed(healthy(3), |view| isolate(view, &[2]));
         let last = agent(&mut view, 2);
@@ -72,7 +72,7 @@ fn servers_with_data_of_one_cluster_are_joined() {
     let second = agent(&mut view, 1);
     (second.cluster_id, second.raft) = (None, None);
     second.peers.pop();
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
@@ -82,33 +82,33 @@ fn empty_servers_form_a_new_cluster_only_if_all_data_is_lost() {
     isolate(&mut view, &[0, 1, 2]);
     assert_eq!(outcome(&view), Ok(vec![join(&[1, 2], 10)]));
     claim(&mut view.servers[2]).created = ago(DAY);
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn gossip_keys_are_shared_only_after_a_refusal() {
+fn shares_gossip_keys_only_after_a_rejected_join() {
     let view = changed(healthy(3), |view| isolate(view, &[2]));
     let share = Action::ShareKeys {
         servers: names(&[2]),
         with: name(0),
     };
     for (kind, expected) in [
-        (FailureKind::GossipKey, share),
-        (FailureKind::Other, join(&[2], 0)),
+        (ActionErrorKind::GossipKey, share),
+        (ActionErrorKind::Other, join(&[2], 0)),
     ] {
-        let outcome = Rescue::of(&view).failed(join(&[2], 0), kind).outcome();
+        let outcome = TestRescue::of(&view).failed(join(&[2], 0), kind).outcome();
         assert_eq!(outcome, Ok(vec![save(&[0, 1, 2]), expected]));
     }
 }
 
 #[test]
-fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
+fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     let mut view = changed(healthy(3), |view| isolate(view, &[2]));
     disk(&mut view, 2).keyring = vec![KeyId::of("a")];
     (agent(&mut view, 2).leader, agent(&mut view, 2).commits) = (None, Some(false));
     let refusal = "Encryption is configured but remote state is not encrypted";
     logs(&mut view, 2, &[(5, refusal)]);
-    let aside = Action::SetKeyAside(name(2));
+    let aside = Action::MoveKeyringAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), aside]));
     for change in [
         (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut ClusterView),
@@ -118,12 +118,12 @@ fn only_a_gossip_key_that_no_setting_and_no_majority_has_moves_aside() {
             })
         },
     ] {
-        let mut rescue = Rescue::of(&changed(view.clone(), change));
-        rescue.did(save(&[0, 1, 2]));
+        let mut rescue = TestRescue::of(&changed(view.clone(), change));
+        rescue.succeeded(save(&[0, 1, 2]));
         for _ in 0..2 {
             assert_eq!(rescue.outcome(), Ok(vec![join(&[2], 0)]));
-            rescue.failed(join(&[2], 0), FailureKind::GossipKey);
+            rescue.failed(join(&[2], 0), ActionErrorKind::GossipKey);
         }
-        assert_eq!(rescue.outcome(), Err(Needs::Person));
+        assert_eq!(rescue.outcome(), Err(Needs::Operator));
     }
 }

@@ -18,24 +18,24 @@ fn ended(view: &mut ClusterView, number: usize, code: i32, reason: &str, age: i6
 }
 
 #[test]
-fn a_server_that_does_not_answer_is_neither_present_nor_lost() {
+fn unresponsive_server_is_neither_present_nor_lost() {
     let slow = changed(leaderless(3), |view| {
-        silence(view, 1);
+        make_unresponsive(view, 1);
         lose(view, 2);
     });
-    assert_eq!(stops(slow.clone()), (60, Needs::Person));
+    assert_eq!(gives_up(slow.clone()), (60, Needs::Operator));
     let forbidden = changed(slow, |view| {
         view.servers[1].disk = Known::Unknown("forbidden".into())
     });
-    assert_eq!(stops(forbidden), (60, Needs::Access));
+    assert_eq!(gives_up(forbidden), (60, Needs::Access));
     assert_eq!(
-        outcome(&changed(two_clusters(), |view| silence(view, 2))),
-        Err(Needs::Person)
+        outcome(&changed(two_clusters(), |view| make_unresponsive(view, 2))),
+        Err(Needs::Operator)
     );
 }
 
 #[test]
-fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
+fn empty_directory_counts_as_lost_only_on_a_new_pvc() {
     // The ages in seconds of the PVC, the Pod and the node ID, the container's start count, and the
     // expected result.
     for (claim_age, pod_age, id_age, starts, is_lost) in [
@@ -49,15 +49,15 @@ fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
         // With OrderedReady, a PVC is newer than the first server.
         (100 * DAY - 5, 100, 100 * DAY - 30, 1, false),
     ] {
-        let mut view = two_disks();
+        let mut view = two_disks_lost();
         claim(&mut view.servers[1]).created = ago(claim_age);
         (view.servers[1].created, view.servers[1].starts) = (Some(ago(pod_age)), starts);
         disk(&mut view, 1).first_start = Some(ago(id_age));
-        let forced = Ok(vec![save(&[0]), lead(0, &[1, 2])]);
+        let forced = Ok(vec![save(&[0]), force_leader(0, &[1, 2])]);
         let expected = if is_lost {
             forced.clone()
         } else {
-            Err(Needs::Person)
+            Err(Needs::Operator)
         };
         assert_eq!(
             outcome(&view),
@@ -71,33 +71,36 @@ fn an_empty_directory_is_a_lost_disk_only_on_a_new_claim() {
 }
 
 #[test]
-fn a_new_claim_that_no_pod_has_used_is_lost_unless_it_was_restored() {
-    let mut view = two_disks();
+fn unused_new_pvc_counts_as_lost_unless_restored_from_a_source() {
+    let mut view = two_disks_lost();
     stop(
         &mut view,
         2,
         PodState::Unscheduled("Insufficient cpu".into()),
     );
-    assert_eq!(outcome(&view), Ok(vec![save(&[0]), lead(0, &[1, 2])]));
+    assert_eq!(
+        outcome(&view),
+        Ok(vec![save(&[0]), force_leader(0, &[1, 2])])
+    );
     claim(&mut view.servers[2]).has_source = true;
     assert_eq!(outcome(&view), Err(Needs::Time));
     view.now = ago(-600);
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn a_name_does_not_give_up_what_a_server_has_got_since() {
+fn lost_flag_does_not_apply_to_data_received_later() {
     let (mut view, request) = (leaderless(3), lost(&[1, 2]));
     (1..3).for_each(|number| empty(&mut view, number));
-    let mut rescue = Rescue::with(&view, &request);
-    (rescue.view, rescue.history.led_at) = (leaderless(3), ago(60));
+    let mut rescue = TestRescue::with(&view, &request);
+    (rescue.view, rescue.history.leader_seen_at) = (leaderless(3), ago(60));
     assert_eq!(rescue.outcome(), Ok(vec![]));
     // Nor does it affect a healthy server.
     assert_eq!(outcome_of(&healthy(3), &request), Ok(vec![]));
 }
 
 #[test]
-fn no_disk_is_offered_as_lost_whose_server_has_another_trouble() {
+fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
     let offers = |mut view: ClusterView, change: fn(&mut ClusterView, usize)| {
         let down = if view.accepts_writes() { 2..3 } else { 1..3 };
         down.for_each(|number| change(&mut view, number));
@@ -115,14 +118,16 @@ fn no_disk_is_offered_as_lost_whose_server_has_another_trouble() {
 }
 
 #[test]
-fn an_agent_that_an_earlier_run_has_ended_gets_time_to_start() {
+fn waits_for_an_agent_restarted_by_an_earlier_run() {
     for (code, reason, age, ran, expected) in [
         (2, "Error", 20, DAY, Needs::Time),
-        (2, "Error", 20, 1, Needs::Person),
-        (2, "Error", 900, DAY, Needs::Person),
-        (137, "OOMKilled", 20, DAY, Needs::Person),
+        (2, "Error", 20, 1, Needs::Operator),
+        (2, "Error", 900, DAY, Needs::Operator),
+        (137, "OOMKilled", 20, DAY, Needs::Operator),
     ] {
-        let mut view = changed(two_disks(), |view| ended(view, 0, code, reason, age, ran));
+        let mut view = changed(two_disks_lost(), |view| {
+            ended(view, 0, code, reason, age, ran)
+        });
         note_restart(&mut view.servers[0], "consul", ago(21));
         assert_eq!(outcome(&view), Err(expected), "{code} {age} {ran}");
     }
@@ -130,7 +135,7 @@ fn an_agent_that_an_earlier_run_has_ended_gets_time_to_start() {
 
 /// Without a token, neither the gossip members nor the Raft configuration can be read.
 #[test]
-fn behind_acls_the_disks_say_which_server_a_voter_was() {
+fn identifies_voters_from_disk_when_acls_deny_access() {
     let hidden = |mut view: ClusterView| {
         for number in 0..3 {
             let agent = agent(&mut view, number);
@@ -145,19 +150,19 @@ fn behind_acls_the_disks_say_which_server_a_voter_was() {
         .map(|server| view.role(server))
         .collect();
     assert_eq!(roles, [RaftRole::Leader, RaftRole::Voter, RaftRole::Voter]);
-    let mut view = hidden(two_disks());
+    let mut view = hidden(two_disks_lost());
     // Without a token, the version of Consul is unknown.
-    let (snapshot, lead) = (snapshot(), lead_with_snapshot());
+    let (snapshot, lead) = (snapshot_log(), force_leader_with_snapshot());
     assert_eq!(outcome(&view), Ok(vec![save(&[0]), snapshot, lead]));
     // An address used by two servers identifies neither.
     disk(&mut view, 0)
         .members
         .insert("other".into(), vec![ip(1)]);
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 
 #[test]
-fn no_disk_is_offered_as_lost_whose_pod_waits_for_something_else() {
+fn lost_flag_is_not_suggested_for_a_pod_blocked_by_another_cause() {
     let offers = |change: &dyn Fn(&mut Server)| {
         let mut view = leaderless(3);
         for number in 1..3 {
@@ -207,20 +212,20 @@ fn no_disk_is_offered_as_lost_whose_pod_waits_for_something_else() {
 }
 
 #[test]
-fn a_slow_disk_is_offered_as_lost_only_after_ten_minutes() {
-    for state in waits() {
-        let view = without_two(&state, 200);
+fn lost_flag_is_suggested_for_a_slow_disk_only_after_ten_minutes() {
+    for state in slow_states() {
+        let view = two_slow_pods(&state, 200);
         assert!(!advice(&view).contains("--lost"));
-        assert_eq!(stops(view).1, Needs::Time, "{state:?}");
+        assert_eq!(gives_up(view).1, Needs::Time, "{state:?}");
     }
-    let [.., creating] = waits();
-    assert!(advice(&without_two(&creating, 600)).contains("--lost="));
+    let [.., creating] = slow_states();
+    assert!(advice(&two_slow_pods(&creating, 600)).contains("--lost="));
 }
 
 #[test]
-fn a_person_can_give_up_a_slow_disk() {
-    for state in waits() {
-        let actions = outcome_of(&without_two(&state, 40), &lost(&[1, 2])).unwrap();
-        assert!(matches!(actions.last(), Some(Action::Lead { .. })));
+fn operator_can_declare_a_slow_disk_lost() {
+    for state in slow_states() {
+        let actions = outcome_of(&two_slow_pods(&state, 40), &lost(&[1, 2])).unwrap();
+        assert!(matches!(actions.last(), Some(Action::ForceLeader { .. })));
     }
 }

@@ -3,8 +3,8 @@
 use crate::rescue::fixtures::*;
 
 #[test]
-fn only_a_file_that_the_log_names_is_removed() {
-    let removed = |said: &str| outcome(&changed(healthy(3), |view| crash(view, 1, said)));
+fn removes_only_a_file_identified_by_the_agent_log() {
+    let removed = |message: &str| outcome(&changed(healthy(3), |view| crash(view, 1, message)));
     let remove = |file| {
         let server = name(1);
         Ok(vec![save(&[0, 2]), Action::RemoveFile { server, file }])
@@ -23,40 +23,40 @@ fn only_a_file_that_the_log_names_is_removed() {
         crash(view, 1, "refusing to rejoin cluster");
         [0, 2]
             .into_iter()
-            .for_each(|number| lists(agent(view, number), &[0, 2]));
+            .for_each(|number| set_voters(agent(view, number), &[0, 2]));
     });
     assert_eq!(outcome(&unlisted), Ok(vec![]));
     // The server was a voter until this rescue brought the leader back.
-    let mut rescue = Rescue::of(&leaderless(3));
+    let mut rescue = TestRescue::of(&leaderless(3));
     rescue.view = unlisted;
     assert_eq!(rescue.outcome(), remove("server_metadata.json"));
     // The election finishes while a view is being collected: no response reports the leader yet,
     // but the voter is gone.
     let torn = changed(leaderless(3), |view| {
-        (0..3).for_each(|number| lists(agent(view, number), &[0, 2]));
+        (0..3).for_each(|number| set_voters(agent(view, number), &[0, 2]));
     });
-    rescue.history.see(&torn);
+    rescue.history.observe(&torn);
     assert_eq!(rescue.outcome(), remove("server_metadata.json"));
     // A second such view shows that the server was removed before any election.
-    rescue.history.see(&torn);
+    rescue.history.observe(&torn);
     assert_eq!(rescue.outcome(), Ok(vec![]));
 }
 
 #[test]
-fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
+fn scales_up_only_to_start_voters() {
     assert_eq!(
         outcome(&changed(leaderless(3), |view| scale(view, 1))),
         Ok(vec![save(&[0]), stopped(1), stopped(2), Action::Scale(3)])
     );
     let alone = changed(leaderless(3), |view| {
         scale(view, 1);
-        lists(agent(view, 0), &[0]);
+        set_voters(agent(view, 0), &[0]);
     });
     assert_eq!(outcome(&alone), Ok(vec![]));
     // No server reports the Raft configuration.
     assert_eq!(
-        outcome(&changed(alone, |view| silence(view, 0))),
-        Err(Needs::Person)
+        outcome(&changed(alone, |view| make_unresponsive(view, 0))),
+        Err(Needs::Operator)
     );
     assert_eq!(
         outcome(&changed(leaderless(3), |view| scale(view, 0))),
@@ -69,13 +69,13 @@ fn a_claim_beyond_the_replicas_starts_only_if_it_is_a_voter() {
     );
     let gap = changed(leaderless(5), |view| {
         scale(view, 1);
-        lists(agent(view, 0), &[0, 3, 4]);
+        set_voters(agent(view, 0), &[0, 3, 4]);
     });
-    assert_eq!(outcome(&gap), Err(Needs::Person));
+    assert_eq!(outcome(&gap), Err(Needs::Operator));
 }
 
 #[test]
-fn pods_that_kubernetes_does_not_create_are_created() {
+fn creates_pods_that_the_controller_holds_back() {
     let view = changed(leaderless(3), |view| stop(view, 1, PodState::Missing));
     assert_eq!(
         outcome(&view),
@@ -92,7 +92,7 @@ fn pods_that_kubernetes_does_not_create_are_created() {
 }
 
 #[test]
-fn a_pod_goes_to_another_node_only_if_its_volume_can() {
+fn binds_pod_only_to_a_node_that_can_mount_its_volume() {
     let apart = "2 node(s) didn't match pod anti-affinity rules";
     let on = |node: &str| Known::Is(Some(node.to_owned()));
     for (why, nodes, is_placed) in [
@@ -115,14 +115,18 @@ fn a_pod_goes_to_another_node_only_if_its_volume_can() {
         ) = (on("node-0"), nodes);
         let place = Ok(vec![
             save(&[0]),
-            Action::Place {
+            Action::BindPod {
                 server: name(2),
                 node: "node-0".into(),
             },
         ]);
         assert_eq!(
             outcome(&view),
-            if is_placed { place } else { Err(Needs::Person) },
+            if is_placed {
+                place
+            } else {
+                Err(Needs::Operator)
+            },
             "{why}"
         );
     }
@@ -156,30 +160,35 @@ fn agents_restart_when_their_full_disks_have_space_again() {
     (0..2).for_each(|number| logs(&mut view, number, &[(5, sealed)]));
     view.servers[0].storage = Storage::Container;
     disk(&mut view, 1).has_peers_json = true;
-    assert_eq!(stops(view), (10, Needs::Person));
+    assert_eq!(gives_up(view), (10, Needs::Operator));
 }
 
 #[test]
-fn a_stopped_disk_starts_unsaved_only_if_no_pod_can_mount_it() {
+fn starts_stopped_server_unsaved_only_if_its_volume_is_unmountable() {
     let view = changed(leaderless(3), |view| scale(view, 1));
-    for (kind, tries, expected) in [
-        (FailureKind::NotMounted, 1, Ok(vec![Action::Scale(3)])),
+    for (kind, attempts_at, expected) in [
+        (ActionErrorKind::NotMounted, 1, Ok(vec![Action::Scale(3)])),
         (
-            FailureKind::Other,
+            ActionErrorKind::Other,
             1,
             Ok(vec![stopped(2), Action::Scale(3)]),
         ),
-        (FailureKind::Other, 2, Err(Needs::Person)),
+        (ActionErrorKind::Other, 2, Err(Needs::Operator)),
     ] {
-        let mut rescue = Rescue::of(&view);
-        rescue.did(save(&[0])).did(stopped(1));
-        for _ in 0..tries {
+        let mut rescue = TestRescue::of(&view);
+        rescue.succeeded(save(&[0])).succeeded(stopped(1));
+        for _ in 0..attempts_at {
             rescue.failed(stopped(2), kind);
         }
         assert_eq!(rescue.outcome(), expected);
     }
     let commands = commands(&view, &stopped(2));
-    let [Command::Write { content: pod, .. }, .., Command::CleanUp(_)] = &commands[..] else {
+    let [
+        StepCommand::Write { content: pod, .. },
+        ..,
+        StepCommand::CleanUp(_),
+    ] = &commands[..]
+    else {
         panic!("{commands:?}")
     };
     let claim = &pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"];
@@ -190,10 +199,10 @@ fn a_stopped_disk_starts_unsaved_only_if_no_pod_can_mount_it() {
 }
 
 #[test]
-fn a_pod_is_not_placed_while_an_autoscaler_brings_its_node() {
-    let mut view = without_two(&PodState::Unscheduled("anti-affinity".into()), 60);
+fn does_not_bind_pod_while_an_autoscaler_adds_a_node() {
+    let mut view = two_slow_pods(&PodState::Unscheduled("anti-affinity".into()), 60);
     let actions = outcome(&view).unwrap();
-    assert!(matches!(actions.last(), Some(Action::Place { .. })));
+    assert!(matches!(actions.last(), Some(Action::BindPod { .. })));
     let event = json!([{"metadata": {}, "involvedObject": {}, "reason": "TriggeredScaleUp"}]);
     for server in &mut view.servers {
         server.notices = typed(event.clone());
@@ -202,7 +211,7 @@ fn a_pod_is_not_placed_while_an_autoscaler_brings_its_node() {
 }
 
 #[test]
-fn no_pod_is_started_beside_one_whose_claim_allows_no_second() {
+fn starts_no_helper_pod_for_a_read_write_once_pod_pvc() {
     let mut view = healthy(3);
     crash(&mut view, 2, "refusing to rejoin cluster");
     let actions = outcome(&view).unwrap();
@@ -211,7 +220,7 @@ fn no_pod_is_started_beside_one_whose_claim_allows_no_second() {
         "metadata": {"name": "data-consul-2"}, "spec": {"accessModes": ["ReadWriteOncePod"]},
     }]);
     view.objects.claims = Known::Is(typed(claims));
-    assert_eq!(outcome(&view), Err(Needs::Person));
+    assert_eq!(outcome(&view), Err(Needs::Operator));
     let actions = outcome_of(&view, &lost(&[2])).unwrap();
     assert_eq!(actions.last(), Some(&Action::ReplaceDisk(name(2))));
 }

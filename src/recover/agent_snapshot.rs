@@ -23,12 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
 /// does not depend on it.
-pub async fn save_if_harmless(context: &Context, this: &ThisServer, log: &Replay) -> String {
+pub async fn save_backup(context: &Context, this: &ThisServer, log: &Replay) -> String {
     let why = if this.log_end.is_none() {
         "the agent does not respond"
     } else if Space::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
-    } else if log.has_droppable() == Some(true) && !has_stand_in(context) {
+    } else if log.has_droppable() == Some(true) && !has_stub_api(context) {
         "the agent's state may lack intentions that are in its log"
     } else {
         return save(context, this).await;
@@ -65,14 +65,14 @@ async fn download(context: &Context, path: &Path) -> Result<(), Box<dyn Error>> 
         .truncate(true)
         .mode(0o600)
         .open(path)?;
-    while let Some(piece) = snapshot.chunk().await? {
-        file.write_all(&piece)?;
+    while let Some(chunk) = snapshot.chunk().await? {
+        file.write_all(&chunk)?;
     }
     Ok(())
 }
 
 /// Whether the agent was started with the stub HTTP API, and so dropped no entries during replay.
-fn has_stand_in(context: &Context) -> bool {
+fn has_stub_api(context: &Context) -> bool {
     RunningAgent::find(&context.data.path)
         .and_then(|agent| fs::read(format!("/proc/{}/environ", agent.pid)).ok())
         .is_some_and(|variables| {

@@ -1,6 +1,6 @@
 //! Restarts this server's agent so that it reads `peers.json`.
 
-use super::preconditions::Answer;
+use super::preconditions::PreconditionResult;
 use crate::settings::{Config, is_on_volume};
 use convene_consul::agent_command::RunningAgent;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -8,14 +8,14 @@ use nix::sys::signal::{Signal, kill};
 
 /// Checks that the data directory survives a container restart. Any volume does, including an
 /// emptyDir; the container's writable layer does not.
-pub fn survives_restart(config: &Config) -> Answer {
+pub fn survives_restart(config: &Config) -> PreconditionResult {
     let data = config.data_dir.display();
     if !is_in_pod() || is_on_volume(&config.data_dir) {
-        return Answer::Yes(format!("{data} survives a restart of the agent"));
+        return PreconditionResult::Met(format!("{data} survives a restart of the agent"));
     }
     let namespace = config.namespace.as_deref().unwrap_or("default");
     let pod = &config.pod_name;
-    Answer::No(format!(
+    PreconditionResult::Unmet(format!(
         "{data} is not on a volume, so a restart would delete all data. First copy the data to \
          your machine: kubectl -n {namespace} exec {pod} -- tar c -C {data} . >{pod}.tar. Then \
          put it on a volume, and mount the volume at {data}"
@@ -24,7 +24,7 @@ pub fn survives_restart(config: &Config) -> Answer {
 
 /// Terminates the agent, whether or not it is PID 1, and returns a message with the result or the
 /// manual step to take. The Pod must not be deleted, because an emptyDir would go with it.
-pub fn end_agent(config: &Config) -> String {
+pub fn restart_agent(config: &Config) -> String {
     let agent = RunningAgent::find(&config.data_dir).map(|agent| agent.pid);
     // SIGTERM could make the agent leave the cluster. SIGQUIT never does, and also works on PID 1.
     if let Some(agent) = agent

@@ -5,13 +5,13 @@ use crate::cluster::ClusterView;
 
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
 
-pub enum Manager<'a> {
+pub enum GitOpsController<'a> {
     ArgoCd { application: &'a str },
     FluxKustomization,
     FluxHelmRelease { namespace: &'a str, name: &'a str },
 }
 
-impl<'a> Manager<'a> {
+impl<'a> GitOpsController<'a> {
     pub fn of(view: &'a ClusterView) -> Option<Self> {
         let label = |name| view.objects.label(name);
         let tracked = label("argocd.argoproj.io/tracking-id").and_then(|id| id.split(':').next());
