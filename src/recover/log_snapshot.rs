@@ -9,14 +9,15 @@
 //! steps run on an archive, on a workstation that may not be Linux. This version needs no shell,
 //! and its stub HTTP API saves the memory of a third agent.
 
-use super::replay::lacks_memory;
 use crate::server::cluster::peers_json::{self, SNAPSHOTS};
 use crate::server::context::Context;
 use crate::server::run::recovery_agent::{Recovery, apply_peers_json};
 use crate::volume::{DataDir, LOG_COPY, RaftPeer, State};
 use convene_consul::agent_command::RunningAgent;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay};
-use convene_consul::survivors::{SNAPSHOT_MARK, recovery_drops_entries};
+use convene_consul::survivors::{
+    CGROUP, MEMORY_FILES, Memory, SNAPSHOT_MARK, recovery_drops_entries,
+};
 use convene_report::{Failure, Reason};
 use serde_json::json;
 use std::ffi::OsString;
@@ -148,6 +149,15 @@ impl Drop for LogSnapshot<'_> {
     fn drop(&mut self) {
         let _ = self.data.delete_directory(LOG_COPY);
     }
+}
+
+/// Whether this container is known to have too little memory for a second agent with this log.
+pub fn lacks_memory(log: &Replay) -> bool {
+    let text: String = MEMORY_FILES
+        .iter()
+        .filter_map(|name| fs::read_to_string(Path::new(CGROUP).join(name)).ok())
+        .collect();
+    Memory::parse(&text).is_some_and(|memory| !memory.holds_copy(log.size))
 }
 
 /// Returns the command line of a server agent that runs on the copy, on a free loopback port.

@@ -1,15 +1,13 @@
 //! Checks that this server can safely replay its Raft log, before anything is written or stopped.
 
 use super::agent_snapshot;
-use super::log_snapshot::ReplayProtection;
+use super::log_snapshot::{ReplayProtection, lacks_memory};
 use super::this_server::ThisServer;
 use crate::server::context::Context;
 use crate::volume::Space;
 use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
-use convene_consul::survivors::{CGROUP, MEMORY_FILES, Memory};
 use convene_report::{Failure, Reason};
 use std::fs;
-use std::path::Path;
 
 /// A problem that blocks recovery until a snapshot by the running agent covers the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,13 +98,4 @@ impl ReplayBlocker {
             }
         }
     }
-}
-
-/// Whether this container is known to have too little memory for a second agent with this log.
-pub fn lacks_memory(log: &Replay) -> bool {
-    let text: String = MEMORY_FILES
-        .iter()
-        .filter_map(|name| fs::read_to_string(Path::new(CGROUP).join(name)).ok())
-        .collect();
-    Memory::parse(&text).is_some_and(|memory| !memory.holds_copy(log.size))
 }

@@ -40,14 +40,14 @@ mod weaker;
 mod world;
 
 use crate::search::{SEED, schedules, shortest};
-use consul::{ALL, Harm};
 use events::WorldEvent::{self, *};
 use fastrand::Rng;
 use properties::Violation;
+use schedule::{LostServers, Move};
 use std::collections::BTreeMap;
-use trial::{Limitation, LostServers, Move, Trial, TrialEnd};
+use trial::{Limitation, Trial, TrialEnd};
 use weaker::RuleSet;
-use world::{ClusterOrigin, Installation, ServerFault, Storage};
+use world::{ALL, ClusterOrigin, Harm, Installation, ServerFault, Storage};
 
 const PLAIN: Installation = Installation {
     size: 3,

@@ -1,35 +1,8 @@
 //! Models the agents: gossip, elections, replication and autopilot. An election is atomic.
 
 use super::disk::Disk;
-use super::world::{RescueWorld, SERVERS, ServerFault, Write};
+use super::world::{ALL, Agent, Harm, RescueWorld, SERVERS, ServerFault, Write};
 use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
-
-pub const ALL: &[usize] = &[0, 1, 2, 3, 4];
-
-#[derive(Debug, Clone)]
-pub struct Agent {
-    pub node: Node,
-    /// Agents with the same number are in the same gossip pool.
-    pub pool: usize,
-    /// Cleared once the agent has seen a server with data.
-    pub may_bootstrap: bool,
-}
-
-/// The ways in which Consul can lose acknowledged writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
-    /// A leader that lacks an acknowledged write commits an entry.
-    LeaderLacksWrite,
-    /// The same, where the leader needed the vote of a server with a lost or unmounted disk.
-    EmptyServerVoted,
-    /// The same, where the leader's data was declared lost but came back when the rescue had
-    /// emptied only some of the other servers.
-    GivenUpServerWon,
-    /// Empty servers bootstrapped a new cluster although a disk has data.
-    NewCluster,
-    /// A leader replicated its log to a server of another cluster.
-    ClustersMet,
-}
 
 impl Cluster for RescueWorld {
     fn size(&self) -> usize {

@@ -1,9 +1,8 @@
 //! Models the effect of each rescue action, mirroring `rescue/commands.rs`.
 
-use super::consul::ALL;
 use super::disk::Disk;
 use super::view::ordinal;
-use super::world::{RescueWorld, SERVERS};
+use super::world::{ALL, RescueWorld, SERVERS};
 use crate::raft::{Change, Cluster, ip};
 use convene_tools::rescue::Action;
 

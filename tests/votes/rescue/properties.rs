@@ -1,9 +1,8 @@
 //! The properties that a rescue must uphold. They are checked against the model's true state, never
 //! against the rescue's view or rules.
 
-use super::consul::{ALL, Harm};
 use super::disk::Disk;
-use super::world::{RescueWorld, SERVERS, ServerFault, Storage};
+use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, Storage};
 use crate::raft::{Cluster, Peer};
 use std::collections::BTreeSet;
 

@@ -1,10 +1,8 @@
 //! Generates random clusters and schedules: failures first, then a rescue interleaved with further
 //! events.
 
-use super::consul::ALL;
 use super::events::WorldEvent;
-use super::trial::{LostServers, Move};
-use super::world::{ClusterOrigin, Installation, SERVERS, ServerFault, Storage};
+use super::world::{ALL, ClusterOrigin, Installation, SERVERS, ServerFault, Storage};
 use fastrand::Rng;
 
 const FAULTS: [ServerFault; 10] = [
@@ -19,6 +17,33 @@ const FAULTS: [ServerFault; 10] = [
     ServerFault::Slow,
     ServerFault::PortClosed,
 ];
+
+/// One item of a schedule. The number selects one of two terminals, so that two rescues can run
+/// concurrently.
+#[derive(Debug, Clone)]
+pub enum Move {
+    World(WorldEvent),
+    /// Starts a rescue in this terminal, interrupting any that is running there.
+    Begin(usize, LostServers),
+    /// One round of the rescue: it collects a view and acts on it.
+    Round(usize),
+    /// Like [`Self::Round`], but the action fails.
+    Fail(usize),
+    /// The rescue runs to completion.
+    Finish(usize),
+}
+
+/// The servers that the operator passes to `--lost`. A server on a node that is still running is
+/// never included.
+#[derive(Debug, Clone)]
+pub enum LostServers {
+    Nobody,
+    /// The servers whose disks are empty or corrupt, or whose node is gone.
+    Broken,
+    These(Vec<usize>),
+    /// The servers that look empty. This is the only variant that includes merely unmounted disks.
+    Empty,
+}
 
 pub fn setup(random: &mut Rng) -> Installation {
     let (size, has_convene) = (

@@ -1,13 +1,13 @@
 //! Runs one schedule, mirroring the loop in `rescue/run.rs` and checking the properties at each
 //! step.
 
-use super::consul::{ALL, Harm};
 use super::effects::Saved;
 use super::events::WorldEvent;
 use super::properties::Violation;
+use super::schedule::{LostServers, Move};
 use super::view::{NAMES, ordinal, time};
 use super::weaker::RuleSet;
-use super::world::{Installation, RescueWorld, SERVERS, ServerFault};
+use super::world::{ALL, Harm, Installation, RescueWorld, SERVERS, ServerFault};
 use crate::raft::Cluster;
 use convene_tools::rescue::{
     Action, ActionError, ActionErrorKind, Consent, Loss, RescueDecision, RescueHistory,
@@ -17,33 +17,6 @@ use std::collections::BTreeSet;
 
 /// A rescue must terminate within this many rounds.
 const MAX_ROUNDS: usize = 80;
-
-/// One item of a schedule. The number selects one of two terminals, so that two rescues can run
-/// concurrently.
-#[derive(Debug, Clone)]
-pub enum Move {
-    World(WorldEvent),
-    /// Starts a rescue in this terminal, interrupting any that is running there.
-    Begin(usize, LostServers),
-    /// One round of the rescue: it collects a view and acts on it.
-    Round(usize),
-    /// Like [`Self::Round`], but the action fails.
-    Fail(usize),
-    /// The rescue runs to completion.
-    Finish(usize),
-}
-
-/// The servers that the operator passes to `--lost`. A server on a node that is still running is
-/// never included.
-#[derive(Debug, Clone)]
-pub enum LostServers {
-    Nobody,
-    /// The servers whose disks are empty or corrupt, or whose node is gone.
-    Broken,
-    These(Vec<usize>),
-    /// The servers that look empty. This is the only variant that includes merely unmounted disks.
-    Empty,
-}
 
 /// Why a schedule ends early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 //! falsifies the view given to the production rules, or overrides their step.
 
 use super::events::WorldEvent;
-use super::trial::Move;
+use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
 use crate::raft::Cluster;
 use convene_tools::cluster::{ClusterView, Known, PodState, Storage, Stored, Writes};

@@ -1,12 +1,13 @@
 //! Models a StatefulSet with its Pods and PVCs, and how Kubernetes manages them.
 
-use super::consul::{ALL, Agent, Harm};
 use super::disk::Disk;
 use crate::raft::{Change, Cluster, Node};
 use std::collections::BTreeMap;
 
 /// The maximum number of servers.
 pub const SERVERS: usize = 5;
+/// The ordinals of all servers.
+pub const ALL: &[usize] = &[0, 1, 2, 3, 4];
 const DAY: i64 = 86_400;
 
 /// How a cluster was installed.
@@ -72,6 +73,31 @@ pub struct Pod {
     pub starts: i32,
     /// When the container started, if it is running.
     pub started: Option<i64>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Agent {
+    pub node: Node,
+    /// Agents with the same number are in the same gossip pool.
+    pub pool: usize,
+    /// Cleared once the agent has seen a server with data.
+    pub may_bootstrap: bool,
+}
+
+/// The ways in which Consul can lose acknowledged writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    /// A leader that lacks an acknowledged write commits an entry.
+    LeaderLacksWrite,
+    /// The same, where the leader needed the vote of a server with a lost or unmounted disk.
+    EmptyServerVoted,
+    /// The same, where the leader's data was declared lost but came back when the rescue had
+    /// emptied only some of the other servers.
+    GivenUpServerWon,
+    /// Empty servers bootstrapped a new cluster although a disk has data.
+    NewCluster,
+    /// A leader replicated its log to a server of another cluster.
+    ClustersMet,
 }
 
 #[derive(Debug, Clone, Default)]
