@@ -47,11 +47,11 @@ use schedule::{LostServers, Move};
 use std::collections::BTreeMap;
 use trial::{Limitation, Trial, TrialEnd};
 use weaker::RuleSet;
-use world::{ALL, ClusterOrigin, Harm, Installation, ServerFault, Storage};
+use world::{ALL, ClusterOrigin, Harm, Installation, ServerFault, VolumeKind};
 
 const PLAIN: Installation = Installation {
     size: 3,
-    storage: Storage::Claim,
+    storage: VolumeKind::Claim,
     past: ClusterOrigin::Nothing,
     has_convene: false,
     keeps_addresses: false,
@@ -246,7 +246,7 @@ fn rescues_common_failures_without_the_lost_flag() {
         ),
         (
             Installation {
-                storage: Storage::EmptyDir,
+                storage: VolumeKind::EmptyDir,
                 ..PLAIN
             },
             vec![DeletePods(two.clone())],

@@ -1,7 +1,7 @@
 //! Models the agents: gossip, elections, replication and autopilot. An election is atomic.
 
-use super::disk::Disk;
-use super::world::{ALL, Agent, Harm, RescueWorld, SERVERS, ServerFault, Write};
+use super::disk::SimDisk;
+use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, SimAgent, Write};
 use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
 
 impl Cluster for RescueWorld {
@@ -45,7 +45,7 @@ impl Cluster for RescueWorld {
 }
 
 impl RescueWorld {
-    pub fn disk(&self, at: usize) -> &Disk {
+    pub fn disk(&self, at: usize) -> &SimDisk {
         &self.servers[at].disk
     }
 
@@ -62,7 +62,7 @@ impl RescueWorld {
     }
 
     pub fn join(&mut self, at: usize, other: usize) {
-        let Some(Agent { pool, .. }) = self.servers[other].agent else {
+        let Some(SimAgent { pool, .. }) = self.servers[other].agent else {
             return;
         };
         if self.knows(at, other) {
@@ -121,9 +121,9 @@ impl RescueWorld {
     }
 
     pub fn form(&mut self, servers: &[usize]) {
-        let mut formed = Disk {
+        let mut formed = SimDisk {
             cluster: self.number(),
-            ..Disk::default()
+            ..SimDisk::default()
         };
         let peers = servers.iter().map(|at| self.peer(*at, true));
         formed.raft.bootstrap(peers);
@@ -171,7 +171,7 @@ impl RescueWorld {
 
     /// Whether a server lacks an acknowledged write of its cluster.
     pub fn lacks_write(&self, at: usize) -> bool {
-        let Disk { cluster, raft, .. } = self.disk(at);
+        let SimDisk { cluster, raft, .. } = self.disk(at);
         (self.acknowledged.iter()).any(|it| it.cluster == *cluster && !raft.has(it.number))
     }
 

@@ -4,7 +4,7 @@ use crate::raft::{Peer, Raft};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
+pub struct SimDisk {
     /// The node ID. Zero before the first start.
     pub id: usize,
     pub first_start: i64,
@@ -22,7 +22,7 @@ pub struct Disk {
     pub is_given_up: bool,
 }
 
-impl Disk {
+impl SimDisk {
     /// Whether an agent can start with this data.
     pub fn is_usable(&self) -> bool {
         !self.raft.is_empty() && !self.is_damaged

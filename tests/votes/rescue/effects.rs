@@ -1,13 +1,13 @@
 //! Models the effect of each rescue action, mirroring `rescue/commands.rs`.
 
-use super::disk::Disk;
+use super::disk::SimDisk;
 use super::view::ordinal;
 use super::world::{ALL, RescueWorld, SERVERS};
 use crate::raft::{Change, Cluster, ip};
 use convene_tools::rescue::Action;
 
 /// The archives saved by one rescue.
-pub type Saved = [Option<Disk>; SERVERS];
+pub type Saved = [Option<SimDisk>; SERVERS];
 
 impl RescueWorld {
     /// Applies an action, and returns whether its commands succeed.
@@ -77,7 +77,7 @@ impl RescueWorld {
 
     /// Replaces the data and restarts the servers one at a time, while the leaders keep
     /// replicating.
-    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &Disk) {
+    fn adopt(&mut self, servers: &[String], stopped: &[String], data: &SimDisk) {
         for server in stopped {
             self.servers[ordinal(server)].stop();
         }
@@ -128,7 +128,7 @@ impl RescueWorld {
             for (other, server) in self.servers.iter_mut().enumerate() {
                 server.agent = None;
                 if other != at {
-                    server.disk.replace_raft(Disk::default());
+                    server.disk.replace_raft(SimDisk::default());
                     server.unmounted = None;
                 }
             }

@@ -1,7 +1,7 @@
 //! Everything that can happen to a cluster, other than a rescue.
 
-use super::disk::Disk;
-use super::world::{RescueWorld, SERVERS, ServerFault, Storage};
+use super::disk::SimDisk;
+use super::world::{RescueWorld, SERVERS, ServerFault, VolumeKind};
 use crate::raft::{Change, Cluster};
 
 /// The duration of an event, in seconds.
@@ -104,7 +104,7 @@ impl RescueWorld {
 
     fn wipe(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        server.disk = Disk::default();
+        server.disk = SimDisk::default();
         server
             .fault
             .take_if(|it| *it == ServerFault::OfflineTooLong);
@@ -125,7 +125,7 @@ impl RescueWorld {
 
     fn unmount(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        if self.setup.storage != Storage::EmptyDir
+        if self.setup.storage != VolumeKind::EmptyDir
             && server.disk.is_usable()
             && server.fault != Some(ServerFault::OfflineTooLong)
         {
@@ -161,7 +161,7 @@ impl RescueWorld {
         let hangs = self.servers[replicas..]
             .iter()
             .any(|it| it.is_out_of_reach());
-        if self.setup.storage == Storage::Claim && !starts_old && !hangs {
+        if self.setup.storage == VolumeKind::Claim && !starts_old && !hangs {
             self.scale(replicas);
             self.expect = self.expect.max(replicas);
         }
@@ -171,7 +171,7 @@ impl RescueWorld {
         let revisions = &mut self.revisions;
         if revisions.current != revisions.newest
             || self.replicas == 0
-            || self.setup.storage == Storage::EmptyDir
+            || self.setup.storage == VolumeKind::EmptyDir
             || self.servers.iter().any(|it| it.is_out_of_reach())
         {
             return;

@@ -1,8 +1,8 @@
 //! The properties that a rescue must uphold. They are checked against the model's true state, never
 //! against the rescue's view or rules.
 
-use super::disk::Disk;
-use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, Storage};
+use super::disk::SimDisk;
+use super::world::{ALL, Harm, RescueWorld, SERVERS, ServerFault, VolumeKind};
 use crate::raft::{Cluster, Peer};
 use std::collections::BTreeSet;
 
@@ -67,7 +67,7 @@ impl RescueWorld {
         world.settle(SERVERS - 1);
         let healed = world.works();
         for at in 0..SERVERS {
-            if world.setup.storage == Storage::EmptyDir {
+            if world.setup.storage == VolumeKind::EmptyDir {
                 world.servers[at].stop();
             } else {
                 world.delete_pod(at);
@@ -126,7 +126,7 @@ impl RescueWorld {
         })
     }
 
-    fn votes_as(&self, at: usize, peer: &Peer, candidate: &Disk) -> bool {
+    fn votes_as(&self, at: usize, peer: &Peer, candidate: &SimDisk) -> bool {
         let server = &self.servers[at];
         let address = if self.setup.keeps_addresses {
             at + 1

@@ -2,7 +2,7 @@
 //! events.
 
 use super::events::WorldEvent;
-use super::world::{ALL, ClusterOrigin, Installation, SERVERS, ServerFault, Storage};
+use super::world::{ALL, ClusterOrigin, Installation, SERVERS, ServerFault, VolumeKind};
 use fastrand::Rng;
 
 const FAULTS: [ServerFault; 10] = [
@@ -51,12 +51,14 @@ pub fn setup(random: &mut Rng) -> Installation {
         random.u8(..6) == 0,
     );
     let storage = match random.u8(..8) {
-        0 if !has_convene => Storage::EmptyDir,
-        1 if !has_convene => Storage::HostPath,
-        _ => Storage::Claim,
+        0 if !has_convene => VolumeKind::EmptyDir,
+        1 if !has_convene => VolumeKind::HostPath,
+        _ => VolumeKind::Claim,
     };
     let past = match random.u8(..6) {
-        _ if size == SERVERS || storage != Storage::Claim || has_convene => ClusterOrigin::Nothing,
+        _ if size == SERVERS || storage != VolumeKind::Claim || has_convene => {
+            ClusterOrigin::Nothing
+        }
         0 => ClusterOrigin::Shrunk,
         1 => ClusterOrigin::Predecessor,
         _ => ClusterOrigin::Nothing,
@@ -176,7 +178,7 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
             (events, LostServers::Nobody)
         }
         // Without a PVC, such a disk cannot be fenced.
-        1 if setup.storage == Storage::Claim => {
+        1 if setup.storage == VolumeKind::Claim => {
             (vec![WorldEvent::Unmount(servers)], LostServers::Empty)
         }
         2 => {

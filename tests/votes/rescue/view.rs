@@ -20,7 +20,10 @@ pub fn time(seconds: i64) -> Timestamp {
 
 impl RescueWorld {
     pub fn view(&self) -> ClusterView {
-        let (revisions, has_claims) = (self.revisions, self.setup.storage == world::Storage::Claim);
+        let (revisions, has_claims) = (
+            self.revisions,
+            self.setup.storage == world::VolumeKind::Claim,
+        );
         ClusterView {
             name: "consul".to_owned(),
             now: time(self.now),
@@ -96,10 +99,10 @@ impl RescueWorld {
 
     fn storage(&self, at: usize) -> Storage {
         match (self.setup.storage, self.servers[at].claim) {
-            (world::Storage::EmptyDir, _) => Storage::Pod,
-            (world::Storage::HostPath, _) => Storage::Volume,
-            (world::Storage::Claim, None) => Storage::ClaimGone,
-            (world::Storage::Claim, Some(created)) => Storage::Claim(Claim {
+            (world::VolumeKind::EmptyDir, _) => Storage::Pod,
+            (world::VolumeKind::HostPath, _) => Storage::Volume,
+            (world::VolumeKind::Claim, None) => Storage::ClaimGone,
+            (world::VolumeKind::Claim, Some(created)) => Storage::Claim(Claim {
                 name: String::new(),
                 created: time(created),
                 has_source: false,

@@ -1,6 +1,6 @@
 //! Models a StatefulSet with its Pods and PVCs, and how Kubernetes manages them.
 
-use super::disk::Disk;
+use super::disk::SimDisk;
 use crate::raft::{Change, Cluster, Node};
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const DAY: i64 = 86_400;
 #[derive(Debug, Clone, Copy)]
 pub struct Installation {
     pub size: usize,
-    pub storage: Storage,
+    pub storage: VolumeKind,
     pub past: ClusterOrigin,
     pub has_convene: bool,
     /// Whether a replacement Pod keeps its predecessor's address.
@@ -31,7 +31,7 @@ pub struct Installation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Storage {
+pub enum VolumeKind {
     Claim,
     EmptyDir,
     HostPath,
@@ -66,7 +66,7 @@ pub enum ServerFault {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Pod {
+pub struct SimPod {
     pub created: i64,
     pub address: usize,
     pub revision: i64,
@@ -76,7 +76,7 @@ pub struct Pod {
 }
 
 #[derive(Debug, Clone)]
-pub struct Agent {
+pub struct SimAgent {
     pub node: Node,
     /// Agents with the same number are in the same gossip pool.
     pub pool: usize,
@@ -101,18 +101,18 @@ pub enum Harm {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Server {
+pub struct SimServer {
     /// When the PVC was created.
     pub claim: Option<i64>,
-    pub pod: Option<Pod>,
-    pub agent: Option<Agent>,
+    pub pod: Option<SimPod>,
+    pub agent: Option<SimAgent>,
     pub fault: Option<ServerFault>,
     /// The data directory as seen by the container.
-    pub disk: Disk,
+    pub disk: SimDisk,
     /// The real disk, while it is not mounted.
-    pub unmounted: Option<Disk>,
+    pub unmounted: Option<SimDisk>,
     /// A backup of the disk, stored outside the cluster.
-    pub copy: Option<Disk>,
+    pub copy: Option<SimDisk>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -146,7 +146,7 @@ pub struct RescueWorld {
     pub self_heals: bool,
     /// Whether a disk was restored from an older copy, which voids Raft's guarantees.
     pub has_older_copy: bool,
-    pub servers: [Server; SERVERS],
+    pub servers: [SimServer; SERVERS],
     /// Whether `retry_join` finds the servers.
     pub has_join_list: bool,
     /// The number of recoveries recorded in the cluster marker.
@@ -161,7 +161,7 @@ pub struct RescueWorld {
     numbers: usize,
 }
 
-impl Server {
+impl SimServer {
     pub fn address(&self) -> usize {
         self.pod.map_or(0, |pod| pod.address)
     }
@@ -181,7 +181,7 @@ impl Server {
     }
 
     /// The disk that the server has once all faults have cleared.
-    pub fn real_disk(&self) -> &Disk {
+    pub fn real_disk(&self) -> &SimDisk {
         self.unmounted.as_ref().unwrap_or(&self.disk)
     }
 
@@ -292,8 +292,8 @@ impl RescueWorld {
     pub fn delete_pod(&mut self, at: usize) {
         let server = &mut self.servers[at];
         (server.pod, server.agent) = (None, None);
-        if self.setup.storage == Storage::EmptyDir {
-            server.disk = Disk::default();
+        if self.setup.storage == VolumeKind::EmptyDir {
+            server.disk = SimDisk::default();
             server
                 .fault
                 .take_if(|it| *it == ServerFault::OfflineTooLong);
@@ -301,7 +301,7 @@ impl RescueWorld {
     }
 
     pub fn delete_claim(&mut self, at: usize) {
-        self.servers[at] = Server::default();
+        self.servers[at] = SimServer::default();
     }
 
     pub fn scale(&mut self, replicas: usize) {
@@ -320,7 +320,7 @@ impl RescueWorld {
         };
         let server = &mut self.servers[at];
         server.claim.get_or_insert(self.now);
-        server.pod.get_or_insert(Pod {
+        server.pod.get_or_insert(SimPod {
             created: self.now,
             address,
             revision: self.revisions.newest,
@@ -375,7 +375,7 @@ impl RescueWorld {
             disk.raft.recover(peer);
         }
         disk.members.insert((at, address));
-        server.agent = Some(Agent {
+        server.agent = Some(SimAgent {
             node: Node::new(disk.id),
             pool: number,
             may_bootstrap: true,
@@ -390,7 +390,7 @@ impl RescueWorld {
     fn convene_allows_start(&mut self, at: usize) -> bool {
         let disk = &mut self.servers[at].disk;
         if !disk.raft.is_empty() && disk.recoveries < self.recoveries {
-            disk.replace_raft(Disk::default());
+            disk.replace_raft(SimDisk::default());
         }
         if !disk.raft.is_empty() || self.servers.iter().all(|it| it.real_disk().raft.is_empty()) {
             return true;

@@ -155,7 +155,7 @@ pub struct Blocker {
     pub manual_steps: Vec<RescueStep>,
 }
 
-/// What it would take to get past an [`Blocker`]. Determines the exit code.
+/// What it would take to get past a [`Blocker`]. Determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// Consul accepts writes, but some servers are unhealthy.

@@ -30,6 +30,7 @@ pub struct ActionError {
     pub kind: ActionErrorKind,
 }
 
+/// The causes of failure that the rules distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActionErrorKind {
     /// A join was rejected because of a gossip key mismatch.
@@ -43,7 +44,7 @@ pub enum ActionErrorKind {
 
 /// One attempt at an action.
 #[derive(Debug, Clone)]
-pub struct Attempt {
+pub struct ActionAttempt {
     pub action: Action,
     /// When its commands finished.
     pub at: Timestamp,
@@ -53,7 +54,7 @@ pub struct Attempt {
 /// The state that a rescue carries from one view to the next.
 #[derive(Debug, Clone, Default)]
 pub struct RescueHistory {
-    pub attempts: Vec<Attempt>,
+    pub attempts: Vec<ActionAttempt>,
     /// The [`Action::milestone`] names recorded by this run and by earlier, unfinished runs.
     pub(super) milestones: BTreeSet<String>,
     /// The losses that the operator accepted with a flag.
@@ -133,7 +134,7 @@ impl RescueHistory {
                 .filter(|_| failed.is_none())
                 .map(Milestone::stored_name),
         );
-        self.attempts.push(Attempt { action, at, failed });
+        self.attempts.push(ActionAttempt { action, at, failed });
         (self.last_action_at, self.waiting) = (at, None);
     }
 
@@ -165,7 +166,10 @@ impl RescueHistory {
                 .all(|attempt| attempt.action.is_read_only())
     }
 
-    pub(super) fn attempts_at(&self, action: &Action) -> impl DoubleEndedIterator<Item = &Attempt> {
+    pub(super) fn attempts_at(
+        &self,
+        action: &Action,
+    ) -> impl DoubleEndedIterator<Item = &ActionAttempt> {
         self.attempts
             .iter()
             .filter(move |attempt| attempt.action == *action)
@@ -197,7 +201,7 @@ impl RescueHistory {
     }
 }
 
-impl Attempt {
+impl ActionAttempt {
     /// Whether the action succeeded recently and may still take effect.
     pub(super) fn is_in_progress(&self, view: &ClusterView) -> bool {
         self.failed.is_none() && view.is_within(self.action.settle_time(), self.at)

@@ -30,6 +30,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to repeat an unchanged "waiting" message.
 const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 
+/// The state of one `convene rescue` run.
 struct Rescue<'a> {
     collector: Collector,
     request: &'a RescueRequest,

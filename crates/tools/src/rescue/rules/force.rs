@@ -17,6 +17,7 @@ use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::{OldVolume, space_for_recovery};
 
+/// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {
     let view = situation.view;
     if situation.has_leader() || situation.has_majority(&view.voters()) || is_all_lost(situation) {
@@ -113,8 +114,8 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
 fn space_blocker(chosen: &Server) -> Option<Blocker> {
     let disk = chosen.disk.get()?;
     let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
-    let problem = "the recovery first writes a snapshot of all data";
-    require_space(chosen, needed, problem).err()
+    let why = "the recovery first writes a snapshot of all data";
+    require_space(chosen, needed, why).err()
 }
 
 /// Returns a step that checks the preconditions of `convene recover` before intact data is moved
@@ -152,8 +153,8 @@ fn require_all_accounted_for(
     let unknown: Vec<_> = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == Data::Unknown)
-        // If a server with that name has other data, `--lost` with the name would discard that data
-        // too.
+        // Avoid suggesting a name that now belongs to a server with other data, because `--lost`
+        // would discard that data too.
         .filter_map(|voter| {
             let is_taken = view.server_of(voter).is_some_and(Server::has_data);
             if is_taken {
@@ -168,7 +169,7 @@ fn require_all_accounted_for(
     }
     Err(Blocker::needs_operator(
         format!(
-            "this cluster has voters outside this StatefulSet's running Pods that may be alive: {}",
+            "these voters are not running here, but may be alive elsewhere: {}",
             unknown.join(", ")
         ),
         format!(
