@@ -9,6 +9,7 @@
 
 mod changes;
 mod documents;
+mod form;
 mod objects;
 mod programs;
 mod script;
@@ -54,19 +55,24 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             continue;
         };
         *set = servers.with_convene(image);
-        let mut changes = Changes::default();
-        changes.compare("", &before, set);
+        let mut changes = Changes::between(&before, set);
+        for position in manifest.places() {
+            if let Some(object) = manifest.get_mut(position)
+                && servers.extend_binding(object)
+            {
+                changes.record_object("updated", object, ": also binds the new ServiceAccount");
+            }
+        }
         let mut new = Vec::new();
         for wanted in servers.other_objects()? {
-            let kind = wanted["kind"].as_str().unwrap_or_default().to_owned();
             match manifest.find(&wanted) {
                 None => {
-                    changes.new_objects.push(kind);
+                    changes.record_object("added", &wanted, "");
                     new.push(wanted);
                 }
                 Some(existing) => {
                     if update(existing, &wanted) {
-                        changes.updated_objects.push(kind);
+                        changes.record_object("updated", existing, "");
                     }
                 }
             }

@@ -1,119 +1,131 @@
-//! Finds out what `inject` has changed, and lists it for a person.
+//! Diffs the objects that `inject` modifies, and lists the changes for the user.
 
+use super::values::name;
 use serde_json::Value;
-use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// The paths of the StatefulSet's fields.
-    added: Vec<String>,
-    changed: Vec<String>,
-    removed: Vec<String>,
-    /// The kinds of the other objects.
-    pub new_objects: Vec<String>,
-    pub updated_objects: Vec<String>,
+    /// One description per change.
+    lines: Vec<String>,
+    /// The paths of the StatefulSet's fields that were added, changed or removed.
+    paths: Vec<String>,
 }
 
 impl Changes {
-    /// Compares the values at `path`, which is empty for a whole object.
-    pub fn compare(&mut self, path: &str, before: &Value, after: &Value) {
+    /// Records the differences between two versions of the StatefulSet.
+    pub fn between(before: &Value, after: &Value) -> Self {
+        let mut changes = Self::default();
+        changes.compare("", before, after);
+        changes
+    }
+
+    fn compare(&mut self, path: &str, before: &Value, after: &Value) {
         if before == after {
             return;
         }
-        // convene replaces whole probes.
-        let is_probe = path.ends_with("Probe");
-        let (false, Some(old), Some(new)) = (is_probe, fields(before), fields(after)) else {
-            return self.changed.push(path.to_owned());
-        };
-        let place = |name: &str| match path {
-            // Without these words, the names are shorter and still clear.
-            "" | "spec" | "template" => name.to_owned(),
-            _ => format!("{path}.{name}"),
-        };
-        for (name, before) in &old {
-            match new.get(name) {
-                Some(after) => self.compare(&place(name), before, after),
-                None => self.removed.push(place(name)),
+        // Probes and hooks are replaced as a whole.
+        let is_atomic = path.ends_with("Probe") || path.ends_with("preStop");
+        match (children(before), children(after)) {
+            (Some(old), Some(new)) if !is_atomic => {
+                for (key, value) in &new {
+                    let path = join(path, key);
+                    match old.iter().find(|(other, _)| other == key) {
+                        Some((_, before)) => self.compare(&path, before, value),
+                        None => self.record_added(&path, value),
+                    }
+                }
+                for (key, _) in &old {
+                    if new.iter().all(|(other, _)| other != key) {
+                        self.record("removed", &join(path, key), "");
+                    }
+                }
+            }
+            _ => {
+                let values = scalar(before)
+                    .zip(scalar(after))
+                    .map(|(before, after)| format!(": {before} -> {after}"));
+                self.record("changed", path, &values.unwrap_or_default());
             }
         }
-        let added = new.keys().filter(|name| !old.contains_key(*name));
-        self.added.extend(added.map(|name| place(name)));
     }
 
+    /// Records a new field. A new collection, such as `env`, is listed entry by entry.
+    fn record_added(&mut self, path: &str, value: &Value) {
+        let is_collection = value.is_array()
+            || ["metadata", "labels", "annotations", "lifecycle"]
+                .iter()
+                .any(|field| path.ends_with(field));
+        match children(value) {
+            Some(entries) if is_collection => {
+                for (key, value) in entries {
+                    self.record_added(&join(path, key), value);
+                }
+            }
+            _ => {
+                let shown = scalar(value).or_else(|| scalar(&value["value"]));
+                let shown = shown.map(|value| format!(": {value}"));
+                self.record("added", path, &shown.unwrap_or_default());
+            }
+        }
+    }
+
+    fn record(&mut self, verb: &str, path: &str, details: &str) {
+        self.lines.push(format!("{verb} {path}{details}"));
+        self.paths.push(path.to_owned());
+    }
+
+    /// Records that an object other than the StatefulSet was added or updated.
+    pub fn record_object(&mut self, verb: &str, object: &Value, details: &str) {
+        let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
+        self.lines
+            .push(format!("{verb} {kind}/{}{details}", name(object)));
+    }
+
+    /// Whether the StatefulSet's field at `path` was added, changed or removed.
     pub fn has(&self, path: &str) -> bool {
-        let mut all = [&self.added, &self.changed, &self.removed]
-            .into_iter()
-            .flatten();
-        all.any(|changed| changed == path)
+        self.paths.iter().any(|changed| changed == path)
     }
 
-    /// Returns a short list. It names only those fields that the user's manifest had.
+    /// Returns one line per change.
     pub fn list(&self) -> Vec<String> {
-        let added = if self.added.is_empty() {
-            ""
-        } else {
-            "convene's settings to the Pods"
-        };
-        let lines: Vec<String> = [
-            ("added", added.to_owned()),
-            ("changed", names(&self.changed)),
-            ("removed", names(&self.removed)),
-            ("new objects:", counts(&self.new_objects)),
-            ("updated objects:", counts(&self.updated_objects)),
-        ]
-        .into_iter()
-        .filter(|(_, what)| !what.is_empty())
-        .map(|(verb, what)| format!("- {verb} {what}"))
-        .collect();
-        if lines.is_empty() {
+        if self.lines.is_empty() {
             return vec!["- unchanged, since it already has convene".to_owned()];
         }
-        lines
+        self.lines.iter().map(|line| format!("- {line}")).collect()
     }
 }
 
-/// Returns the fields of an object, or the items of a list by their names.
-fn fields(value: &Value) -> Option<BTreeMap<&str, &Value>> {
+/// Appends a key to a path. The leading `spec.template.spec` is omitted for brevity.
+fn join(path: &str, key: &str) -> String {
+    match path {
+        "" | "spec" | "template" => key.to_owned(),
+        _ => format!("{path}.{key}"),
+    }
+}
+
+/// Returns the fields of an object, or the items of a list by their merge keys. `None` for scalars
+/// and for lists without such keys.
+fn children(value: &Value) -> Option<Vec<(&str, &Value)>> {
     match value {
         Value::Object(fields) => Some(
             fields
                 .iter()
-                .map(|(name, value)| (name.as_str(), value))
+                .map(|(key, value)| (key.as_str(), value))
                 .collect(),
         ),
         Value::Array(items) => items
             .iter()
-            .map(|item| Some((item["name"].as_str()?, item)))
+            .map(|item| Some((item["mountPath"].as_str().or(item["name"].as_str())?, item)))
             .collect(),
         _ => None,
     }
 }
 
-/// Returns the paths without the container that they begin with.
-fn names(paths: &[String]) -> String {
-    let names: Vec<&str> = paths
-        .iter()
-        .map(|path| {
-            match path
-                .strip_prefix("containers.")
-                .and_then(|rest| rest.split_once('.'))
-            {
-                Some((_, field)) => field,
-                None => path,
-            }
-        })
-        .collect();
-    names.join(", ")
-}
-
-/// Returns kinds as in `Role, 5 Services`.
-fn counts(kinds: &[String]) -> String {
-    let counts: Vec<String> = kinds
-        .chunk_by(|one, next| one == next)
-        .map(|same| match same.len() {
-            1 => same[0].clone(),
-            count => format!("{count} {}s", same[0]),
-        })
-        .collect();
-    counts.join(", ")
+/// Formats a scalar. Lists and objects are never printed, because a command may contain secrets.
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
 }

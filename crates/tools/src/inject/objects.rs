@@ -1,86 +1,130 @@
-//! The objects that convene needs beside a StatefulSet: those of `deploy/server`, with other names.
+//! Builds the objects that convene needs alongside a StatefulSet. They are those of
+//! `deploy/server` under other names, which an integration test verifies.
 
-use super::values::strings;
+use convene_kubernetes::pod::REACHABLE;
+use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
-const ACCESS: &str = include_str!("../../../../deploy/server/access.yaml");
-const SERVICES: &str = include_str!("../../../../deploy/server/services.yaml");
-const BUDGET: &str = include_str!("../../../../deploy/server/pod-disruption-budget.yaml");
-/// The label of these objects. Its value is the StatefulSet's name.
+/// Labels every generated object with the name of its StatefulSet.
 const LABEL: &str = "convene.dev/stateful-set";
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The names for which the objects are made.
-pub struct Names<'a> {
+/// Builds the objects for one StatefulSet.
+pub struct ObjectBuilder<'a> {
     pub stateful_set: &'a str,
-    /// The Pods that the StatefulSet may have.
-    pub servers: Vec<String>,
-    /// The PersistentVolumeClaims that these Pods mount.
+    /// The Pods to cover, which may be more than the current replicas.
+    pub pods: Vec<String>,
+    /// The PVCs that these Pods mount.
     pub claims: Vec<String>,
     /// The ServiceAccount of the Pods.
     pub account: &'a str,
+    /// Whether discovery uses a label selector, which requires permission to list Pods.
+    pub lists_pods: bool,
 }
 
-/// The name of the objects that exist once for each StatefulSet.
+/// Returns the name of the ServiceAccount, Role, RoleBinding and PodDisruptionBudget.
 pub fn shared_name(stateful_set: &str) -> String {
     format!("{stateful_set}-convene")
 }
 
-impl Names<'_> {
-    /// Returns the ServiceAccount, the Role and its RoleBinding.
-    pub fn access(&self) -> Vec<Value> {
-        let mut objects: Vec<Value> = serde_saphyr::from_multiple(ACCESS).unwrap_or_default();
-        for object in &mut objects {
-            self.name(object, &shared_name(self.stateful_set));
-            if object["kind"] == "RoleBinding" {
-                object["roleRef"]["name"] = json!(shared_name(self.stateful_set));
-                object["subjects"] = json!([{"kind": "ServiceAccount", "name": self.account}]);
-            }
-            if let Some(Value::Array(rules)) = object.get_mut("rules") {
-                rules.retain_mut(|rule| self.limit(rule));
-            }
-        }
-        objects
+impl ObjectBuilder<'_> {
+    pub fn service_account(&self) -> Value {
+        json!({
+            "apiVersion": "v1",
+            "kind": "ServiceAccount",
+            "metadata": self.metadata(&shared_name(self.stateful_set)),
+            "automountServiceAccountToken": false,
+        })
     }
 
-    /// Replaces the names in a rule by those of this StatefulSet's objects. Returns false if there
-    /// are none: Kubernetes would take an empty list for all names.
-    fn limit(&self, rule: &mut Value) -> bool {
-        let Some(names) = rule.get_mut("resourceNames") else {
-            return true;
-        };
-        let new: Vec<String> = match strings(names).next() {
-            Some("consul-server-0") => self.servers.clone(),
-            Some("data-consul-server-0") => self.claims.clone(),
-            _ => strings(names)
-                .map(|name| name.replace("consul-server", self.stateful_set))
-                .collect(),
-        };
-        *names = json!(new);
-        !new.is_empty()
+    /// Returns the Role. `deploy/server/access.yaml` explains each rule.
+    pub fn role(&self) -> Value {
+        const LEASES: &str = "coordination.k8s.io";
+        let set = [self.stateful_set.to_owned()];
+        let marker = [marker_name(self.stateful_set)];
+        let lock = [format!("{}-restart", self.stateful_set)];
+        let rules = [
+            named_rule("", "pods", &self.pods, &["get"]),
+            named_rule("", "pods", &self.pods, &["patch"]),
+            named_rule("", "services", &self.pods, &["get"]),
+            named_rule("apps", "statefulsets", &set, &["get"]),
+            named_rule("", "persistentvolumeclaims", &self.claims, &["get"]),
+            named_rule("", "configmaps", &marker, &["get", "update", "delete"]),
+            Some(rule("", "configmaps", "create")),
+            named_rule(LEASES, "leases", &lock, &["get", "update"]),
+            Some(rule(LEASES, "leases", "create")),
+            Some(rule("", "events", "create")),
+            self.lists_pods.then(|| rule("", "pods", "list")),
+        ];
+        json!({
+            "apiVersion": format!("{RBAC_GROUP}/v1"),
+            "kind": "Role",
+            "metadata": self.metadata(&shared_name(self.stateful_set)),
+            "rules": rules.into_iter().flatten().collect::<Value>(),
+        })
     }
 
-    /// Returns a Service for each server.
-    pub fn services(&self) -> Vec<Value> {
-        let mut services = SERVICES.split("\n---\n");
-        let first = services.find(|service| service.contains("name: consul-server-0\n"));
-        let service = |server: &String| {
-            let text = first?.replace("consul-server-0", server);
-            let mut service = serde_saphyr::from_str(&text).ok()?;
-            self.name(&mut service, server);
-            Some(service)
-        };
-        self.servers.iter().filter_map(service).collect()
+    pub fn role_binding(&self) -> Value {
+        let name = shared_name(self.stateful_set);
+        json!({
+            "apiVersion": format!("{RBAC_GROUP}/v1"),
+            "kind": "RoleBinding",
+            "metadata": self.metadata(&name),
+            "roleRef": {"apiGroup": RBAC_GROUP, "kind": "Role", "name": name},
+            "subjects": [{"kind": "ServiceAccount", "name": self.account}],
+        })
     }
 
-    /// Returns the PodDisruptionBudget for the Pods with these labels.
-    pub fn budget(&self, selector: &Value) -> Option<Value> {
-        let mut budget = serde_saphyr::from_str(BUDGET).ok()?;
-        self.name(&mut budget, &shared_name(self.stateful_set));
-        budget["spec"]["selector"] = selector.clone();
-        Some(budget)
+    /// Returns the per-Pod Services.
+    pub fn services(&self) -> impl Iterator<Item = Value> {
+        self.pods.iter().map(|pod| {
+            json!({
+                "apiVersion": "v1",
+                "kind": "Service",
+                "metadata": self.metadata(pod),
+                "spec": {
+                    "ipFamilyPolicy": "PreferDualStack",
+                    "publishNotReadyAddresses": true,
+                    "selector": {"statefulset.kubernetes.io/pod-name": pod, REACHABLE: "true"},
+                    "ports": [
+                        {"name": "server", "port": 8300},
+                        {"name": "serf-lan", "port": 8301},
+                        {"name": "serf-lan-udp", "port": 8301, "protocol": "UDP"},
+                        {"name": "serf-wan", "port": 8302},
+                        {"name": "serf-wan-udp", "port": 8302, "protocol": "UDP"},
+                        {"name": "http", "port": 8500},
+                        {"name": "https", "port": 8501},
+                        {"name": "grpc", "port": 8502},
+                        {"name": "grpc-tls", "port": 8503},
+                    ],
+                },
+            })
+        })
     }
 
-    fn name(&self, object: &mut Value, name: &str) {
-        object["metadata"] = json!({"name": name, "labels": {LABEL: self.stateful_set}});
+    pub fn disruption_budget(&self, selector: &Value) -> Value {
+        json!({
+            "apiVersion": "policy/v1",
+            "kind": "PodDisruptionBudget",
+            "metadata": self.metadata(&shared_name(self.stateful_set)),
+            "spec": {"maxUnavailable": 1, "selector": selector},
+        })
     }
+
+    fn metadata(&self, name: &str) -> Value {
+        json!({"name": name, "labels": {LABEL: self.stateful_set}})
+    }
+}
+
+/// Returns a rule for a verb that RBAC cannot restrict by name.
+fn rule(group: &str, resource: &str, verb: &str) -> Value {
+    json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]})
+}
+
+/// Returns a rule that is restricted to `names`. `None` if there are none, because an empty
+/// `resourceNames` matches every object.
+fn named_rule(group: &str, resource: &str, names: &[String], verbs: &[&str]) -> Option<Value> {
+    (!names.is_empty()).then(|| {
+        json!({"apiGroups": [group], "resources": [resource], "resourceNames": names, "verbs": verbs})
+    })
 }

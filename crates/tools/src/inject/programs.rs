@@ -20,3 +20,8 @@ pub fn is_shell(program: &str) -> bool {
         .iter()
         .any(|shell| Path::new(program).ends_with(shell))
 }
+
+/// Whether a word of a command, which may be quoted, is the path of convene.
+pub fn is_convene(program: &str) -> bool {
+    Path::new(program.trim_matches(['"', '\''])).ends_with("convene")
+}

@@ -1,100 +1,208 @@
-//! Puts convene in front of the `consul agent` at the end of a shell script.
+//! Edits an inline shell script so that SIGTERM reaches convene or the agent.
+//!
+//! The kubelet signals only the container's main process, and a shell does not forward signals. The
+//! script must therefore `exec` the command, outside of any pipeline, subshell or background job.
 
-use super::programs::{CONVENE, is_consul};
+use super::programs::{CONVENE, is_consul, is_convene};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Script {
+    /// The script does not contain the command in question.
     NoAgent,
-    /// The script already calls convene.
-    Present,
-    /// The script with convene.
+    /// The script needs no change.
+    Unchanged,
     Changed(String),
-    /// The script starts more than one agent, or continues after the start.
+    /// The command runs in a pipeline, a subshell or the background, or other commands follow it.
+    NoSigterm,
+    /// The script starts several agents, or the start of the command cannot be located.
     Unclear,
 }
 
-/// Changes only a script in which the agent is the last command. convene then replaces the shell,
-/// and receives SIGTERM.
-pub fn edit(script: &str) -> Script {
-    if script.contains("convene run ") {
-        return Script::Present;
+/// Puts `exec convene run --` in front of the agent, which must be the script's last command.
+pub fn wrap_agent(script: &str) -> Script {
+    match &find_calls(script, is_consul, "agent")[..] {
+        [] => Script::NoAgent,
+        [call] => call.prepend(script, &format!("{CONVENE} run -- ")),
+        _ => Script::Unclear,
     }
-    let agents: Vec<usize> = script
-        .match_indices("agent")
-        .filter(|(at, _)| starts_agent(script, *at))
-        .map(|(at, _)| at)
-        .collect();
-    let at = match agents[..] {
-        [] => return Script::NoAgent,
-        [at] => at,
-        _ => return Script::Unclear,
-    };
-    let (before, after) = script.split_at(at);
-    // After a backslash, the command continues in the next line.
-    let begin = before
-        .char_indices()
-        .rev()
-        .find(|(at, letter)| match letter {
-            '\n' => !before[..*at].ends_with('\\'),
-            ';' | '&' | '|' | '(' | ')' | '{' | '}' => true,
+}
+
+/// Ensures that a script that already calls `convene run` passes SIGTERM on to it.
+pub fn exec_convene(script: &str) -> Script {
+    ensure_exec(script, &find_calls(script, is_convene, "run"))
+}
+
+/// Ensures that a script that starts the agent after `convene init` passes SIGTERM on to it.
+pub fn exec_agent(script: &str) -> Script {
+    ensure_exec(script, &find_calls(script, is_consul, "agent"))
+}
+
+fn ensure_exec(script: &str, calls: &[Call]) -> Script {
+    let forwards_sigterm = script.contains("trap ")
+        && script.contains("wait")
+        && (script.contains("TERM") || script.contains(" 15"));
+    match calls {
+        [] => Script::NoAgent,
+        _ if forwards_sigterm || calls.iter().all(Call::replaces_shell) => Script::Unchanged,
+        [call] => call.prepend(script, ""),
+        _ => Script::NoSigterm,
+    }
+}
+
+/// One invocation of a program in a script.
+struct Call {
+    /// The byte offset of the command, after `exec`, keywords and variable assignments. `None` if
+    /// quoting makes that uncertain.
+    start: Option<usize>,
+    has_exec: bool,
+    flow: Flow,
+}
+
+/// How a command relates to the rest of its script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flow {
+    Last,
+    /// Other commands follow, if only the `fi` of a conditional.
+    Followed,
+    /// It runs in a pipeline, a subshell or the background, so even `exec` keeps the shell.
+    Forked,
+}
+
+impl Call {
+    /// Parses the command whose subcommand starts at byte offset `at`.
+    fn parse(script: &str, at: usize) -> Self {
+        let (before, after) = script.split_at(at);
+        let (earlier, command) = before.split_at(command_start(before));
+        let mut program = command.trim_start();
+        while let Some((word, rest)) = program.split_once(char::is_whitespace)
+            && (["exec", "then", "do", "else", "\\"].contains(&word) || word.contains('='))
+        {
+            program = rest.trim_start();
+        }
+        // A quote may hide a separator, in which case the command starts earlier.
+        let is_certain = !program.is_empty() && !command.contains(['"', '\'', '`']);
+        Self {
+            start: is_certain.then_some(at - program.len()),
+            has_exec: command.split_whitespace().any(|word| word == "exec"),
+            flow: if ends_with_pipe(earlier) {
+                Flow::Forked
+            } else {
+                flow_after(after)
+            },
+        }
+    }
+
+    fn replaces_shell(&self) -> bool {
+        self.has_exec && self.flow != Flow::Forked
+    }
+
+    /// Inserts `prefix` in front of the command, along with `exec` if that is missing.
+    fn prepend(&self, script: &str, prefix: &str) -> Script {
+        match (self.flow, self.start) {
+            (Flow::Last, Some(start)) => {
+                let (before, command) = script.split_at(start);
+                let exec = if self.has_exec { "" } else { "exec " };
+                Script::Changed(format!("{before}{exec}{prefix}{command}"))
+            }
+            _ if self.flow == Flow::Last || self.replaces_shell() => Script::Unclear,
+            _ => Script::NoSigterm,
+        }
+    }
+}
+
+/// Finds each `PROGRAM SUBCOMMAND` outside of comments.
+fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> Vec<Call> {
+    script
+        .match_indices(subcommand)
+        .filter(|(at, _)| {
+            let (before, after) = script.split_at(*at);
+            let line = before.rsplit('\n').next().unwrap_or_default();
+            let program = before
+                .trim_end()
+                .rsplit(|letter: char| letter.is_whitespace() || ";&|(".contains(letter))
+                .next();
+            let next = after[subcommand.len()..].chars().next();
+            before.ends_with(char::is_whitespace)
+                && next.is_none_or(char::is_whitespace)
+                && program.is_some_and(is_program)
+                && !line.trim_start().starts_with('#')
+        })
+        .map(|(at, _)| Call::parse(script, at))
+        .collect()
+}
+
+/// Returns the byte offset after the last command separator in `text`.
+fn command_start(text: &str) -> usize {
+    text.char_indices()
+        .rfind(|(at, letter)| match letter {
+            // A backslash continues the line.
+            '\n' => !text[..*at].ends_with('\\'),
+            ';' | '&' | '|' => true,
+            // `$(…)` and `${…}` may be part of the program's path.
+            '(' | '{' => !text[..*at].ends_with('$'),
+            ')' => !text[at + 1..].starts_with('/'),
             _ => false,
-        });
-    let (other, command) = before.split_at(begin.map_or(0, |(at, _)| at + 1));
-    // `exec` and assignments stay in front.
-    let (mut program, mut exec) = (command.trim_start(), "exec ");
-    while let Some((word, rest)) = program.split_once(char::is_whitespace)
-        && (["exec", "then", "do", "else"].contains(&word) || word.contains('='))
-    {
-        exec = if word == "exec" { "" } else { exec };
-        program = rest.trim_start();
-    }
-    // With a quote here, the command may have begun earlier.
-    if command.contains(['"', '\'', '`']) || !is_last(after) {
-        return Script::Unclear;
-    }
-    let kept = &command[..command.len() - program.len()];
-    Script::Changed(format!(
-        "{other}{kept}{exec}{CONVENE} run -- {program}{after}"
-    ))
+        })
+        .map_or(0, |(at, _)| at + 1)
 }
 
-/// Whether the word `agent` at this place belongs to `consul agent`, and not to a comment.
-fn starts_agent(script: &str, at: usize) -> bool {
-    let (before, after) = script.split_at(at);
-    let line = before.rsplit('\n').next().unwrap_or_default();
-    let program = before.split_whitespace().next_back();
-    before.ends_with(char::is_whitespace)
-        && after["agent".len()..]
-            .chars()
-            .next()
-            .is_none_or(char::is_whitespace)
-        && program.is_some_and(is_consul)
-        && !line.trim_start().starts_with('#')
+/// Whether `text` ends with a pipe operator, which may be followed by blank lines and comments.
+fn ends_with_pipe(text: &str) -> bool {
+    text.lines()
+        .rfind(|line| !is_blank(line))
+        .and_then(|line| line.split(" #").next())
+        .map(str::trim_end)
+        .is_some_and(|line| line.ends_with("|&") || line.ends_with('|') && !line.ends_with("||"))
 }
 
-/// Whether no other command follows after the one that begins with this text.
-fn is_last(text: &str) -> bool {
-    let (mut quote, mut substitutions, mut previous) = (None, 0, ' ');
+fn is_blank(line: &str) -> bool {
+    line.trim().is_empty() || line.trim_start().starts_with('#')
+}
+
+/// Classifies a command by the text that follows its terminator.
+fn flow_before(text: &str) -> Flow {
+    let Some(next) = text.lines().map(str::trim).find(|line| !is_blank(line)) else {
+        return Flow::Last;
+    };
+    // The enclosing group may itself be a subshell, part of a pipeline or a background job.
+    let closes_group = matches!(next.split_whitespace().next(), Some("}" | "fi" | "done"));
+    if next.starts_with(')') || closes_group && flow_after(next) == Flow::Forked {
+        Flow::Forked
+    } else {
+        Flow::Followed
+    }
+}
+
+/// Scans the rest of a command for the operator that terminates it.
+fn flow_after(text: &str) -> Flow {
+    let (mut quote, mut depth, mut previous) = (None, 0, ' ');
     let mut letters = text.char_indices();
     while let Some((at, letter)) = letters.next() {
+        let rest = &text[at..];
         match (quote, letter) {
             (None | Some('"'), '\\') => _ = letters.next(),
             (Some(open), _) => quote = Some(open).filter(|open| *open != letter),
-            (None, '"' | '\'') => quote = Some(letter),
-            // The commands in `$(…)` are a part of this one.
-            (None, '(') => substitutions += 1,
-            (None, ')') => substitutions -= 1,
-            _ if substitutions > 0 => {}
-            // `2>&1` and `&>file` do not end the command.
-            (None, '&') if previous == '>' || text[at..].starts_with("&>") => {}
-            (None, '&' | '|') => return false,
-            (None, '\n' | ';') => {
-                let mut lines = text[at + 1..].lines().map(str::trim);
-                return lines.all(|line| line.is_empty() || line.starts_with('#'));
+            (None, '"' | '\'' | '`') => quote = Some(letter),
+            // Operators inside `$(…)` do not terminate this command.
+            (None, '(') => depth += 1,
+            (None, ')') if depth == 0 => return Flow::Forked,
+            (None, ')') => depth -= 1,
+            _ if depth > 0 => {}
+            // Nor do the redirections `2>&1`, `<&-` and `&>file`.
+            (None, '&') if matches!(previous, '>' | '<') || rest.starts_with("&>") => {}
+            (None, '&' | '|') if rest.starts_with("&&") || rest.starts_with("||") => {
+                return Flow::Followed;
             }
+            (None, '&' | '|') => return Flow::Forked,
+            (None, '#') if !previous.is_whitespace() => {}
+            (None, '\n' | ';' | '#') => return flow_before(rest.trim_start_matches(';')),
             _ => {}
         }
         previous = letter;
     }
-    quote.is_none()
+    if quote.is_none() {
+        Flow::Last
+    } else {
+        Flow::Followed
+    }
 }

@@ -1,15 +1,17 @@
 //! Finds out how a container starts Consul's agent, and puts convene in front of that command.
 
-use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_shell};
+use super::form::{Form, calls, pre_stop};
+use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_convene, is_shell};
 use super::script::{self, Script};
-use super::values::strings;
+use super::values::{items, strings};
 use super::version;
 use serde_json::{Value, json};
-use std::path::Path;
 
 /// The variable that turns on convene's probes. It also says that a person has put convene into a
 /// script.
 pub const PROBE_PORT: &str = "CONVENE_PROBE_PORT";
+/// The end of the path of the config file that `convene init` writes.
+pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// What convene writes in front of a container's command.
 const RUN: [&str; 3] = [CONVENE, "run", "--"];
 /// The command of Bitnami's image. It starts Consul by its path, so the script below takes its
@@ -26,56 +28,88 @@ exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-di
 /// Where convene goes in a container that starts an agent.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// `convene run` is already there.
+    /// The container already uses convene, and its command needs no change.
     Present,
-    /// An init container runs `convene init`, so Consul's command needs no change.
-    Prepared,
+    /// The container already uses convene, but its script lacked `exec`.
+    Exec(ScriptEdit),
     /// These words go in front of the container's command.
     Command(Vec<&'static str>),
-    /// This script replaces the one in `command` or `args`.
-    Script(&'static str, usize, String),
+    /// convene goes in front of the agent in the inline script.
+    Script(ScriptEdit),
     Bitnami,
     /// Without arguments, Consul's image starts an agent that keeps no data.
     NoArguments,
     /// Only a person can write convene there. The text says where.
     Unclear(String),
+    /// The inline script would not pass SIGTERM on.
+    NoSigterm,
+}
+
+/// The new text of an inline script, and its position in `command` or `args`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ScriptEdit {
+    field: &'static str,
+    index: usize,
+    text: String,
 }
 
 impl Placement {
     /// Returns `None` if the container starts no agent.
-    pub fn find(container: &Value) -> Option<Self> {
-        let words: Vec<(&str, usize, &str)> = ["command", "args"]
-            .into_iter()
-            .flat_map(|field| {
-                let words = strings(&container[field]).enumerate();
-                words.map(move |(number, word)| (field, number, word))
-            })
+    pub fn find(container: &Value, form: Form) -> Option<Self> {
+        let command: Vec<&str> = strings(&container["command"])
+            .chain(strings(&container["args"]))
             .collect();
-        let command: Vec<&str> = words.iter().map(|(.., word)| *word).collect();
-        let is_image = strings(&container["command"]).next().is_none();
-        if container["lifecycle"].to_string().contains(CONVENE) {
-            return Some(Self::Prepared);
-        }
-        let calls_convene = command
-            .iter()
-            .any(|word| Path::new(word).ends_with("convene"));
-        if calls_convene || variables(container).any(|variable| variable["name"] == PROBE_PORT) {
+        if command.iter().any(|word| is_convene(word)) {
             return Some(Self::Present);
         }
-        // The script comes after `-c`, `-ec` or the like.
-        let script = words
-            .iter()
-            .skip_while(|(.., word)| !is_shell(word))
-            .skip_while(|(.., word)| !(word.starts_with('-') && word.ends_with('c')))
-            .nth(1);
-        if let Some((field, number, text)) = script {
-            return match script::edit(text) {
-                Script::NoAgent => None,
-                Script::Present => Some(Self::Present),
-                Script::Changed(script) => Some(Self::Script(field, *number, script)),
-                Script::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
-            };
+        if let Some(found) = Self::in_script(container, script::exec_convene, Self::Exec) {
+            return Some(found);
         }
+        if form == Form::Init {
+            return Self::after_init(container, &command);
+        }
+        if variables(container).any(|variable| variable["name"] == PROBE_PORT) {
+            return Some(Self::Present);
+        }
+        if inline_script(container).is_some() {
+            return Self::in_script(container, script::wrap_agent, Self::Script);
+        }
+        Self::in_command(container, &command)
+    }
+
+    /// Recognizes the agent's container in a Pod whose init container runs `convene init`.
+    fn after_init(container: &Value, command: &[&str]) -> Option<Self> {
+        if let Some(found) = Self::in_script(container, script::exec_agent, Self::Exec) {
+            return Some(found);
+        }
+        let is_agent = calls(pre_stop(container), "leave")
+            || command.iter().any(|word| word.contains(AGENT_CONFIG));
+        match Self::in_command(container, command) {
+            Some(Self::NoArguments) => Some(Self::NoArguments),
+            Some(_) => Some(Self::Present),
+            None => is_agent.then_some(Self::Present),
+        }
+    }
+
+    /// Applies `edit` to the container's inline script. `None` if there is no script, or if `edit`
+    /// finds nothing in it.
+    fn in_script(
+        container: &Value,
+        edit: fn(&str) -> Script,
+        changed: fn(ScriptEdit) -> Self,
+    ) -> Option<Self> {
+        let (field, index, text) = inline_script(container)?;
+        match edit(text) {
+            Script::NoAgent => None,
+            Script::Unchanged => Some(Self::Present),
+            Script::Changed(text) => Some(changed(ScriptEdit { field, index, text })),
+            Script::NoSigterm => Some(Self::NoSigterm),
+            Script::Unclear => Some(Self::Unclear("the script in its command".to_owned())),
+        }
+    }
+
+    fn in_command(container: &Value, command: &[&str]) -> Option<Self> {
+        let is_image = strings(&container["command"]).next().is_none();
         if command
             .windows(2)
             .any(|pair| matches!(pair, [program, "agent"] if is_consul(program)))
@@ -83,7 +117,7 @@ impl Placement {
             let entrypoint = (is_image && runs_consul_image(container)).then_some(ENTRYPOINT);
             return Some(Self::Command(RUN.into_iter().chain(entrypoint).collect()));
         }
-        match command[..] {
+        match command {
             ["agent", ..] if is_image => Some(Self::Command(RUN.to_vec())),
             [] | [.., BITNAMI_RUN] if is_bitnami(container) => Some(Self::Bitnami),
             [] if runs_consul_image(container) => Some(Self::NoArguments),
@@ -101,14 +135,30 @@ impl Placement {
                 let command = words.iter().copied().chain(strings(&container["command"]));
                 container["command"] = command.collect();
             }
-            Self::Script(field, number, script) => container[*field][*number] = json!(script),
+            Self::Script(edit) | Self::Exec(edit) => {
+                container[edit.field][edit.index] = json!(edit.text);
+            }
             Self::Bitnami => {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI]);
             }
-            Self::Present | Self::Prepared | Self::NoArguments | Self::Unclear(_) => {}
+            Self::Present | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
         }
     }
+}
+
+/// Returns the argument after a shell's `-c`, `-ec` or similar, with its field and index.
+fn inline_script(container: &Value) -> Option<(&'static str, usize, &str)> {
+    ["command", "args"]
+        .into_iter()
+        .flat_map(|field| {
+            items(&container[field])
+                .enumerate()
+                .filter_map(move |(index, word)| Some((field, index, word.as_str()?)))
+        })
+        .skip_while(|(.., word)| !is_shell(word))
+        .skip_while(|(.., word)| !(word.starts_with('-') && word.ends_with('c')))
+        .nth(1)
 }
 
 /// Whether the image is Consul's own, or a copy of it.
@@ -127,5 +177,5 @@ fn is_bitnami(container: &Value) -> bool {
 }
 
 fn variables(container: &Value) -> impl Iterator<Item = &Value> {
-    container["env"].as_array().into_iter().flatten()
+    items(&container["env"])
 }

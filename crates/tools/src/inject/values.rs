@@ -1,19 +1,43 @@
 //! Reads and changes JSON values without assumptions about their type, since a manifest may have
 //! mistakes.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::{Selector, SelectorExt};
+use serde::Deserialize;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 /// The name of an object.
 pub fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// The strings of a list.
+/// Returns the items of a list, or nothing if the value is not a list.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 pub fn strings(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    items(list).filter_map(Value::as_str)
+}
+
+/// Returns the strings at any depth of a value.
+pub fn nested_strings(value: &Value) -> Vec<&str> {
+    match value {
+        Value::String(text) => vec![text],
+        Value::Array(items) => items.iter().flat_map(nested_strings).collect(),
+        Value::Object(fields) => fields.values().flat_map(nested_strings).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
+    }
+}
+
+/// Whether a label selector matches these labels. A missing or invalid selector matches nothing.
+pub fn selects(selector: &Value, labels: &Value) -> bool {
+    let labels = BTreeMap::deserialize(labels).unwrap_or_default();
+    LabelSelector::deserialize(selector)
+        .ok()
+        .and_then(|selector| Selector::try_from(selector).ok())
+        .is_some_and(|selector| selector.matches(&labels))
 }
 
 /// The items of a list in an object. Unlike a mutable index, this does not insert a missing key.
@@ -22,14 +46,16 @@ pub fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = 
     list.into_iter().flatten()
 }
 
-/// Whether two objects are the same one in Kubernetes. An object without a namespace may be in any.
+/// Whether two objects have the same kind, name and namespace.
 pub fn is_same(one: &Value, other: &Value) -> bool {
-    let (namespace, its) = (
-        &one["metadata"]["namespace"],
-        &other["metadata"]["namespace"],
-    );
-    let is_same_namespace = namespace.is_null() || its.is_null() || namespace == its;
-    one["kind"] == other["kind"] && name(one) == name(other) && is_same_namespace
+    one["kind"] == other["kind"] && name(one) == name(other) && is_same_namespace(one, other)
+}
+
+/// Whether two objects may end up in the same namespace. One without a namespace matches any.
+pub fn is_same_namespace(one: &Value, other: &Value) -> bool {
+    let one = &one["metadata"]["namespace"];
+    let other = &other["metadata"]["namespace"];
+    one.is_null() || other.is_null() || one == other
 }
 
 /// Whether `value` has everything that `wanted` has. The API server adds defaults to an object.
@@ -95,11 +121,16 @@ pub fn within<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
 
 /// Adds an item to a list, unless the list has one with this name.
 pub fn add(object: &mut Value, list: &str, new: Value) {
-    let list = &mut object[list];
-    match list {
-        Value::Array(items) if items.iter().any(|item| item["name"] == new["name"]) => {}
+    if !items(&object[list]).any(|item| item["name"] == new["name"]) {
+        push(object, list, new);
+    }
+}
+
+/// Appends an item to a list, which is created if necessary.
+pub fn push(object: &mut Value, list: &str, new: Value) {
+    match &mut object[list] {
         Value::Array(items) => items.push(new),
-        _ => *list = Value::Array(vec![new]),
+        other => *other = Value::Array(vec![new]),
     }
 }
 

@@ -22,8 +22,7 @@ impl Servers<'_> {
 
     /// The Service of the first server, if the manifest has it already.
     pub(super) fn first_service(&self) -> Option<&Value> {
-        let first = self.set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
-        let server = format!("{}-{first}", name(self.set));
+        let server = self.pod_names().next()?;
         self.all
             .iter()
             .find(|object| object["kind"] == "Service" && name(object) == server)

@@ -2,7 +2,8 @@
 
 use super::{AgentRole, GRACE_PERIOD_S, Servers};
 use crate::inject::changes::Changes;
-use crate::inject::start::Placement;
+use crate::inject::form::{Form, flag, pre_stop, words};
+use crate::inject::start::AGENT_CONFIG;
 use crate::inject::values::{contains, name};
 use serde_json::Value;
 
@@ -16,18 +17,101 @@ impl Servers<'_> {
             self.assumed_role(),
             self.missing_token(),
             self.lost_pull_secrets(changes),
+            self.lost_permissions(),
+            self.blocked_api(),
+            self.blocked_probe_port(),
+            self.missing_config_flag(),
+            self.unverified_pre_stop(),
+            self.stale_grace_period_flag(),
+            self.uncovered_replicas(),
             self.other_datacenters(),
             self.agents_outside(),
             self.other_containers(),
             self.missing_volume(),
             self.own_node_id(),
         ];
-        warnings
-            .into_iter()
-            .flatten()
-            .map(|warning| format!("warning: {warning}"))
-            .chain(self.next_steps().iter().map(|step| format!("next: {step}")))
+        let notes = [self.list_permission(), Some(self.coverage())];
+        labeled("note", notes.into_iter().flatten())
+            .chain(labeled("warning", warnings.into_iter().flatten()))
+            .chain(labeled("next", self.next_steps(changes)))
             .collect()
+    }
+
+    fn list_permission(&self) -> Option<String> {
+        self.grants_list().then(|| {
+            "the Role may `list` all Pods in the namespace, because discovery uses a label selector"
+                .to_owned()
+        })
+    }
+
+    fn coverage(&self) -> String {
+        let (replicas, custom_role) = self.covered_replicas();
+        let objects = if self.needs_services() {
+            "the Role and the per-Pod Services cover"
+        } else {
+            "the Role covers"
+        };
+        let extend = custom_role
+            .map(|role| format!("add the new Pods and PVCs to the Role {}, ", name(role)))
+            .unwrap_or_default();
+        format!(
+            "{objects} up to {replicas} replicas. For more, {extend}raise `replicas` in the \
+             manifest and run `convene inject` again"
+        )
+    }
+
+    fn uncovered_replicas(&self) -> Option<String> {
+        let (covered, role) = self.covered_replicas();
+        let role = role.filter(|_| covered < self.replicas())?;
+        Some(format!(
+            "the Role {} names only {covered} of the {} servers: add the other Pods and their \
+             PVCs to its resourceNames",
+            name(role),
+            self.replicas()
+        ))
+    }
+
+    fn missing_config_flag(&self) -> Option<String> {
+        // If the agent's command is in a script file, the flag may be there.
+        let command = words(self.container());
+        let is_missing = command.contains(&"agent")
+            && !self.container().to_string().contains(AGENT_CONFIG)
+            && !command.contains(&"$@");
+        (self.form == Form::Init && is_missing).then(|| {
+            format!(
+                "the agent does not load the config that `convene init` writes: add \
+                 -config-file=DATA_DIR/{AGENT_CONFIG} as the last flag of its command"
+            )
+        })
+    }
+
+    fn unverified_pre_stop(&self) -> Option<String> {
+        let script = self.opaque_pre_stop()?;
+        Some(format!(
+            "the preStop hook runs {script}: make sure that it calls `{} leave`, and not `consul \
+             leave`",
+            self.binary()
+        ))
+    }
+
+    /// Warns about a `--grace-period` that overrides the environment variable with another value.
+    fn stale_grace_period_flag(&self) -> Option<String> {
+        let command = match self.form {
+            Form::Entrypoint => self.container(),
+            Form::Exec | Form::Init => pre_stop(self.container()),
+        };
+        let value = flag(command, "--grace-period")?;
+        let seconds = humantime::parse_duration(value)
+            .map(|duration| duration.as_secs())
+            .or_else(|_| value.parse())
+            .ok()?;
+        (seconds != self.grace_period()).then(|| {
+            format!(
+                "--grace-period={value} differs from terminationGracePeriodSeconds, which is {}: \
+                 remove the flag",
+                self.grace_period()
+            )
+        })
     }
 
     fn assumed_role(&self) -> Option<String> {
@@ -85,10 +169,7 @@ impl Servers<'_> {
     }
 
     fn other_datacenters(&self) -> Option<String> {
-        if !self.shares_address_with_wan()
-            || self.uses_host_network()
-            || self.start == Placement::Prepared
-        {
+        if !self.shares_address_with_wan() || self.uses_host_network() {
             return None;
         }
         let Some(service) = self.first_service() else {
@@ -111,10 +192,7 @@ impl Servers<'_> {
     /// Agents outside of Kubernetes cannot reach the ClusterIPs that the servers advertise from
     /// now.
     fn agents_outside(&self) -> Option<String> {
-        if self.start == Placement::Prepared
-            || !self.needs_services()
-            || self.first_service().is_some()
-        {
+        if !self.needs_services() || self.first_service().is_some() {
             return None;
         }
         let labels = &self.set["spec"]["template"]["metadata"]["labels"];
@@ -138,7 +216,7 @@ impl Servers<'_> {
     /// Kubernetes waits for each container of a Pod until the grace period ends.
     fn other_containers(&self) -> Option<String> {
         let given = self.given_grace_period();
-        if given >= GRACE_PERIOD_S || self.start == Placement::Prepared {
+        if given >= GRACE_PERIOD_S {
             return None;
         }
         if let Some(container) = self.container_that_ignores_sigterm() {
@@ -161,9 +239,9 @@ impl Servers<'_> {
         })
     }
 
-    fn next_steps(&self) -> Vec<String> {
+    fn next_steps(&self, changes: &Changes) -> Vec<String> {
         let mut steps = Vec::new();
-        if !matches!(self.start, Placement::Present | Placement::Prepared) {
+        if !self.is_wired() || changes.has("podManagementPolicy") {
             let namespace = self.set["metadata"]["namespace"]
                 .as_str()
                 .map(|name| format!(" -n {name}"))
@@ -185,6 +263,12 @@ impl Servers<'_> {
         }
         steps
     }
+}
+
+fn labeled(label: &str, lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
+    lines
+        .into_iter()
+        .map(move |line| format!("{label}: {line}"))
 }
 
 /// Whether an image is from another registry than Docker Hub.

@@ -32,11 +32,9 @@ impl Servers<'_> {
         if has("bootstrap_expect") || has("server=true") {
             return AgentRole::Server;
         }
-        let container = self.container().to_string();
-        let is_hidden = self.config_maps().next().is_none()
-            && ["config", "CONFIG", PROBE_PORT]
-                .iter()
-                .any(|word| container.contains(word));
+        let is_hidden = self.has_hidden_config()
+            || self.config_maps().next().is_none()
+                && self.container().to_string().contains(PROBE_PORT);
         // Only servers have a volume of their own, except beside another program.
         if !is_hidden || self.claim_templates().is_empty() {
             AgentRole::Client
@@ -47,6 +45,29 @@ impl Servers<'_> {
         } else {
             AgentRole::Unclear
         }
+    }
+
+    /// Whether the agent appears to load configuration that is not in the manifest.
+    fn has_hidden_config(&self) -> bool {
+        // After `convene init`, the agent's own command always loads one generated file.
+        let container = self.init_container().unwrap_or(self.container());
+        let text = container.to_string();
+        self.config_maps().next().is_none() && (text.contains("config") || text.contains("CONFIG"))
+    }
+
+    /// Whether Consul or convene finds the peers by listing Pods.
+    pub fn discovers_by_selector(&self) -> bool {
+        let known = self.known_settings();
+        known.contains("provider=k8s") || known.contains("discover") && known.contains("k8s=")
+    }
+
+    /// Whether the way in which the servers find each other is configured outside the manifest.
+    pub fn has_unknown_discovery(&self) -> bool {
+        let known = self.known_settings().replace('-', "_");
+        let is_visible = ["retry_join", "__discover", "convene_discover"]
+            .iter()
+            .any(|setting| known.contains(setting));
+        !is_visible && self.has_hidden_config()
     }
 
     /// Whether the agent needs a token that the manifest does not show.
@@ -74,7 +95,7 @@ impl Servers<'_> {
 
     /// Whether the other containers serve Consul, and not the other way round. The main program is
     /// the one after which the StatefulSet is named, or else that of the first container.
-    fn is_main_program(&self) -> bool {
+    pub(super) fn is_main_program(&self) -> bool {
         let containers = self.set["spec"]["template"]["spec"]["containers"].as_array();
         let named = containers.and_then(|all| {
             all.iter()
@@ -86,16 +107,24 @@ impl Servers<'_> {
     /// The container and its ConfigMaps as one text, in which each setting looks like
     /// `server=true`.
     fn known_settings(&self) -> String {
-        let maps = self.config_maps().map(|map| map["data"].to_string());
-        let text: String = maps.chain([self.container().to_string()]).collect();
+        let text: String = self.config_sources().map(Value::to_string).collect();
         let text = text.replace([' ', '\\', '"'], "").replace(':', "=");
         text.to_lowercase()
+    }
+
+    /// Returns the parts of the manifest that configure the agent or convene.
+    pub(super) fn config_sources(&self) -> impl Iterator<Item = &Value> {
+        self.config_maps()
+            .map(|map| &map["data"])
+            .chain([self.container()])
+            .chain(self.init_container())
     }
 
     /// The ConfigMaps in the manifest that the container or a volume of its Pod names.
     fn config_maps(&self) -> impl Iterator<Item = &Value> {
         let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
-        let users = format!("{}{volumes}", self.container());
+        let init = self.init_container().unwrap_or(&Value::Null);
+        let users = format!("{}{init}{volumes}", self.container());
         self.all.iter().filter(move |object| {
             let name = format!("\"name\":{}", object["metadata"]["name"]);
             object["kind"] == "ConfigMap" && users.contains(&name)

@@ -1,14 +1,10 @@
 //! The volumes of a StatefulSet of Consul servers.
 
 use super::Servers;
-use crate::inject::values::strings;
+use crate::inject::values::{items, strings};
 use convene_kubernetes::pod::TEMPORARY_VOLUMES;
 use serde_json::Value;
 use std::path::Path;
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
 
 impl Servers<'_> {
     /// The volume claim templates that the container mounts.

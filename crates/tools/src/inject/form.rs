@@ -1,0 +1,90 @@
+//! Detects how a Pod already uses convene, and with which options.
+
+use super::programs::is_convene;
+use super::values::{items, strings};
+use convene_consul::agent_config::parse_bool;
+use serde_json::Value;
+
+/// The way in which convene starts and stops the agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// `convene run` supervises the agent and serves HTTP probes. Pods without convene get this.
+    Entrypoint,
+    /// `convene run --exec` replaces itself with the agent. Needs a preStop hook and exec probes.
+    Exec,
+    /// `convene init` runs in an init container. Needs a preStop hook and exec probes.
+    Init,
+}
+
+impl Form {
+    pub fn of(pod: &Value, container: &Value) -> Self {
+        if calls(container, "run") {
+            let is_exec = words(container).contains(&"--exec")
+                || variable(container, "CONVENE_EXEC").and_then(parse_bool) == Some(true);
+            return if is_exec {
+                Self::Exec
+            } else {
+                Self::Entrypoint
+            };
+        }
+        // If only the hook is visible, a script file calls `convene init`.
+        if init_container(pod).is_some() || calls(pre_stop(container), "leave") {
+            return Self::Init;
+        }
+        Self::Entrypoint
+    }
+}
+
+/// Returns the init container that runs `convene init`.
+pub fn init_container(pod: &Value) -> Option<&Value> {
+    items(&pod["initContainers"]).find(|container| runs_init(container))
+}
+
+pub fn runs_init(container: &Value) -> bool {
+    // convene is the entrypoint of its own image, so the arguments may start with the subcommand.
+    let words = words(container);
+    calls(container, "init")
+        || words.first() == Some(&"init") && words.contains(&"--") && words.contains(&"agent")
+}
+
+/// Returns the `exec` action of a container's preStop hook, or null.
+pub fn pre_stop(container: &Value) -> &Value {
+    &container["lifecycle"]["preStop"]["exec"]
+}
+
+/// Returns the command of a container or an `exec` action, with scripts split into unquoted words.
+pub fn words(container: &Value) -> Vec<&str> {
+    strings(&container["command"])
+        .chain(strings(&container["args"]))
+        .flat_map(|text| text.split(|letter: char| letter.is_whitespace() || letter == ';'))
+        .map(|word| word.trim_matches(['"', '\'', '\\']))
+        .filter(|word| !word.is_empty())
+        .collect()
+}
+
+/// Returns the path by which a container or an `exec` action calls a subcommand of convene.
+pub fn convene_path<'a>(container: &'a Value, subcommand: &str) -> Option<&'a str> {
+    words(container).windows(2).find_map(|pair| match pair {
+        [program, word] if is_convene(program) && *word == subcommand => Some(*program),
+        _ => None,
+    })
+}
+
+pub fn calls(container: &Value, subcommand: &str) -> bool {
+    convene_path(container, subcommand).is_some()
+}
+
+/// Returns the value of a flag, given as either `--flag=VALUE` or `--flag VALUE`.
+pub fn flag<'a>(container: &'a Value, name: &str) -> Option<&'a str> {
+    let mut words = words(container).into_iter();
+    let word = words.find(|word| word.split('=').next() == Some(name))?;
+    match word.split_once('=') {
+        Some((_, value)) => Some(value.trim_matches(['"', '\''])),
+        None => words.next(),
+    }
+}
+
+/// Returns the literal value of an environment variable.
+pub fn variable<'a>(container: &'a Value, name: &str) -> Option<&'a str> {
+    items(&container["env"]).find(|variable| variable["name"] == name)?["value"].as_str()
+}

@@ -1,0 +1,128 @@
+//! Makes the convene binary available in the agent's container.
+
+use super::Servers;
+use crate::inject::form::{convene_path, flag, init_container, pre_stop, runs_init, variable};
+use crate::inject::programs::CONVENE;
+use crate::inject::start::Placement;
+use crate::inject::values::{add, items, items_mut, push};
+use crate::inject::version;
+use serde_json::{Value, json};
+use std::path::Path;
+
+/// The name of the volume that holds the binary, and of the init container that fills it.
+pub(super) const VOLUME: &str = "convene";
+/// Where the agent's container mounts that volume.
+const MOUNT_PATH: &str = "/convene";
+
+impl Servers<'_> {
+    /// Returns the path of convene in the agent's container, preferring one that the user chose.
+    pub(super) fn binary(&self) -> String {
+        if !self.is_wired() {
+            return CONVENE.to_owned();
+        }
+        let container = self.container();
+        [
+            (container, "run"),
+            (pre_stop(container), "leave"),
+            (&container["readinessProbe"]["exec"], "check"),
+        ]
+        .into_iter()
+        .filter_map(|(command, subcommand)| convene_path(command, subcommand))
+        .find(|path| !path.contains('$'))
+        .map(str::to_owned)
+        .or_else(|| self.path_installed_by_init())
+        .unwrap_or_else(|| CONVENE.to_owned())
+    }
+
+    /// Whether the manifest already starts the agent through convene.
+    pub(super) fn is_wired(&self) -> bool {
+        matches!(self.start, Placement::Present | Placement::Exec(_))
+    }
+
+    /// Returns the path at which the agent's container sees the copy from `init --install`.
+    fn path_installed_by_init(&self) -> Option<String> {
+        let init = init_container(self.pod())?;
+        let directory = flag(init, "--install").or(variable(init, "CONVENE_INSTALL"))?;
+        items(&init["volumeMounts"]).find_map(|source| {
+            let relative = Path::new(directory)
+                .strip_prefix(source["mountPath"].as_str()?)
+                .ok()?;
+            let target = items(&self.container()["volumeMounts"])
+                .find(|mount| mount["name"] == source["name"])?;
+            let path = Path::new(target["mountPath"].as_str()?).join(relative);
+            Some(path.join("convene").display().to_string())
+        })
+    }
+
+    /// Adds the volume and the init container unless the user supplies the binary in another way,
+    /// and sets the image of every init container that runs convene's own image.
+    pub(super) fn install_binary(&self, pod: &mut Value, image: &str) {
+        let mount = items(&self.container()["volumeMounts"])
+            .find(|mount| mount["mountPath"].as_str().map(Path::new) == Some(MOUNT_PATH.as_ref()));
+        if self.binary() == CONVENE && mount.is_none_or(|mount| mount["name"] == VOLUME) {
+            if !items(&pod["initContainers"]).any(fills_volume) {
+                push(pod, "initContainers", self.install_container(image));
+            }
+            add(pod, "volumes", json!({"name": VOLUME, "emptyDir": {}}));
+            if mount.is_none() {
+                push(
+                    &mut pod["containers"][self.container],
+                    "volumeMounts",
+                    json!({"name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true}),
+                );
+            }
+        }
+        for container in items_mut(pod, "initContainers") {
+            if runs_convene_image(container) {
+                container["image"] = json!(image);
+            }
+        }
+    }
+
+    /// Returns the init container that copies convene into the volume. It inherits the user and the
+    /// resources of the agent's container, so that it passes the same admission policies and quotas.
+    fn install_container(&self, image: &str) -> Value {
+        let consul = self.container();
+        let is_taken = items(&self.pod()["initContainers"]).any(|other| other["name"] == VOLUME);
+        let mut install = json!({
+            "name": if is_taken { "convene-install" } else { VOLUME },
+            "image": image,
+            "args": ["install", "/shared"],
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "readOnlyRootFilesystem": true,
+                "capabilities": {"drop": ["ALL"]},
+            },
+            "volumeMounts": [{"name": VOLUME, "mountPath": "/shared"}],
+        });
+        for field in ["runAsNonRoot", "runAsUser", "runAsGroup", "seccompProfile"] {
+            if let Some(value) = consul["securityContext"].get(field) {
+                install["securityContext"][field] = value.clone();
+            }
+        }
+        if let Some(resources) = consul.get("resources") {
+            install["resources"] = resources.clone();
+        }
+        install
+    }
+}
+
+/// Whether an init container copies convene into the volume.
+fn fills_volume(container: &Value) -> bool {
+    let installs = !runs_init(container)
+        || flag(container, "--install").is_some()
+        || variable(container, "CONVENE_INSTALL").is_some();
+    installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == VOLUME)
+}
+
+/// Whether an init container runs convene's own image, as opposed to another image that contains
+/// the binary or a shell.
+fn runs_convene_image(container: &Value) -> bool {
+    let command = &container["command"];
+    let uses_entrypoint = command.is_null() || command[0] == "/convene";
+    let image = container["image"].as_str().unwrap_or_default();
+    uses_entrypoint
+        && (runs_init(container)
+            || container["name"] == VOLUME
+            || version::name(image) == "convene")
+}

@@ -1,0 +1,115 @@
+//! Decides which objects accompany the StatefulSet, and how many replicas they cover.
+
+use super::Servers;
+use super::permissions::resource_names;
+use crate::inject::objects::{ObjectBuilder, shared_name};
+use crate::inject::values::{is_same, is_same_namespace, name, selects};
+use convene_kubernetes::pod::REACHABLE;
+use convene_report::{Failure, Reason};
+use serde_json::Value;
+
+/// The Role and the per-Pod Services cover at least this many replicas, to allow scaling up.
+const MIN_COVERED_REPLICAS: usize = 5;
+
+impl Servers<'_> {
+    /// Returns the objects that convene needs. The manifest may have them from an earlier run.
+    pub fn other_objects(&self) -> Result<Vec<Value>, Failure> {
+        let (stateful_set, account) = (name(self.set), self.account());
+        let pods: Vec<String> = self.pod_names().take(self.generated_replicas()).collect();
+        let builder = ObjectBuilder {
+            stateful_set,
+            claims: self.claims(&pods),
+            pods,
+            account: &account,
+            lists_pods: self.grants_list(),
+        };
+        let mut objects = Vec::new();
+        if account == shared_name(stateful_set) {
+            objects.push(builder.service_account());
+        }
+        if self.custom_role().is_none() {
+            objects.extend([builder.role(), builder.role_binding()]);
+        }
+        if self.needs_services() {
+            objects.extend(builder.services());
+        }
+        if self.needs_disruption_budget() {
+            objects.push(builder.disruption_budget(&self.selector()));
+        }
+        if let Some(namespace) = self.set["metadata"].get("namespace") {
+            for object in &mut objects {
+                object["metadata"]["namespace"] = namespace.clone();
+            }
+        }
+        let conflict = self.all.iter().find(|object| {
+            object["kind"] == "Service"
+                && object["spec"]["selector"][REACHABLE].is_null()
+                && objects.iter().any(|wanted| is_same(object, wanted))
+        });
+        match conflict {
+            Some(service) => Err(self.refuse(
+                Reason::ServiceExists,
+                &format!(
+                    "convene needs the name {} for a per-Pod Service, but another Service \
+                     already has it: rename that Service",
+                    name(service)
+                ),
+            )),
+            None => Ok(objects),
+        }
+    }
+
+    fn needs_disruption_budget(&self) -> bool {
+        // A budget protects nothing with one server, and blocks the drain if that server crashes.
+        // A Pod that matches two budgets cannot be evicted at all.
+        self.set["spec"]["replicas"] != 1
+            && !self.all.iter().any(|object| {
+                object["kind"] == "PodDisruptionBudget"
+                    && is_same_namespace(object, self.set)
+                    && selects(&object["spec"]["selector"], self.labels())
+            })
+    }
+
+    /// Returns the names of the StatefulSet's Pods for any number of replicas.
+    pub(super) fn pod_names(&self) -> impl Iterator<Item = String> {
+        let first = self.set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
+        (first..=u64::MAX).map(|ordinal| format!("{}-{ordinal}", name(self.set)))
+    }
+
+    pub(super) fn replicas(&self) -> usize {
+        let replicas = self.set["spec"]["replicas"].as_u64().unwrap_or(1);
+        usize::try_from(replicas).unwrap_or(usize::MAX)
+    }
+
+    /// Returns how many replicas the generated objects cover. The Role of an earlier run never
+    /// shrinks, because servers that are being scaled down need it in order to leave.
+    fn generated_replicas(&self) -> usize {
+        let earlier = self.all.iter().find(|object| {
+            object["kind"] == "Role"
+                && name(object) == shared_name(name(self.set))
+                && is_same_namespace(object, self.set)
+        });
+        self.replicas()
+            .max(MIN_COVERED_REPLICAS)
+            .max(earlier.map_or(0, |role| self.replicas_named_in(role)))
+    }
+
+    fn replicas_named_in(&self, role: &Value) -> usize {
+        self.pod_names()
+            .take_while(|pod| resource_names(role).any(|name| name == pod))
+            .count()
+    }
+
+    /// Returns how many replicas the Role covers, and the user's Role if that sets the limit.
+    pub(super) fn covered_replicas(&self) -> (usize, Option<&Value>) {
+        let generated = self.generated_replicas();
+        // A Role that names no Pod is not restricted to particular ones.
+        match self
+            .custom_role()
+            .map(|role| (self.replicas_named_in(role), role))
+        {
+            Some((named, role)) if (1..=generated).contains(&named) => (named, Some(role)),
+            _ => (generated, None),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Configures the probes and the preStop hook of the agent's container for its form.
+
+use super::{Servers, liveness};
+use crate::inject::form::{Form, calls, flag, pre_stop, variable, words};
+use crate::inject::start::PROBE_PORT;
+use crate::inject::values::{add, items_mut, remove, within};
+use serde_json::{Map, Value, json};
+
+/// The default port of convene's probes, as in `deploy/server`.
+const PORT: u16 = 8510;
+/// `convene doctor` and Prometheus look the port up by this name.
+const PORT_NAME: &str = "convene";
+
+impl Servers<'_> {
+    /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers have none to
+    /// connect to, because convene exits before the agent starts or listens on loopback only.
+    pub(super) fn probe_port(&self) -> Option<u16> {
+        let container = self.container();
+        let configured = flag(container, "--probe-port")
+            .or(variable(container, PROBE_PORT))
+            .unwrap_or_default();
+        let (address, port) = configured.rsplit_once(':').unwrap_or(("", configured));
+        let is_loopback = address.starts_with("127.") || address == "[::1]";
+        (self.form == Form::Entrypoint && !is_loopback).then(|| port.parse().unwrap_or(PORT))
+    }
+
+    /// Returns the script file that the preStop hook runs in place of a visible `convene leave`.
+    /// Such a hook is kept, since the script may call it.
+    pub(super) fn opaque_pre_stop(&self) -> Option<&str> {
+        let hook = pre_stop(self.container());
+        if self.form == Form::Entrypoint || calls(hook, "leave") {
+            return None;
+        }
+        words(hook).into_iter().find(|word| word.ends_with(".sh"))
+    }
+
+    pub(super) fn configure_lifecycle(&self, container: &mut Value) {
+        let binary = self.binary();
+        match self.probe_port() {
+            Some(port) => use_http_probes(container, port),
+            None => self.use_exec_probes(container, &binary),
+        }
+        // `convene run` may wait for its peers, and a startup probe would kill it meanwhile.
+        if self.form != Form::Init {
+            remove(container, "startupProbe");
+        }
+        // Only convene may decide whether a server leaves the cluster.
+        if self.form == Form::Entrypoint {
+            if let Some(lifecycle) = container.get_mut("lifecycle") {
+                remove(lifecycle, "preStop");
+            }
+            if container["lifecycle"].as_object().is_none_or(Map::is_empty) {
+                remove(container, "lifecycle");
+            }
+        } else if !calls(pre_stop(container), "leave") && self.opaque_pre_stop().is_none() {
+            within(container, &["lifecycle"])["preStop"] =
+                json!({"exec": {"command": [binary, "leave"]}});
+        }
+    }
+
+    fn use_exec_probes(&self, container: &mut Value, binary: &str) {
+        // `check ready` also releases the restart lock, so no other probe will do.
+        let readiness = &container["readinessProbe"]["exec"];
+        if !calls(readiness, "check") || !words(readiness).contains(&"ready") {
+            container["readinessProbe"] = json!({
+                "exec": {"command": [binary, "check", "ready"]},
+                "periodSeconds": 2,
+                "timeoutSeconds": 5,
+                "failureThreshold": 15,
+            });
+        }
+        // In the init form, the liveness probe starts only after convene has finished waiting.
+        if self.form != Form::Init
+            && let Some(probe) = container.get_mut("livenessProbe")
+        {
+            liveness::use_exec(probe, binary);
+        }
+    }
+}
+
+fn use_http_probes(container: &mut Value, port: u16) {
+    add(
+        container,
+        "env",
+        json!({"name": PROBE_PORT, "value": port.to_string()}),
+    );
+    let declared = items_mut(container, "ports").find(|declared| declared["containerPort"] == port);
+    match declared {
+        // Other objects may refer to the port by its name.
+        Some(declared) if !declared["name"].is_null() => {}
+        Some(declared) => declared["name"] = json!(PORT_NAME),
+        None => add(
+            container,
+            "ports",
+            json!({"name": PORT_NAME, "containerPort": port}),
+        ),
+    }
+    if container["readinessProbe"]["httpGet"]["port"] != port {
+        container["readinessProbe"] = json!({
+            "httpGet": {"path": "/serving", "port": port},
+            "periodSeconds": 1,
+            "timeoutSeconds": 30,
+            "failureThreshold": 2,
+        });
+    }
+    if let Some(probe) = container.get_mut("livenessProbe") {
+        liveness::use_http(probe, port);
+    }
+}

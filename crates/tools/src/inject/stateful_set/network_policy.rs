@@ -1,0 +1,118 @@
+//! Checks whether the NetworkPolicies in the manifest block traffic that convene needs.
+//!
+//! Policies are additive: once any of them isolates the Pods in one direction, traffic needs a rule
+//! in at least one of them. A rule that depends on unknown addresses or namespace labels is assumed
+//! to allow the traffic.
+
+use super::Servers;
+use crate::inject::values::{is_same_namespace, items, name, selects, strings};
+use serde_json::Value;
+
+/// The usual ports of the API server. Policies apply after the Service's port has been translated.
+const API_PORTS: [u16; 3] = [443, 6443, 8443];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Ingress,
+    Egress,
+}
+
+impl Servers<'_> {
+    pub(super) fn blocked_api(&self) -> Option<String> {
+        let policies = self.blocking_policies(Direction::Egress, |rule| {
+            // The API server is not a Pod, so only an `ipBlock` can match it.
+            allows(&rule["to"], |peer| !peer["ipBlock"].is_null())
+                && API_PORTS.iter().any(|port| allows_port(rule, *port, None))
+        })?;
+        Some(format!(
+            "NetworkPolicy {policies} blocks egress to the Kubernetes API, which convene needs to \
+             form a cluster and to coordinate restarts: allow TCP to the addresses and port in \
+             `kubectl get endpointslices kubernetes -n default`"
+        ))
+    }
+
+    pub(super) fn blocked_probe_port(&self) -> Option<String> {
+        let port = self.probe_port()?;
+        let port_name = items(&self.container()["ports"])
+            .find(|declared| declared["containerPort"] == port)
+            .and_then(|declared| declared["name"].as_str())
+            .unwrap_or("convene");
+        let blocked: Vec<String> = [
+            (Direction::Ingress, "from", "ingress"),
+            (Direction::Egress, "to", "egress"),
+        ]
+        .into_iter()
+        .filter_map(|(direction, peers, label)| {
+            let policies = self.blocking_policies(direction, |rule| {
+                allows_port(rule, port, Some(port_name))
+                    && allows(&rule[peers], |peer| {
+                        peer["podSelector"].is_null()
+                            || selects(&peer["podSelector"], self.labels())
+                    })
+            })?;
+            Some(format!("{policies} ({label})"))
+        })
+        .collect();
+        (!blocked.is_empty()).then(|| {
+            format!(
+                "NetworkPolicy {} blocks the probe port {port}, on which the servers query each \
+                 other's disk status: allow TCP port {port} between the servers",
+                blocked.join(" and ")
+            )
+        })
+    }
+
+    /// Returns the names of the policies that isolate the Pods, unless one has a matching rule.
+    fn blocking_policies(
+        &self,
+        direction: Direction,
+        matches: impl Fn(&Value) -> bool,
+    ) -> Option<String> {
+        let field = match direction {
+            Direction::Ingress => "ingress",
+            Direction::Egress => "egress",
+        };
+        let policies: Vec<&Value> = self
+            .all
+            .iter()
+            .filter(|object| object["kind"] == "NetworkPolicy")
+            .filter(|policy| is_same_namespace(policy, self.set))
+            .filter(|policy| isolates(&policy["spec"], direction, self.labels()))
+            .collect();
+        let is_allowed = policies
+            .iter()
+            .flat_map(|policy| items(&policy["spec"][field]))
+            .any(matches);
+        let names: Vec<&str> = policies.into_iter().map(name).collect();
+        (!names.is_empty() && !is_allowed).then(|| names.join(", "))
+    }
+}
+
+/// Whether a policy restricts the traffic of Pods with these labels in one direction.
+fn isolates(spec: &Value, direction: Direction, labels: &Value) -> bool {
+    let types: Vec<&str> = strings(&spec["policyTypes"]).collect();
+    let applies = match direction {
+        Direction::Ingress => types.is_empty() || types.contains(&"Ingress"),
+        Direction::Egress if types.is_empty() => items(&spec["egress"]).next().is_some(),
+        Direction::Egress => types.contains(&"Egress"),
+    };
+    applies && (spec["podSelector"].is_null() || selects(&spec["podSelector"], labels))
+}
+
+/// Whether a rule's list of peers or ports has a matching entry. An empty list matches everything.
+fn allows(list: &Value, matches: impl Fn(&Value) -> bool) -> bool {
+    items(list).next().is_none() || items(list).any(matches)
+}
+
+fn allows_port(rule: &Value, port: u16, port_name: Option<&str>) -> bool {
+    allows(&rule["ports"], |entry| {
+        let is_tcp = entry["protocol"].is_null() || entry["protocol"] == "TCP";
+        let is_port = match entry["port"].as_u64() {
+            Some(first) => {
+                (first..=entry["endPort"].as_u64().unwrap_or(first)).contains(&port.into())
+            }
+            None => entry["port"].is_null() || entry["port"].as_str() == port_name,
+        };
+        is_tcp && is_port
+    })
+}

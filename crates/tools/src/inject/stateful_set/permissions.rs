@@ -1,0 +1,119 @@
+//! Chooses the Pods' ServiceAccount, and preserves the permissions that they had before.
+
+use super::Servers;
+use crate::inject::objects::shared_name;
+use crate::inject::values::{is_same_namespace, items, name, nested_strings, strings};
+use convene_kubernetes::stateful_set::marker_name;
+use serde_json::{Value, json};
+
+impl<'a> Servers<'a> {
+    /// Returns the ServiceAccount for the Pods. Those that use `default` get a dedicated one, since
+    /// every other Pod in the namespace would otherwise gain convene's permissions too.
+    pub(super) fn account(&self) -> String {
+        self.custom_account()
+            .map_or_else(|| shared_name(name(self.set)), str::to_owned)
+    }
+
+    fn custom_account(&self) -> Option<&str> {
+        let pod = self.pod();
+        pod["serviceAccountName"]
+            .as_str()
+            .or(pod["serviceAccount"].as_str())
+            .filter(|name| !name.is_empty() && *name != "default")
+    }
+
+    /// Whether the Pods have had the token of the ServiceAccount `default`, and now lose it.
+    fn loses_default_token(&self) -> bool {
+        self.custom_account().is_none() && self.pod()["automountServiceAccountToken"] != false
+    }
+
+    /// Adds the new ServiceAccount to `object` if that is a binding for the ServiceAccount that the
+    /// Pods used before. Returns whether it did.
+    pub fn extend_binding(&self, object: &mut Value) -> bool {
+        let is_binding = object["kind"] == "RoleBinding" || object["kind"] == "ClusterRoleBinding";
+        // Without a token, the Pods could not use the permissions of `default`.
+        if !is_binding || !self.loses_default_token() {
+            return false;
+        }
+        let own_namespace = self.set["metadata"]["namespace"].as_str();
+        let Some(default) = items(&object["subjects"]).find(|subject| {
+            let namespace = subject["namespace"]
+                .as_str()
+                .or(object["metadata"]["namespace"].as_str());
+            subject["kind"] == "ServiceAccount"
+                && subject["name"] == "default"
+                && namespace.zip(own_namespace).is_none_or(|(a, b)| a == b)
+        }) else {
+            return false;
+        };
+        let mut subject = default.clone();
+        subject["name"] = json!(self.account());
+        match object.get_mut("subjects") {
+            Some(Value::Array(subjects)) if !subjects.contains(&subject) => {
+                subjects.push(subject);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the Role in the manifest that grants access to the cluster marker, if it is one that
+    /// the user maintains, such as that of `deploy/server`.
+    pub(super) fn custom_role(&self) -> Option<&'a Value> {
+        let marker = marker_name(name(self.set));
+        self.all.iter().find(|object| {
+            name(object) != shared_name(name(self.set))
+                && is_same_namespace(object, self.set)
+                && resource_names(object).any(|name| name == marker)
+        })
+    }
+
+    /// Whether the Role that `inject` generates will grant `list` on Pods.
+    pub(super) fn grants_list(&self) -> bool {
+        self.discovers_by_selector() && self.custom_role().is_none()
+    }
+
+    /// Warns about discovery that may depend on a permission which the new ServiceAccount lacks.
+    pub(super) fn lost_permissions(&self) -> Option<String> {
+        if !self.loses_default_token() {
+            return None;
+        }
+        let account = self.account();
+        if let Some(namespace) = self.foreign_discovery_namespace() {
+            return Some(format!(
+                "discovery lists the Pods in the namespace {namespace}, and the servers now use \
+                 the ServiceAccount {account}: unless they run in that namespace, make sure that \
+                 {account} may `list` Pods there"
+            ));
+        }
+        self.has_unknown_discovery().then(|| {
+            format!(
+                "the servers now use the ServiceAccount {account}, and their retry_join is not in \
+                 this manifest: if it has provider=k8s, add its ConfigMap to the input, or allow \
+                 {account} to `list` Pods"
+            )
+        })
+    }
+
+    /// Returns a namespace that `provider=k8s` names and that is not known to be the servers' own.
+    fn foreign_discovery_namespace(&self) -> Option<&str> {
+        self.config_sources()
+            .flat_map(nested_strings)
+            .flat_map(str::lines)
+            .filter(|line| line.contains("provider=k8s"))
+            .filter_map(|line| {
+                // A variable yields an empty name. It usually holds the Pod's own namespace.
+                let (_, value) = line.split_once(" namespace=")?;
+                value
+                    .trim_start_matches(['\\', '"', '\''])
+                    .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-')
+                    .next()
+            })
+            .find(|name| !name.is_empty() && self.set["metadata"]["namespace"] != *name)
+    }
+}
+
+/// Returns every name in the `resourceNames` of a Role's rules.
+pub(super) fn resource_names(role: &Value) -> impl Iterator<Item = &str> {
+    items(&role["rules"]).flat_map(|rule| strings(&rule["resourceNames"]))
+}
