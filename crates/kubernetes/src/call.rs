@@ -25,6 +25,20 @@ const WRITES: [&str; 3] = ["create", "update", "patch"];
 /// The first pause before a call is repeated, if the API server is overloaded or restarts. The
 /// pause doubles each time.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The timeout of one request by a CLI command, which may run over a slow link and reads long logs.
+const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a CLI command waits in total for one throttled request.
+const RETRY_AFTER_BUDGET: Duration = Duration::from_secs(30);
+
+/// How a client handles an overloaded API server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Retry {
+    Never,
+    /// Retries 429, 503 and 504 with exponential backoff, within the request's timeout.
+    Backoff,
+    /// Waits as long as `Retry-After` demands, like kubectl. Each attempt has its own timeout.
+    Interactive,
+}
 
 impl Kube {
     /// Makes a call with a deadline.
@@ -58,7 +72,19 @@ impl Kube {
         if WRITES.contains(&verb) && !is_silent {
             limit += WEBHOOK_TIMEOUT;
         }
-        let answer = timeout(limit, self.repeat(repeat_until, call)).await;
+        let mut budget = RETRY_AFTER_BUDGET;
+        let answer = loop {
+            let answer = timeout(limit, self.repeat(repeat_until, &call)).await;
+            let delay = match &answer {
+                Ok(Err(error)) if self.retry == Retry::Interactive => retry_after(error),
+                _ => None,
+            };
+            let Some(delay) = delay.filter(|delay| *delay <= budget) else {
+                break answer;
+            };
+            budget -= delay;
+            sleep(delay).await;
+        };
         if let Ok(mut since) = self.silent_since.lock() {
             match answer {
                 Ok(_) => _ = since.remove(target),
@@ -118,8 +144,8 @@ impl Kube {
     /// Returns how long a call may take, and whether its target did not answer lately. A person
     /// gives the API server its time again and again: a slow connection is no silence.
     fn limit(&self, target: &str) -> (Duration, bool) {
-        if target == API_SERVER && self.timeout > TIMEOUT {
-            return (self.timeout, false);
+        if target == API_SERVER && self.retry == Retry::Interactive {
+            return (INTERACTIVE_TIMEOUT, false);
         }
         let since = self.silent_since.lock();
         let since = since.map_or(None, |since| since.get(target).copied());
@@ -142,7 +168,7 @@ impl Kube {
             let answer = call().await;
             match &answer {
                 Err(kube::Error::Api(status))
-                    if self.retry
+                    if self.retry == Retry::Backoff
                         && BUSY.contains(&status.code)
                         && Instant::now() + pause < until =>
                 {
@@ -155,69 +181,14 @@ impl Kube {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::Pod;
-    use kube::Config;
-    use std::io::{Read, Write};
-    use std::net::TcpListener;
-    use std::thread;
-
-    /// Starts an API server that answers each call by what is in its path.
-    fn kube(retry: bool) -> Kube {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = format!("http://{}", listener.local_addr().unwrap());
-        thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                thread::spawn(move || {
-                    let mut request = [0; 4096];
-                    let length = stream.read(&mut request).unwrap();
-                    let request = String::from_utf8_lossy(&request[..length]);
-                    let (status, body) = match () {
-                        () if request.contains("silent") => return thread::park(),
-                        () if request.contains("webhook") => {
-                            thread::sleep(TIMEOUT);
-                            (200, "{}")
-                        }
-                        () if request.contains("busy") => (429, "too many requests"),
-                        () => (200, "yes"),
-                    };
-                    // This answer is slow, but not too slow.
-                    thread::sleep(SILENT_TIMEOUT * 2);
-                    let length = body.len();
-                    let answer = format!(
-                        "HTTP/1.1 {status} -\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
-                    );
-                    let _ = stream.write_all(answer.as_bytes());
-                });
-            }
-        });
-        Kube::of(Config::new(server.parse().unwrap()), retry).unwrap()
-    }
-
-    #[tokio::test]
-    async fn a_silent_agent_costs_the_others_no_time() {
-        let kube = kube(false);
-        for pod in ["silent:1", "silent:1"] {
-            assert!(kube.get_from_pod(pod, "/").await.is_err());
-        }
-        assert_eq!(kube.get_from_pod("other:1", "/").await.unwrap(), "yes");
-    }
-
-    #[tokio::test]
-    async fn only_a_write_waits_for_a_webhook() {
-        let (reader, writer, change) = (kube(false), kube(false), serde_json::json!({}));
-        let (read, written) = tokio::join!(
-            reader.get::<Pod>("webhook"),
-            writer.patch::<Pod>("webhook", &change)
-        );
-        assert!(read.is_err() && written.is_ok(), "{read:?} {written:?}");
-    }
-
-    #[tokio::test]
-    async fn an_overloaded_api_server_is_not_silent() {
-        let failed = kube(true).get::<Pod>("busy").await.unwrap_err().to_string();
-        assert!(failed.contains("too many requests"), "{failed}");
-    }
+/// The delay that the API server demanded before the next attempt, if any.
+fn retry_after(error: &kube::Error) -> Option<Duration> {
+    let kube::Error::Api(status) = error else {
+        return None;
+    };
+    let seconds = status.details.as_ref()?.retry_after_seconds;
+    (seconds > 0).then(|| Duration::from_secs(seconds.into()))
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,15 +3,17 @@
 
 mod call;
 mod conditions;
+mod config;
 pub mod events;
 mod person;
 pub mod pod;
 pub mod restart_lock;
 pub mod stateful_set;
 pub mod this_pod;
+mod transport;
 
-use call::API_SERVER;
-use convene_report::{Failure, Reason, chain};
+use call::{API_SERVER, Retry};
+use convene_report::{Failure, Reason};
 use futures_util::Stream;
 use hyper::Request;
 use k8s_openapi::NamespaceResourceScope;
@@ -19,9 +21,8 @@ use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
-use kube::config::Kubeconfig;
 use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, Config, Resource, ResourceExt};
+use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -30,6 +31,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
+use transport::Transport;
 
 pub use person::{Destination, LoginPlugins};
 
@@ -40,12 +42,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many seconds a watch lasts before it is renewed. If the API server loses power, the watch is
 /// deaf for this long. 5,000 nodes renew 125 watches a second, but 500 leases.
 const WATCH_S: u32 = 40;
-/// How long the API server may send nothing during a list or a watch. kube-runtime itself also ends
-/// a silent watch, 5 s after its time, but without an error.
-const READ_TIMEOUT: Duration = Duration::from_secs(43);
-/// The largest number of objects that one query returns. This is enough, since Consul has only a
-/// few servers.
-const MAX_ITEMS: u32 = 500;
+/// The number of objects per page of a list, as in kubectl.
+const PAGE_SIZE: u32 = 500;
+/// A list with more pages than this fails, so that a faulty proxy cannot keep it going forever.
+const MAX_PAGES: usize = 200;
 /// The age of the oldest log lines to read, in seconds. A container that crashes can wait five
 /// minutes for its next start.
 const LOG_AGE_S: i64 = 600;
@@ -122,9 +122,7 @@ pub struct Kube {
     /// The API server's URL.
     server: String,
     since: Instant,
-    timeout: Duration,
-    /// Whether to repeat a call after the answers 429, 503 and 504.
-    retry: bool,
+    retry: Retry,
     /// For the API server and each agent behind it: when a call last waited in vain, unless another
     /// one was answered since.
     silent_since: Arc<Mutex<BTreeMap<String, Instant>>>,
@@ -163,36 +161,34 @@ impl Kube {
     /// restarts. Do not use this for requests to a Pod: there, the same answer can mean that no
     /// process listens.
     pub async fn new(namespace: Option<&str>, retry: bool) -> Result<Self, Error> {
-        let mut config = Config::infer()
-            .await
-            .map_err(|error| Error::NoAccess(chain(&error)))?;
-        if let Some(namespace) = namespace {
-            namespace.clone_into(&mut config.default_namespace);
-        }
-        Self::of(config, retry)
+        let (config, context) = config::infer().await?;
+        let destination = Destination {
+            server: config.cluster_url.to_string(),
+            context,
+            namespace: namespace.unwrap_or(&config.default_namespace).to_owned(),
+        };
+        let retry = if retry { Retry::Backoff } else { Retry::Never };
+        Ok(Self::with_transport(
+            transport::build(&config)?,
+            destination,
+            retry,
+        ))
     }
 
-    fn of(mut config: Config, retry: bool) -> Result<Self, Error> {
-        convene_network::tls::choose_provider();
-        // The client would repeat a call for longer than the call may take.
-        (config.connect_timeout, config.default_retry) = (Some(TIMEOUT), false);
-        // Do not count the time before a request, in which its connection was idle.
-        (config.read_timeout, config.reset_reader_on_write) = (Some(READ_TIMEOUT), true);
-        let namespace = config.default_namespace.clone();
-        let server = config.cluster_url.to_string();
-        let client = Client::try_from(config).map_err(|error| Error::NoAccess(chain(&error)))?;
-        Ok(Self {
-            client,
-            server,
+    fn with_transport(transport: Transport, destination: Destination, retry: Retry) -> Self {
+        let transport = match retry {
+            Retry::Interactive => transport::with_retry_after(transport),
+            Retry::Never | Retry::Backoff => transport,
+        };
+        Self {
+            client: Client::new(transport, &destination.namespace),
+            server: destination.server,
             since: Instant::now(),
-            timeout: TIMEOUT,
             retry,
             silent_since: Arc::default(),
-            namespace,
-            context: Kubeconfig::read()
-                .ok()
-                .and_then(|file| file.current_context),
-        })
+            namespace: destination.namespace,
+            context: destination.context,
+        }
     }
 
     /// Names the API server and the context of the kubeconfig file, for messages: a person may have
@@ -279,20 +275,35 @@ impl Kube {
             .await
     }
 
-    /// Returns the objects that match both a label selector and a field selector. An empty selector
-    /// matches all objects.
+    /// Lists the objects that match both a label selector and a field selector. An empty selector
+    /// matches everything. Each page has its own timeout, and the list fails if any page does.
     pub async fn list<K: Object>(&self, labels: &str, fields: &str) -> Result<Vec<K>, Error> {
-        let params = &ListParams::default()
+        let selector = if labels.is_empty() { "objects" } else { labels };
+        let mut params = ListParams::default()
             .labels(labels)
             .fields(fields)
-            .limit(MAX_ITEMS);
-        let selector = if labels.is_empty() { "objects" } else { labels };
-        Ok(self
-            .call("list", selector, |api: Api<K>| async move {
-                api.list(params).await
-            })
-            .await?
-            .items)
+            .limit(PAGE_SIZE);
+        let mut objects = Vec::new();
+        for _ in 0..MAX_PAGES {
+            let request = &params;
+            let page = self
+                .call("list", selector, |api: Api<K>| async move {
+                    api.list(request).await
+                })
+                .await?;
+            objects.extend(page.items);
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                return Ok(objects);
+            }
+        }
+        Err(Error::Failed(FailedCall {
+            verb: "list",
+            kind: K::kind(&()).into_owned(),
+            name: selector.to_owned(),
+            status: None,
+            message: format!("the list has more than {MAX_PAGES} pages"),
+        }))
     }
 
     /// Returns all objects of a kind, from all namespaces. Fails if there are so many that the

@@ -66,7 +66,7 @@ async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
     let required = |path: &str| text(path).ok_or_else(|| io::Error::other(format!("no {path}")));
     let destination = Destination {
         server: required("/clusters/0/cluster/server")?,
-        context: required("/contexts/0/name")?,
+        context: Some(required("/contexts/0/name")?),
         namespace: text("/contexts/0/context/namespace").unwrap_or("default".to_owned()),
     };
     if config.pointer("/users/0/user/exec").is_some() {

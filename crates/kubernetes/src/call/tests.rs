@@ -1,0 +1,221 @@
+use super::*;
+use crate::{Destination, transport};
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Config, ResourceExt};
+use serde_json::json;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+/// A mock API server.
+struct Mock {
+    address: SocketAddr,
+    /// The request line and the headers of each request.
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Mock {
+    /// `respond` gets the number of earlier requests and the request, and returns the raw response.
+    fn start(respond: fn(usize, &str) -> String) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mock = Self {
+            address: listener.local_addr().unwrap(),
+            requests: Arc::default(),
+        };
+        let requests = mock.requests.clone();
+        thread::spawn(move || {
+            for (number, mut stream) in listener.incoming().flatten().enumerate() {
+                let requests = requests.clone();
+                thread::spawn(move || {
+                    let mut reader = BufReader::new(stream.try_clone().unwrap());
+                    let mut request = String::new();
+                    while reader.read_line(&mut request).unwrap() > 2 {}
+                    requests.lock().unwrap().push(request.clone());
+                    let _ = stream.write_all(respond(number, &request).as_bytes());
+                    // Closing with an unread body would reset the connection.
+                    let _ = std::io::copy(&mut reader, &mut std::io::sink());
+                });
+            }
+        });
+        mock
+    }
+
+    fn client(&self, retry: Retry) -> Kube {
+        client(&config(&self.address.to_string()), retry)
+    }
+
+    fn requests(&self) -> Vec<String> {
+        self.requests.lock().unwrap().clone()
+    }
+}
+
+fn config(host: &str) -> Config {
+    Config::new(format!("http://{host}").parse().unwrap())
+}
+
+fn client(config: &Config, retry: Retry) -> Kube {
+    let destination = Destination {
+        server: config.cluster_url.to_string(),
+        context: None,
+        namespace: "default".to_owned(),
+    };
+    Kube::with_transport(transport::build(config).unwrap(), destination, retry)
+}
+
+fn response(status: u16, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "HTTP/1.1 {status} -\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+    )
+}
+
+/// Responds within the normal timeout but after the short one, unless the path selects otherwise.
+fn slow(_: usize, request: &str) -> String {
+    while request.contains("unresponsive") {
+        thread::park();
+    }
+    thread::sleep(SILENT_TIMEOUT * 2);
+    if request.contains("webhook") {
+        thread::sleep(TIMEOUT);
+        response(200, "", "{}")
+    } else if request.contains("busy") {
+        response(429, "", "too many requests")
+    } else {
+        response(200, "", "yes")
+    }
+}
+
+#[tokio::test]
+async fn unresponsive_pod_does_not_shorten_the_timeout_of_others() {
+    let kube = Mock::start(slow).client(Retry::Never);
+    for _ in 0..2 {
+        let error = kube.get_from_pod("unresponsive:1", "/").await.unwrap_err();
+        assert!(!error.is_throttled());
+    }
+    assert_eq!(kube.get_from_pod("other:1", "/").await.unwrap(), "yes");
+}
+
+#[tokio::test]
+async fn only_writes_wait_for_admission_webhooks() {
+    let mock = Mock::start(slow);
+    let (reader, writer) = (mock.client(Retry::Never), mock.client(Retry::Never));
+    let patch = json!({});
+    let (read, written) = tokio::join!(
+        reader.get::<Pod>("webhook"),
+        writer.patch::<Pod>("webhook", &patch)
+    );
+    assert!(read.is_err() && written.is_ok(), "{read:?} {written:?}");
+}
+
+#[tokio::test]
+async fn throttling_is_not_reported_as_a_timeout() {
+    let kube = Mock::start(slow).client(Retry::Backoff);
+    let error = kube.get::<Pod>("busy").await.unwrap_err();
+    assert!(error.is_throttled());
+    assert!(error.to_string().contains("too many requests"), "{error}");
+}
+
+#[tokio::test]
+async fn only_cli_commands_honor_retry_after() {
+    // The first request fails with the status and the delay in the Pod's name.
+    fn fail_once(number: usize, request: &str) -> String {
+        if number > 0 {
+            return response(200, "", "{}");
+        }
+        let name = request.split(['/', ' ', '?']).nth(7).unwrap();
+        match name.split_once('-') {
+            Some((status, delay)) => response(
+                status.parse().unwrap(),
+                &format!("Retry-After: {delay}\r\n"),
+                "",
+            ),
+            None => response(name.parse().unwrap(), "", ""),
+        }
+    }
+    let cases = [
+        (Retry::Interactive, "429-1", true),
+        (Retry::Interactive, "429-0", true),
+        (Retry::Interactive, "503-1", true),
+        (Retry::Interactive, "429-3600", false),
+        (Retry::Interactive, "429-soon", false),
+        (Retry::Interactive, "400-1", false),
+        // The Pod proxy returns this if nothing listens in the Pod.
+        (Retry::Interactive, "503", false),
+        (Retry::Never, "429-1", false),
+        // In a Pod, the header must not extend the timeout.
+        (Retry::Backoff, "500-1", false),
+    ];
+    let cases = cases.map(async |(retry, name, is_retried)| {
+        let mock = Mock::start(fail_once);
+        let result = mock.client(retry).patch::<Pod>(name, &json!({})).await;
+        let expected = if is_retried { (true, 2) } else { (false, 1) };
+        assert_eq!((result.is_ok(), mock.requests().len()), expected, "{name}");
+    });
+    futures_util::future::join_all(cases).await;
+}
+
+#[tokio::test]
+async fn list_is_complete_or_fails() {
+    fn pages(number: usize, request: &str) -> String {
+        let (pods, token): (&[&str], _) = match number {
+            _ if request.contains("endless") => (&[], "again"),
+            0 => (&["a"], "second"),
+            _ if request.contains("expired") => return response(410, "", "expired"),
+            // A page can be empty if the selector matches none of its objects.
+            _ if request.contains("continue=second") => (&[], "third"),
+            _ if request.contains("continue=third") => (&["b"], ""),
+            _ => return response(400, "", "no token"),
+        };
+        let items: Vec<_> = pods
+            .iter()
+            .map(|name| json!({"metadata": {"name": name}}))
+            .collect();
+        response(
+            200,
+            "",
+            &json!({"metadata": {"continue": token}, "items": items}).to_string(),
+        )
+    }
+    for (labels, expected) in [("app", Some("a b")), ("expired", None), ("endless", None)] {
+        let kube = Mock::start(pages).client(Retry::Never);
+        let names = kube
+            .list::<Pod>(labels, "")
+            .await
+            .ok()
+            .map(|pods| Vec::from_iter(pods.iter().map(ResourceExt::name_any)).join(" "));
+        assert_eq!(names.as_deref(), expected, "{labels}");
+    }
+}
+
+/// The built-in resolver maps every name below `localhost` to loopback without a DNS query
+/// (RFC 6761). glibc's resolver does not.
+const BUILT_IN_NAME: &str = "api.localhost.";
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn api_server_is_resolved_without_libc() {
+    let mock = Mock::start(|_, _| response(200, "", "{}"));
+    let config = config(&format!("{BUILT_IN_NAME}:{}", mock.address.port()));
+    let pod = client(&config, Retry::Never).get::<Pod>("a").await;
+    assert!(pod.unwrap().is_some());
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn proxy_is_resolved_without_libc_and_gets_its_credentials() {
+    let proxy = Mock::start(|_, _| response(502, "", ""));
+    let url = format!(
+        "http://user:p%40ss@{BUILT_IN_NAME}:{}",
+        proxy.address.port()
+    );
+    let mut config = config("cluster.test:6443");
+    config.proxy_url = Some(url.parse().unwrap());
+    assert!(client(&config, Retry::Never).get::<Pod>("a").await.is_err());
+    let request = proxy.requests().concat();
+    assert!(
+        request.starts_with("CONNECT cluster.test:6443 "),
+        "{request}"
+    );
+    assert!(request.contains("Basic dXNlcjpwQHNz"), "{request}");
+}

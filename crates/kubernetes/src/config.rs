@@ -1,0 +1,81 @@
+//! Loads the client configuration from a kubeconfig file or from the Pod's ServiceAccount.
+//!
+//! This replaces `Config::infer` and `Kubeconfig::read`. If `HOME` is unset, those call
+//! `getpwuid_r`, which loads NSS plugins and can crash a statically linked glibc.
+
+use crate::Error;
+use convene_report::chain;
+use kube::Config;
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use nix::unistd::getuid;
+use std::path::{Path, PathBuf};
+
+/// Loads the default kubeconfig, and falls back to the in-cluster configuration. Also returns the
+/// name of the context, if there is one.
+pub async fn infer() -> Result<(Config, Option<String>), Error> {
+    let (mut config, context) = match from_kubeconfig(None, None).await {
+        Ok(loaded) => loaded,
+        Err(kubeconfig) => {
+            let config = Config::incluster().map_err(|in_cluster| {
+                Error::NoAccess(format!(
+                    "failed to infer config: in-cluster: ({in_cluster}), kubeconfig: ({})",
+                    chain(&kubeconfig)
+                ))
+            })?;
+            (config, None)
+        }
+    };
+    config.apply_debug_overrides();
+    Ok((config, context))
+}
+
+/// Loads the configuration that kubectl's `--kubeconfig` and `--context` select. Also returns the
+/// name of the context.
+pub async fn from_kubeconfig(
+    path: Option<&Path>,
+    context: Option<&str>,
+) -> Result<(Config, Option<String>), KubeconfigError> {
+    let file = path.map_or_else(default_kubeconfig, Kubeconfig::read_from)?;
+    let options = KubeConfigOptions {
+        context: context.map(str::to_owned).or(file.current_context.clone()),
+        ..KubeConfigOptions::default()
+    };
+    let config = Config::from_custom_kubeconfig(file, &options).await?;
+    Ok((config, options.context))
+}
+
+fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    if let Some(merged) = Kubeconfig::from_env()? {
+        return Ok(merged);
+    }
+    let home = home_directory().ok_or(KubeconfigError::FindPath)?;
+    Kubeconfig::read_from(home.join(".kube/config"))
+}
+
+fn home_directory() -> Option<PathBuf> {
+    if let Some(home) = std::env::var_os("HOME").filter(|home| !home.is_empty()) {
+        return Some(home.into());
+    }
+    let passwd = std::fs::read_to_string("/etc/passwd").ok()?;
+    home_in_passwd(&passwd, getuid().as_raw()).map(PathBuf::from)
+}
+
+fn home_in_passwd(passwd: &str, uid: u32) -> Option<&str> {
+    passwd
+        .lines()
+        .find(|line| line.split(':').nth(2).and_then(|id| id.parse().ok()) == Some(uid))?
+        .split(':')
+        .nth(5)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn home_directory_is_looked_up_by_uid() {
+        let passwd = "root:x:0:100::/root:/bin/sh\n\nconsul:x:100:0::/home/consul:/bin/false\n";
+        let homes = [0, 100, 10].map(|uid| home_in_passwd(passwd, uid));
+        assert_eq!(homes, [Some("/root"), Some("/home/consul"), None]);
+    }
+}
