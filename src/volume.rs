@@ -6,6 +6,7 @@
 //!
 //! `docs/reference/files.md` is made of the comments on the constants.
 
+mod no_follow;
 mod snapshot;
 mod space;
 mod state;
@@ -18,9 +19,10 @@ pub use state::{PendingRecovery, SavedDiscovery, State};
 use convene_consul::{agent_command, if_exists};
 use convene_report::{Failure, Reason};
 use nix::sys::statvfs::statvfs;
-use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
+use no_follow::{Entry, is_linkable};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -59,6 +61,26 @@ const DISK_CHECK: &str = "convene/disk-check";
 /// Data that the server no longer uses, with one directory for each time that convene moved or
 /// copied data here. Delete these directories when you no longer need them.
 const ARCHIVE: &str = "convene/archive";
+
+/// The entries of the data directory that hold Consul's state, in the order in which they are
+/// archived. Everything else, such as config or TLS files, belongs to the user.
+///
+/// `raft` is first, because the rest is harmless without it if the move is interrupted. The list
+/// covers every use of `DataDir` in Consul 1.22.6, plus `proxies` and `hcp-config` of older versions.
+const CONSUL_STATE: [&str; 12] = [
+    "raft",
+    "node-id",
+    "serf",
+    "services",
+    "checks",
+    "proxies",
+    "acl-tokens.json",
+    "acl-bootstrap-reset",
+    "auto-config.json",
+    "server_metadata.json",
+    "checkpoint-signature",
+    "hcp-config",
+];
 
 #[derive(Debug, thiserror::Error)]
 #[error("could not {action} {}", .path.display())]
@@ -135,7 +157,7 @@ impl DataDir {
 
     /// Makes [`DataDir::state_is_recent`] true again, even if the state has not changed.
     pub fn touch_state(&self) {
-        let file = OpenOptions::new().write(true).open(self.path.join(STATE));
+        let file = self.entry(STATE).and_then(|entry| entry.open_existing());
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
     }
 
@@ -158,6 +180,15 @@ impl DataDir {
         Ok(exists("raft/raft.db")? || exists("raft/wal/wal-meta.db")?)
     }
 
+    /// Whether the Raft directory contains anything, even if it is only snapshots. An empty one may
+    /// be a symlink or a mount point that the user prepared.
+    pub fn has_raft_files(&self) -> Result<bool, Error> {
+        Ok(self
+            .entries("raft")?
+            .iter()
+            .any(|name| name != "lost+found"))
+    }
+
     /// `None` if the file system does not tell.
     pub fn capacity(&self) -> Option<Capacity> {
         let found = statvfs(&self.path)
@@ -174,15 +205,11 @@ impl DataDir {
     /// Writes one byte, and waits until the disk has it. This needs no new space after the first
     /// time.
     pub fn check_disk(&self) -> io::Result<()> {
-        let path = self.path.join(DISK_CHECK);
-        let is_new = !path.exists();
-        let mut file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path)?;
+        let is_new =
+            !fs::symlink_metadata(self.path.join(DISK_CHECK)).is_ok_and(|file| file.is_file());
+        let mut file = self.entry(DISK_CHECK)?.open_or_create()?;
         if is_new {
-            self.share(&path);
+            self.share(&file);
         }
         file.write_all(b"\n")?;
         file.sync_data()
@@ -221,17 +248,13 @@ impl DataDir {
             .map(move |entry| directory.join(entry))
     }
 
-    /// Moves all data into a directory below `convene/archive`, and returns the path of this
-    /// directory.
+    /// Moves Consul's state into a new directory below `convene/archive`, and returns its path. A
+    /// symlink is moved as a link, so its target stays untouched.
     pub fn archive(&self) -> Result<PathBuf, Error> {
         let target = new_archive();
         self.create_directory(&target)?;
-        // Move the Raft data first. If the move is interrupted, the other files are harmless
-        // without the Raft data.
-        self.rename("raft", &format!("{target}/raft"))?;
-        let names = self.entries("")?.into_iter();
-        for name in names.filter(|name| name != DIRECTORY && name != "lost+found") {
-            self.rename(&name, &format!("{target}/{name}"))?;
+        for name in CONSUL_STATE {
+            self.rename(name, &format!("{target}/{name}"))?;
         }
         Ok(self.path.join(target))
     }
@@ -261,12 +284,18 @@ impl DataDir {
                 self.copy_directory(&from, &to)?;
                 continue;
             }
-            let copy = self.path.join(&to);
-            fs::copy(self.path.join(&from), &copy)
-                .and_then(|_| File::open(&copy)?.sync_all())
+            self.copy_file(&from, &to)
                 .map_err(self.error("write", &to))?;
         }
         Ok(())
+    }
+
+    fn copy_file(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut original = File::open(self.path.join(from))?;
+        let mut copy = self.entry(to)?.create()?;
+        io::copy(&mut original, &mut copy)?;
+        copy.set_permissions(original.metadata()?.permissions())?;
+        copy.sync_all()
     }
 
     /// Returns the names in a directory below the data directory. A missing directory has none.
@@ -283,37 +312,41 @@ impl DataDir {
 
     /// Deletes a directory below the data directory, if it exists.
     pub fn delete_directory(&self, name: &str) -> Result<(), Error> {
-        if_exists(fs::remove_dir_all(self.path.join(name)))
-            .map_err(self.error("delete", name))
-            .map(drop)
+        // `remove_dir_all` follows no symlink at or below its path. `entry` checks the parents.
+        if_exists(
+            self.entry(name)
+                .and_then(|_| fs::remove_dir_all(self.path.join(name))),
+        )
+        .map_err(self.error("delete", name))
+        .map(drop)
     }
 
     /// Deletes a file below the data directory. Returns whether the file existed.
     pub fn delete_file(&self, name: &str) -> Result<bool, Error> {
-        if_exists(fs::remove_file(self.path.join(name)))
+        if_exists(self.entry(name).and_then(|entry| entry.remove_file()))
             .map_err(self.error("delete", name))
             .map(|deleted| deleted.is_some())
     }
 
     /// Renames a file or directory below the data directory, if it exists.
     pub fn rename(&self, name: &str, new: &str) -> Result<(), Error> {
-        if_exists(fs::rename(self.path.join(name), self.path.join(new)))
-            .map_err(self.error("rename", name))
-            .map(drop)
+        if_exists(
+            self.entry(name)
+                .and_then(|entry| entry.rename(&self.entry(new)?)),
+        )
+        .map_err(self.error("rename", name))
+        .map(drop)
     }
 
     /// Takes the lock of the data directory, which lasts as long as the returned file is open.
     /// Returns `None` if another process holds it.
     pub fn try_lock(&self) -> Result<Option<File>, Error> {
         self.create_directory(DIRECTORY)?;
-        let path = self.path.join(LOCK);
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path);
-        let file = file.map_err(self.error("open", LOCK))?;
-        self.share(&path);
+        let file = self
+            .entry(LOCK)
+            .and_then(|entry| entry.open_or_create())
+            .map_err(self.error("open", LOCK))?;
+        self.share(&file);
         match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -332,19 +365,15 @@ impl DataDir {
         if let Some((directory, _)) = name.rsplit_once('/') {
             self.create_directory(directory)?;
         }
-        let (path, new) = (self.path.join(name), self.path.join(format!("{name}.new")));
+        let temporary = format!("{name}.new");
         let write = || {
-            let mut file = OpenOptions::new()
-                .create(true)
-                .write(true)
-                .truncate(true)
-                .open(&new)?;
+            let (entry, temporary) = (self.entry(name)?, self.entry(&temporary)?);
+            let mut file = temporary.create()?;
+            self.share(&file);
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            self.share(&new);
-            fs::rename(&new, &path)?;
-            path.parent()
-                .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+            temporary.rename(&entry)?;
+            entry.directory.sync_all()
         };
         write().map_err(self.error("write", name))
     }
@@ -352,10 +381,17 @@ impl DataDir {
     /// Writes a file that may be lost or damaged. Does not wait for the disk, which may be busy.
     pub fn note(&self, name: &str, text: &str) -> Result<(), Error> {
         self.create_directory(DIRECTORY)?;
-        let path = self.path.join(name);
-        fs::write(&path, text).map_err(self.error("write", name))?;
-        self.share(&path);
-        Ok(())
+        let mut file = self.create_private(name)?;
+        self.share(&file);
+        file.write_all(text.as_bytes())
+            .map_err(self.error("write", name))
+    }
+
+    /// Creates or truncates a file below the data directory. Only its owner can read a new one.
+    pub fn create_private(&self, name: &str) -> Result<File, Error> {
+        self.entry(name)
+            .and_then(|entry| entry.create())
+            .map_err(self.error("write", name))
     }
 
     /// Reads a file below the data directory. Returns `None` if the file does not exist.
@@ -369,29 +405,41 @@ impl DataDir {
             self.create_directory(parent)?;
         }
         let path = self.path.join(name);
-        if !path.is_dir() {
-            fs::create_dir(&path).map_err(self.error("create", name))?;
+        if is_linkable(name) && path.is_symlink() {
+            return Ok(());
         }
-        // Do this for an existing directory too, since the image's entrypoint may have changed the
+        let create = || {
+            let entry = self.entry(name)?;
+            if !path.is_dir() {
+                entry.create_directory()?;
+            }
+            entry.open_directory()
+        };
+        // Also share an existing directory, because the image's entrypoint may have changed the
         // owner of the data directory.
-        self.share(&path);
+        self.share(&create().map_err(self.error("create", name))?);
         Ok(())
+    }
+
+    /// Resolves a path below the data directory for a write or a delete.
+    fn entry<'a>(&self, name: &'a str) -> io::Result<Entry<'a>> {
+        Entry::resolve(&self.path, name)
     }
 
     /// Lets all users read a file. Everyone who can write the data directory can then write the
     /// file too. This is needed because the agent, or convene after the next rollout, may run as
     /// another user. If another user owns the file, nothing changes.
-    fn share(&self, path: &Path) {
+    fn share(&self, file: &File) {
         let Ok(data) = fs::metadata(&self.path) else {
             return;
         };
-        let mode = if path.is_dir() {
+        let mode = if file.metadata().is_ok_and(|file| file.is_dir()) {
             0o555 | data.mode() & 0o2222
         } else {
             0o444 | data.mode() & 0o222
         };
-        let _ = fs::set_permissions(path, Permissions::from_mode(mode));
-        let _ = chown(path, Some(data.uid()), Some(data.gid()));
+        let _ = file.set_permissions(Permissions::from_mode(mode));
+        let _ = fchown(file, Some(data.uid()), Some(data.gid()));
     }
 
     fn error(&self, action: &'static str, name: &str) -> impl Fn(io::Error) -> Error {
@@ -437,7 +485,7 @@ pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
 fn create_in(parent: &Path, path: &Path, as_another_user: bool) -> std::io::Result<()> {
     fs::create_dir(path)?;
     let above = fs::metadata(parent)?;
-    let _ = chown(path, Some(above.uid()), Some(above.gid()));
+    let _ = lchown(path, Some(above.uid()), Some(above.gid()));
     if as_another_user {
         fs::set_permissions(path, above.permissions())?;
     }
@@ -445,56 +493,4 @@ fn create_in(parent: &Path, path: &Path, as_another_user: bool) -> std::io::Resu
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_data_is_archived_but_what_convene_remembers() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = DataDir::open(directory.path()).unwrap();
-        assert!(!data.has_raft_data().unwrap());
-        for (file, text) in [("raft/raft.db", "data"), ("node-id", "ID\n"), (STATE, "{}")] {
-            data.write(file, text).unwrap();
-        }
-        assert!(data.has_raft_data().unwrap());
-        assert_eq!(data.node_id().unwrap().as_deref(), Some("id"));
-        let archive = data.archive().unwrap();
-        assert!(archive.join("raft/raft.db").is_file() && archive.join("node-id").is_file());
-        assert!(!data.has_raft_data().unwrap() && data.node_id().unwrap().is_none());
-        assert!(data.state().unwrap().is_some());
-    }
-
-    #[test]
-    fn all_who_may_write_the_data_directory_may_write_what_is_in_it() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = DataDir::open(directory.path()).unwrap();
-        for (mode, directories, files) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
-            fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
-            data.write("convene/archive/file", &mode.to_string())
-                .unwrap();
-            let mode =
-                |name: &str| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o7777;
-            let found = ["convene", "convene/archive", "convene/archive/file"].map(mode);
-            assert_eq!(found, [directories, directories, files]);
-            fs::remove_dir_all(directory.path().join("convene")).unwrap();
-        }
-    }
-
-    #[test]
-    fn one_process_has_the_lock() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = DataDir::open(directory.path()).unwrap();
-        let lock = data.try_lock().unwrap();
-        assert!(lock.is_some() && data.try_lock().unwrap().is_none());
-        drop(lock);
-        assert!(data.try_lock().unwrap().is_some());
-    }
-
-    #[test]
-    fn a_missing_directory_is_an_error_unless_it_may_be_created() {
-        let path = tempfile::tempdir().unwrap().path().join("missing");
-        assert!(DataDir::open(&path).is_err());
-        create(&path, false).unwrap();
-        assert!(DataDir::open(&path).unwrap().state().unwrap().is_none());
-    }
-}
+mod tests;

@@ -18,7 +18,10 @@ pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
 /// Writes `target` whole or not at all.
 fn copy_this_program(target: &Path) -> std::io::Result<()> {
     let new = target.with_extension("new");
-    fs::copy("/proc/self/exe", &new)?;
-    fs::set_permissions(&new, fs::Permissions::from_mode(0o755))?;
+    // `create_new` never follows a symlink, but fails on a leftover of an interrupted run.
+    let _ = fs::remove_file(&new);
+    let mut file = fs::File::create_new(&new)?;
+    std::io::copy(&mut fs::File::open("/proc/self/exe")?, &mut file)?;
+    file.set_permissions(fs::Permissions::from_mode(0o755))?;
     fs::rename(&new, target)
 }

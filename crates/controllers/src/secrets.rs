@@ -348,8 +348,10 @@ impl Secrets {
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.settings.files.join(name);
         let new = path.with_extension("new");
+        // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
+        let _ = std::fs::remove_file(&new);
         let mut options = OpenOptions::new();
-        let options = options.create(true).write(true).truncate(true).mode(0o600);
+        let options = options.create_new(true).write(true).mode(0o600);
         options.open(&new)?.write_all(text.as_bytes())?;
         std::fs::rename(new, path)
     }

@@ -24,7 +24,7 @@ pub(super) async fn record_start(
     address: &Advertised,
 ) -> Result<Decision, Failure> {
     // An earlier agent may have left snapshots without a log.
-    if !facts.volume.has_data && context.data.path.join("raft").exists() {
+    if !facts.volume.has_data && context.data.has_raft_files()? {
         archive(&context.data)?;
     }
     let starting = AgentStart {

@@ -1,0 +1,112 @@
+//! Opens files below the data directory without following symlinks.
+//!
+//! convene may run as root on a volume that the agent's user can write to. A symlink there must not
+//! redirect a write, a delete, `chmod` or `chown` to a file elsewhere. So paths are resolved one
+//! component at a time, relative to an open directory.
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, renameat};
+use nix::sys::stat::{Mode, mkdirat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+/// The directories that may be symlinks, because users move Raft's data to another disk that way.
+const LINKABLE: [&str; 3] = ["raft", "raft/snapshots", "raft/wal"];
+
+/// A name in an open directory. The file need not exist.
+pub struct Entry<'a> {
+    pub directory: File,
+    name: &'a str,
+}
+
+impl<'a> Entry<'a> {
+    /// Opens the directory that contains `path`, which is relative to `root`. `root` itself may be
+    /// a symlink.
+    pub fn resolve(root: &Path, path: &'a str) -> io::Result<Self> {
+        let Some((parent, name)) = path.rsplit_once('/') else {
+            return Ok(Self {
+                directory: File::open(root)?,
+                name: path,
+            });
+        };
+        let entry = Entry::resolve(root, parent)?;
+        let directory = if is_linkable(parent) {
+            entry.open(OFlag::O_DIRECTORY, Mode::empty())?
+        } else {
+            entry.open_directory()?
+        };
+        Ok(Self { directory, name })
+    }
+
+    pub fn open_directory(&self) -> io::Result<File> {
+        match self.open(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty()) {
+            Err(Errno::ELOOP | Errno::ENOTDIR) => Err(io::Error::new(
+                io::ErrorKind::NotADirectory,
+                format!("{} must be a directory, not a symlink or a file", self.name),
+            )),
+            opened => Ok(opened?),
+        }
+    }
+
+    /// Creates the directory, unless the name exists.
+    pub fn create_directory(&self) -> io::Result<()> {
+        match mkdirat(&self.directory, self.name, Mode::from_bits_truncate(0o777)) {
+            Ok(()) | Err(Errno::EEXIST) => Ok(()),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    /// Opens an existing file for writing.
+    pub fn open_existing(&self) -> io::Result<File> {
+        Ok(self.open(OFlag::O_WRONLY | OFlag::O_NOFOLLOW, Mode::empty())?)
+    }
+
+    /// Opens a file for writing without truncating it. A missing file is created, readable only by
+    /// its owner. A symlink is replaced by such a file.
+    pub fn open_or_create(&self) -> io::Result<File> {
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_NOFOLLOW;
+        let mode = Mode::S_IRUSR | Mode::S_IWUSR;
+        match self.open(flags, mode) {
+            Err(Errno::ELOOP) => {
+                self.remove_file()?;
+                Ok(self.open(flags, mode)?)
+            }
+            opened => Ok(opened?),
+        }
+    }
+
+    /// Like [`Self::open_or_create`], but truncates the file.
+    pub fn create(&self) -> io::Result<File> {
+        let file = self.open_or_create()?;
+        file.set_len(0)?;
+        Ok(file)
+    }
+
+    pub fn remove_file(&self) -> io::Result<()> {
+        Ok(unlinkat(
+            &self.directory,
+            self.name,
+            UnlinkatFlags::NoRemoveDir,
+        )?)
+    }
+
+    pub fn rename(&self, to: &Entry<'_>) -> io::Result<()> {
+        Ok(renameat(
+            &self.directory,
+            self.name,
+            &to.directory,
+            to.name,
+        )?)
+    }
+
+    fn open(&self, flags: OFlag, mode: Mode) -> nix::Result<File> {
+        openat(&self.directory, self.name, flags | OFlag::O_CLOEXEC, mode).map(File::from)
+    }
+}
+
+/// Whether this directory may be a symlink.
+pub fn is_linkable(path: &str) -> bool {
+    LINKABLE.contains(&path)
+}

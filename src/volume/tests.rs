@@ -1,0 +1,224 @@
+use super::*;
+use std::os::unix::fs::symlink;
+
+#[test]
+fn all_data_is_archived_but_what_convene_remembers() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::open(directory.path()).unwrap();
+    assert!(!data.has_raft_data().unwrap());
+    for (file, text) in [("raft/raft.db", "data"), ("node-id", "ID\n"), (STATE, "{}")] {
+        data.write(file, text).unwrap();
+    }
+    assert!(data.has_raft_data().unwrap());
+    assert_eq!(data.node_id().unwrap().as_deref(), Some("id"));
+    let archive = data.archive().unwrap();
+    assert!(archive.join("raft/raft.db").is_file() && archive.join("node-id").is_file());
+    assert!(!data.has_raft_data().unwrap() && data.node_id().unwrap().is_none());
+    assert!(data.state().unwrap().is_some());
+}
+
+#[test]
+fn all_who_may_write_the_data_directory_may_write_what_is_in_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::open(directory.path()).unwrap();
+    for (mode, directories, files) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
+        fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();
+        data.write("convene/archive/file", &mode.to_string())
+            .unwrap();
+        let mode = |name: &str| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o7777;
+        let found = ["convene", "convene/archive", "convene/archive/file"].map(mode);
+        assert_eq!(found, [directories, directories, files]);
+        fs::remove_dir_all(directory.path().join("convene")).unwrap();
+    }
+}
+
+#[test]
+fn one_process_has_the_lock() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::open(directory.path()).unwrap();
+    let lock = data.try_lock().unwrap();
+    assert!(lock.is_some() && data.try_lock().unwrap().is_none());
+    drop(lock);
+    assert!(data.try_lock().unwrap().is_some());
+}
+
+#[test]
+fn a_missing_directory_is_an_error_unless_it_may_be_created() {
+    let path = tempfile::tempdir().unwrap().path().join("missing");
+    assert!(DataDir::open(&path).is_err());
+    create(&path, false).unwrap();
+    assert!(DataDir::open(&path).unwrap().state().unwrap().is_none());
+}
+
+#[test]
+fn archive_takes_consuls_state_and_leaves_the_users_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::open(directory.path()).unwrap();
+    let consuls = [
+        "raft/peers.info",
+        "node-id",
+        "serf/local.keyring",
+        "services/configs/a",
+        "checks/state/a",
+        "acl-tokens.json",
+        "auto-config.json",
+        "server_metadata.json",
+        "checkpoint-signature",
+    ];
+    let users = [
+        "config/a.json",
+        "tls/ca.pem",
+        "backup.snap",
+        "raft.old/raft.db",
+    ];
+    for name in consuls.iter().chain(&users) {
+        data.write(name, "content").unwrap();
+    }
+    let archive = data.archive().unwrap();
+    let location = |name: &str| (data.path.join(name).exists(), archive.join(name).exists());
+    for name in consuls {
+        assert_eq!(location(name), (false, true), "{name}");
+    }
+    for name in users {
+        assert_eq!(location(name), (true, false), "{name}");
+    }
+}
+
+/// The path, content, mode, owner and modification time of everything below `path`.
+fn describe(path: &Path) -> Vec<String> {
+    let found = fs::metadata(path).unwrap();
+    let details = (found.mode(), found.uid(), found.modified().unwrap());
+    let mut lines = vec![format!("{path:?} {details:?} {:?}", fs::read(path).ok())];
+    for entry in fs::read_dir(path).into_iter().flatten() {
+        lines.extend(describe(&entry.unwrap().path()));
+    }
+    lines.sort();
+    lines
+}
+
+#[test]
+fn no_write_or_delete_follows_a_symlink() {
+    type Operation = fn(&DataDir) -> bool;
+    // The link, its target, an operation, and whether the operation succeeds.
+    let cases: &[(&str, &str, Operation, bool)] = &[
+        (
+            LOCK,
+            "file",
+            |data| matches!(data.try_lock(), Ok(Some(_))),
+            true,
+        ),
+        (
+            LOCK,
+            "missing",
+            |data| matches!(data.try_lock(), Ok(Some(_))),
+            true,
+        ),
+        (DISK_CHECK, "file", |data| data.check_disk().is_ok(), true),
+        (
+            LOG_APPLIED,
+            "file",
+            |data| data.note(LOG_APPLIED, "a").is_ok(),
+            true,
+        ),
+        (
+            "node-id",
+            "file",
+            |data| data.write(NODE_ID, "a").is_ok(),
+            true,
+        ),
+        (
+            "node-id.new",
+            "file",
+            |data| data.write(NODE_ID, "a").is_ok(),
+            true,
+        ),
+        (
+            "a.snap",
+            "file",
+            |data| data.create_private("a.snap").is_ok(),
+            true,
+        ),
+        (
+            STATE,
+            "file",
+            |data| {
+                data.touch_state();
+                true
+            },
+            true,
+        ),
+        (
+            "serf",
+            "",
+            |data| data.delete_directory("serf").is_ok(),
+            true,
+        ),
+        ("serf", "", |data| data.archive().is_ok(), true),
+        (
+            LOG_COPY,
+            "",
+            |data| data.copy_raft_data(LOG_COPY).is_ok(),
+            true,
+        ),
+        (ARCHIVE, "", |data| data.archive().is_ok(), false),
+        (ARCHIVE, "", |data| data.archive_copy().is_ok(), false),
+        (DIRECTORY, "", |data| data.try_lock().is_ok(), false),
+        (DIRECTORY, "", |data| data.write(STATE, "a").is_ok(), false),
+        (DIRECTORY, "", |data| data.check_disk().is_ok(), false),
+        (
+            DIRECTORY,
+            "",
+            |data| data.delete_file("convene/file").is_ok(),
+            false,
+        ),
+        (
+            DIRECTORY,
+            "",
+            |data| data.delete_directory("convene/directory").is_ok(),
+            false,
+        ),
+        (
+            DIRECTORY,
+            "",
+            |data| data.rename("convene/file", "file").is_ok(),
+            false,
+        ),
+    ];
+    for (number, (link, target, operation, succeeds)) in cases.iter().enumerate() {
+        let (inside, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::create_dir(outside.path().join("directory")).unwrap();
+        let file = File::create(outside.path().join("file")).unwrap();
+        file.set_permissions(Permissions::from_mode(0o600)).unwrap();
+        file.set_modified(UNIX_EPOCH).unwrap();
+        let data = DataDir::open(inside.path()).unwrap();
+        data.write("raft/raft.db", "log").unwrap();
+        let link = data.path.join(link);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(outside.path().join(target), link).unwrap();
+
+        let before = describe(outside.path());
+        assert_eq!(operation(&data), *succeeds, "case {number}");
+        assert_eq!(describe(outside.path()), before, "case {number}");
+    }
+}
+
+#[test]
+fn data_directory_and_raft_directory_may_be_symlinks() {
+    let root = tempfile::tempdir().unwrap();
+    let [real, link, disk] = ["real", "link", "disk"].map(|name| root.path().join(name));
+    fs::create_dir(&real).unwrap();
+    fs::create_dir(&disk).unwrap();
+    fs::set_permissions(&disk, Permissions::from_mode(0o700)).unwrap();
+    symlink(&real, &link).unwrap();
+    symlink(&disk, real.join("raft")).unwrap();
+    let data = DataDir::open(&link).unwrap();
+    assert!(!data.has_raft_files().unwrap());
+
+    data.write(PEERS_JSON, "peers").unwrap();
+    data.rename(PEERS_JSON, CANCELLED_PEERS_JSON).unwrap();
+    assert!(disk.join("peers.json.void").is_file() && data.has_raft_files().unwrap());
+    let copy = data.archive_copy().unwrap();
+    assert!(!copy.join("raft").is_symlink() && copy.join(CANCELLED_PEERS_JSON).is_file());
+    assert!(data.delete_file(CANCELLED_PEERS_JSON).unwrap());
+    assert_eq!(fs::metadata(&disk).unwrap().mode() & 0o777, 0o700);
+}
