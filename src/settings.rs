@@ -186,6 +186,12 @@ impl Config {
         };
         let has_stateful_set = role == Role::Server && ordinal.is_some();
         let (sources, left_to_consul) = sources(&args.discover, &agent, has_stateful_set);
+        warnings.extend(
+            sources
+                .iter()
+                .filter_map(Source::warning)
+                .map(str::to_owned),
+        );
         if left_to_consul {
             warnings.push(
                 "only Consul can resolve one of the entries of retry_join, so convene may miss \

@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 const ALLOWED: &str =
     "allowed are statefulset, k8s:SELECTOR, dns:NAME, srv:NAME, static:HOST,… and provider=k8s …";
+const NEEDS_K8S_PREFIX: &str = "a label selector needs the prefix k8s:, as in k8s:KEY=VALUE";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
@@ -29,6 +30,9 @@ pub struct Selector {
     pub namespace: Option<String>,
     /// Whether to use the addresses of the Pods' nodes, instead of those of the Pods.
     pub host_network: bool,
+    /// Whether the go-discover string had a key or a word that is not understood. go-discover
+    /// ignores those too, but a misspelled selector then matches more Pods than intended.
+    pub has_unknown_keys: bool,
 }
 
 impl Selector {
@@ -68,7 +72,7 @@ impl Source {
     /// cloud provider or a template.
     pub fn from_retry_join(entry: &str) -> Option<Self> {
         if entry.contains("provider=") {
-            entry.parse().ok()
+            Self::from_go_discover(entry).ok()
         } else {
             Some(Self::Hosts(vec![entry.parse().ok()?]))
         }
@@ -85,6 +89,7 @@ impl Source {
     /// Reads `key=value key="quoted value"` as go-discover does.
     fn from_go_discover(mut text: &str) -> Result<Self, String> {
         let mut selector = Selector::default();
+        let mut has_provider = false;
         while let Some((key, rest)) = text.split_once('=') {
             let (value, rest) = match rest.strip_prefix('"') {
                 Some(quoted) => quoted.split_once('"').unwrap_or((quoted, "")),
@@ -96,19 +101,38 @@ impl Source {
                         "convene does not support provider={value}; {ALLOWED}"
                     ));
                 }
+                "provider" => has_provider = true,
                 "label_selector" => selector.labels = value.to_owned(),
                 "field_selector" => selector.fields = value.to_owned(),
                 "namespace" => {
                     selector.namespace = Some(value.to_owned()).filter(|value| !value.is_empty());
                 }
-                "host_network" => selector.host_network = value == "true",
-                // Ignore everything else, such as `kubeconfig`: a Pod uses the API server of its
-                // own cluster.
-                _ => {}
+                // The values that Go's `strconv.ParseBool` accepts as true.
+                "host_network" => {
+                    selector.host_network =
+                        ["1", "t", "T", "true", "True", "TRUE"].contains(&value);
+                }
+                // A Pod always uses the API server of its own cluster.
+                "kubeconfig" => {}
+                _ => selector.has_unknown_keys = true,
             }
             text = rest;
         }
+        if !has_provider {
+            return Err(NEEDS_K8S_PREFIX.to_owned());
+        }
+        selector.has_unknown_keys |= !text.trim().is_empty();
         Ok(Self::Pods(selector))
+    }
+
+    /// A warning if this source may select more Pods than the user intended. It quotes nothing
+    /// from the input, which may contain a secret.
+    pub fn warning(&self) -> Option<&'static str> {
+        matches!(self, Self::Pods(selector) if selector.has_unknown_keys).then_some(
+            "ignoring an unknown key in provider=k8s, so it may select more Pods than intended. \
+             The supported keys are namespace, label_selector, field_selector and host_network. \
+             Put values with spaces in double quotes",
+        )
     }
 }
 
@@ -117,9 +141,6 @@ impl FromStr for Source {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        if text.contains("provider=") {
-            return Self::from_go_discover(text);
-        }
         match text.split_once(':') {
             None if text == "statefulset" => Ok(Self::StatefulSet),
             Some(("k8s", labels)) if !labels.trim().is_empty() => Ok(Self::Pods(Selector {
@@ -135,9 +156,8 @@ impl FromStr for Source {
                     .map(str::parse)
                     .collect::<Result<_, _>>()?,
             )),
-            _ if text.contains('=') => {
-                Err("a label selector needs the prefix k8s:, as in k8s:KEY=VALUE".to_owned())
-            }
+            _ if text.contains("provider=") => Self::from_go_discover(text),
+            _ if text.contains('=') => Err(NEEDS_K8S_PREFIX.to_owned()),
             None if text.contains('.') => {
                 Err("a name needs the prefix dns:, and an address static:".to_owned())
             }
@@ -217,6 +237,36 @@ mod tests {
             "a b",
         ] {
             assert_eq!(Source::from_retry_join(text), None);
+        }
+    }
+
+    #[test]
+    fn label_that_ends_in_provider_is_not_go_discover_syntax() {
+        for labels in ["app=x,cloud-provider=aws", "provider=aws", "provider=k8s"] {
+            let source = Source::Pods(Selector {
+                labels: labels.to_owned(),
+                ..Selector::default()
+            });
+            assert_eq!(format!("k8s:{labels}").parse().as_ref(), Ok(&source));
+            assert_eq!(source.to_argument().parse(), Ok(source));
+        }
+        for text in ["app=x,cloud-provider=aws", "cloud-provider=k8s"] {
+            assert!(text.parse::<Source>().is_err(), "{text}");
+            assert_eq!(Source::from_retry_join(text), None);
+        }
+    }
+
+    #[test]
+    fn unknown_go_discover_keys_cause_a_warning() {
+        for (keys, warns) in [
+            ("", false),
+            (r#"kubeconfig=/a label_selector="app in (a, b)" "#, false),
+            ("label-selector=app=consul", true),
+            ("label_selector=app=consul, component=server", true),
+            ("label_selector=app in (a)", true),
+        ] {
+            let source: Source = format!("provider=k8s {keys}").parse().unwrap();
+            assert_eq!(source.warning().is_some(), warns, "{keys}");
         }
     }
 }
