@@ -19,6 +19,15 @@ const RED: Style = AnsiColor::Red.on_default().bold();
 /// The bytes of stack that each thread may use, as many as Linux gives the main thread.
 const STACK_SIZE: usize = 8 << 20;
 
+/// Flushes the log when `main` returns or panics.
+struct FlushLog;
+
+impl Drop for FlushLog {
+    fn drop(&mut self) {
+        log::flush();
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = match commands::entrypoint::arguments(std::env::args_os()) {
         Ok(arguments) => arguments,
@@ -38,6 +47,11 @@ fn main() -> ExitCode {
         format => format,
     };
     log::start(log_format, cli.log_level);
+    // Interactive commands log synchronously, so that no line is dropped or overtaken by output.
+    if audience == Audience::Container {
+        log::write_in_background();
+    }
+    let _flush = FlushLog;
     for name in cli::unknown_variables() {
         warn!(
             reason = %Reason::ConfigurationUnclear,

@@ -1,12 +1,25 @@
 //! Logging to stderr, as plain text or as one JSON object per line.
 
 use clap::ValueEnum;
-use std::io::stderr;
+use std::fs::File;
+use std::io::{Write, stderr};
+use std::os::fd::AsFd;
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread;
 use std::time::{Duration, Instant};
 use tracing::Level;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+
+/// How many lines may wait for a stalled reader. Further lines are dropped.
+const QUEUED_LINES: usize = 4096;
+/// How long [`flush`] waits for a stalled reader.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The queue of the thread that writes the log. `None` while lines are written synchronously.
+static QUEUE: Mutex<Option<(NonBlocking, WorkerGuard)>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
@@ -23,7 +36,7 @@ pub enum LogFormat {
 pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)
-        .with_writer(stderr)
+        .with_writer(writer)
         // The report of a failed write would go to stderr too, and panic there.
         .log_internal_errors(false)
         .with_target(false);
@@ -49,6 +62,52 @@ pub fn start(format: LogFormat, level: Level) {
             base.finish().with(targets).try_init()
         }
     };
+}
+
+/// Hands log lines to a background thread from now on, so that a full pipe blocks neither the
+/// probes nor a shutdown. Call [`flush`] before the process exits or calls `exec`.
+///
+/// Does nothing if stderr is a regular file, which has no reader that could stall.
+pub fn write_in_background() {
+    let file = stderr().as_fd().try_clone_to_owned().map(File::from);
+    if file
+        .and_then(|file| file.metadata())
+        .is_ok_and(|file| file.is_file())
+    {
+        return;
+    }
+    let worker = NonBlockingBuilder::default()
+        .buffered_lines_limit(QUEUED_LINES)
+        .thread_name("log")
+        .finish(stderr());
+    *queue() = Some(worker);
+}
+
+/// Waits up to one second until the queued lines are written. Later lines are written
+/// synchronously.
+pub fn flush() {
+    let Some(worker) = queue().take() else {
+        return;
+    };
+    // Dropping the guard flushes. If the queue is full, it also prints to stdout, which may be the
+    // same full pipe, so it needs a thread that can be abandoned.
+    let (done, flushed) = mpsc::channel();
+    let _ = thread::Builder::new().spawn(move || {
+        drop(worker);
+        let _ = done.send(());
+    });
+    let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
+}
+
+fn writer() -> Box<dyn Write> {
+    match &*queue() {
+        Some((queue, _)) => Box::new(queue.clone()),
+        None => Box::new(stderr()),
+    }
+}
+
+fn queue() -> MutexGuard<'static, Option<(NonBlocking, WorkerGuard)>> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// How often to repeat a message about something that lasts.

@@ -222,6 +222,7 @@ fn guard(agent: u32) -> Option<ChildStdin> {
 /// Replaces convene by the command, and returns only if this fails.
 pub fn exec(words: &[OsString], launch: Launch) -> Failure {
     let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
+    convene_report::log::flush();
     match split(words) {
         Ok((program, arguments)) => not_started(
             program,
