@@ -128,6 +128,7 @@ async fn wait_for_start<'a>(
 ) -> Result<(Start, StartFacts<'a>), Failure> {
     let (mut progress, begun) = (Progress::new(context), Instant::now());
     let fatal_recovery = pending_recovery::why_fatal(context);
+    let mut has_announced = false;
     loop {
         let mut marker = read_marker(context).await;
         if !context.data.has_raft_data()? {
@@ -140,6 +141,14 @@ async fn wait_for_start<'a>(
             && facts.volume.has_peers_json
         {
             progress.wait(obstacle.clone()).await;
+            continue;
+        }
+        if !has_announced
+            && replaces_predecessor(&decide(&facts))
+            && let Some(advertise) = address.ip
+            && old_address::announce_dead_predecessor(context, &facts, advertise, own).await
+        {
+            has_announced = true;
             continue;
         }
         let mut decision = decide_start(context, &facts).await?;
@@ -161,6 +170,15 @@ async fn wait_for_start<'a>(
         } else {
             progress.wait(obstacle).await;
         }
+    }
+}
+
+/// Whether the next step is to remove this server's old Raft peer, or to join empty without it.
+fn replaces_predecessor(decision: &Decision) -> bool {
+    match decision {
+        Decision::RemovePredecessor { .. } => true,
+        Decision::Start(start) => start.rule == Rule::Join || start.archive,
+        Decision::Wait(_) | Decision::Refuse(_) => false,
     }
 }
 

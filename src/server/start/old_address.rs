@@ -24,6 +24,7 @@ use convene_consul::gossip::{self, Encryption, Member, State};
 use convene_report::Reason;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -98,50 +99,40 @@ pub(super) async fn announce(
     advertise: IpAddr,
     own: &BTreeSet<IpAddr>,
 ) {
-    let StartFacts {
-        volume, discovery, ..
-    } = facts;
-    if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
+    let Some(mut attempt) = Attempt::new(context, facts, node_id, advertise, own) else {
         return;
-    }
-    let serf_port = context.config.serf_port;
-    let gossip = SocketAddr::new(advertise, serf_port);
-    let mut attempt = Attempt {
-        this: MovedServer {
-            name: &context.config.node_name,
-            node_id,
-            addresses: own,
-            gossip,
-        },
-        // Gossip needs no certificate, so a server may answer there although its status is unknown.
-        lists: discovery
-            .peers
-            .iter()
-            .filter(|peer| matches!(peer.status, Status::InCluster(_) | Status::Unknown(_)))
-            .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
-            .collect(),
-        told: BTreeSet::new(),
-        pending: GossipObstacle::NotConfirmed,
     };
-    match timeout(TIMEOUT, attempt.run(context))
-        .await
-        .unwrap_or(Err(attempt.pending))
-    {
-        Ok(()) => {
-            for old in attempt.told.iter().filter(|old| **old != gossip) {
-                info!(
-                    reason = %Reason::OldAddressLeft, old = %old.ip(),
-                    "told the other servers that this server's old address has left"
-                );
-            }
-        }
+    match attempt.run_with_timeout(context).await {
+        Ok(()) => {}
         // Servers that do not run remember no address.
-        Err(GossipObstacle::NoAnswer(_)) if !discovery.peers.iter().any(Peer::runs) => {}
+        Err(GossipObstacle::NoAnswer(_)) if !facts.discovery.peers.iter().any(Peer::runs) => {}
         Err(obstacle) => warn!(
             reason = %Reason::OldAddressKept,
             "the other servers may refuse this server's new address for a minute: {obstacle}"
         ),
     }
+}
+
+/// Makes the announcement ahead of time if this server is about to join empty and gossip lists its
+/// predecessor as dead. Returns whether it tried.
+///
+/// Announcing a dead member revives it for a moment, so the leader adds it to Raft again if it was
+/// already removed. The caller must therefore observe the cluster again before it removes the
+/// predecessor or starts. Failures are left for [`announce`] to report.
+pub(super) async fn announce_dead_predecessor(
+    context: &Context,
+    facts: &StartFacts<'_>,
+    advertise: IpAddr,
+    own: &BTreeSet<IpAddr>,
+) -> bool {
+    let Some(mut attempt) = Attempt::new(context, facts, None, advertise, own) else {
+        return false;
+    };
+    if !attempt.finds_dead_predecessor(context).await {
+        return false;
+    }
+    let _ = attempt.run_with_timeout(context).await;
+    true
 }
 
 impl MovedServer<'_> {
@@ -209,7 +200,72 @@ fn shares_address(member: &Member, members: &[&Member]) -> bool {
         .any(|other| other.name != member.name && other.address() == member.address())
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    /// Returns `None` if the server's address has not changed.
+    fn new(
+        context: &'a Context,
+        facts: &StartFacts<'_>,
+        node_id: Option<&'a str>,
+        advertise: IpAddr,
+        own: &'a BTreeSet<IpAddr>,
+    ) -> Option<Self> {
+        let StartFacts {
+            volume, discovery, ..
+        } = facts;
+        if volume.state.as_ref().and_then(|state| state.advertise) == Some(advertise) {
+            return None;
+        }
+        let serf_port = context.config.serf_port;
+        Some(Self {
+            this: MovedServer {
+                name: &context.config.node_name,
+                node_id,
+                addresses: own,
+                gossip: SocketAddr::new(advertise, serf_port),
+            },
+            // Gossip needs no certificate, so a peer of unknown status may still respond there.
+            lists: discovery
+                .peers
+                .iter()
+                .filter(|peer| matches!(peer.status, Status::InCluster(_) | Status::Unknown(_)))
+                .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
+                .collect(),
+            told: BTreeSet::new(),
+            pending: GossipObstacle::NotConfirmed,
+        })
+    }
+
+    /// Whether any peer lists this server's name as dead at another address.
+    async fn finds_dead_predecessor(&mut self, context: &Context) -> bool {
+        let Some(encryption) = encryption(context) else {
+            return false;
+        };
+        self.exchange(&encryption, &BTreeSet::new()).await.is_ok()
+            && self
+                .lists
+                .values()
+                .flatten()
+                .any(|member| self.this.is_old_entry(member) && member.state == State::Dead)
+    }
+
+    /// Calls [`Self::run`] with a timeout, and logs the announced addresses if it succeeds.
+    async fn run_with_timeout(&mut self, context: &Context) -> Result<(), GossipObstacle> {
+        let Ok(result) = timeout(TIMEOUT, self.run(context)).await else {
+            return Err(mem::replace(
+                &mut self.pending,
+                GossipObstacle::NotConfirmed,
+            ));
+        };
+        result?;
+        for old in self.told.iter().filter(|old| **old != self.this.gossip) {
+            info!(
+                reason = %Reason::OldAddressLeft, old = %old.ip(),
+                "told the other servers that this server's old address has left"
+            );
+        }
+        Ok(())
+    }
+
     /// Asks and tells the servers until none of them lists a member that must leave. An entry can
     /// change between the question and the news, so only the next question shows whether they
     /// counted.
