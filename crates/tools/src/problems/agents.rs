@@ -192,6 +192,34 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
         .then(|| view.finding(details.join(", "), fix.join("\n")))
 }
 
+/// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
+/// StatefulSet is down, because the peer could be that server.
+pub fn dead_non_voter(view: &ClusterView) -> Option<Finding> {
+    let (_, agent) = view.best().filter(|(server, _)| server.sees_leader())?;
+    let members = agent.members.as_ref()?;
+    let alive: Vec<_> = members.iter().filter(|member| member.is_alive()).collect();
+    let down = view.names(|server| alive.iter().all(|member| member.name != server.node_name));
+    if !down.is_empty() {
+        return None;
+    }
+    let (addresses, fix): (Vec<_>, Vec<_>) = agent
+        .raft
+        .iter()
+        .flatten()
+        .filter(|peer| !peer.voter)
+        .filter(|peer| {
+            alive
+                .iter()
+                .all(|member| member.tags.get("id") != Some(&peer.id))
+        })
+        .map(|peer| {
+            let remove = format!("operator raft remove-peer -id={}", peer.id);
+            (peer.address.as_str(), view.consul_cli(&remove))
+        })
+        .unzip();
+    (!fix.is_empty()).then(|| view.finding(addresses.join(", "), fix.join("\n")))
+}
+
 pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
     view.best().filter(|(server, _)| server.sees_leader())?;
     let voters = view.voters().len();

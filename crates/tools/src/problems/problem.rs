@@ -17,6 +17,7 @@ pub enum Problem {
     DataDiverged,
     DataNotPersistent,
     DataNotReadable,
+    DeadNonVoter,
     DeadVoter,
     DiskFull,
     DiskNearlyFull,

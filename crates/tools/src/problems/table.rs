@@ -141,6 +141,9 @@ checks! {
          servers wait in vain for an answer.";
     DeadVoter Warning Later [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
+    DeadNonVoter Warning Later [Token] agents::dead_non_voter,
+        "Raft still lists a non-voter that no longer exists, so autopilot reports the cluster as \
+         unhealthy.";
     VoterMissing Warning Later [Token] agents::voter_missing,
         "Some servers of the StatefulSet do not vote.";
     EvenServers Warning Later [] manifests::even_servers,

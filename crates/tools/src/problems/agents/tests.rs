@@ -77,6 +77,11 @@ pub const CASES: &[Case] = &[
             agents(view).for_each(|agent| agent.members.as_mut().unwrap().truncate(2));
         },
     ),
+    ("DeadNonVoter", replaced_non_voter, |view| {
+        // The peer may be the stopped server, which can return.
+        replaced_non_voter(view);
+        agents(view).for_each(|agent| agent.members.as_mut().unwrap()[1].status = 4);
+    }),
     (
         "VoterMissing",
         |view| agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[2].voter = false),
@@ -154,6 +159,11 @@ fn never_bootstrapped(view: &mut ClusterView, expect: u32) {
 fn down(view: &mut ClusterView, number: usize) {
     pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();
+}
+
+fn replaced_non_voter(view: &mut ClusterView) {
+    replaced_voter(view, "(unknown)");
+    agents(view).for_each(|agent| agent.raft.as_mut().unwrap()[3].voter = false);
 }
 
 fn replaced_voter(view: &mut ClusterView, node: &str) {
