@@ -12,11 +12,11 @@ use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 use tracing::{error, warn};
 
-/// The file from which kubelet reads why a container ended.
+/// The file from which the kubelet reads a container's termination message.
 const TERMINATION_LOG: &str = "/dev/termination-log";
-/// The colour of errors. `anstream` removes it if the output is no terminal.
+/// The style of errors. `anstream` strips it if stderr is not a terminal.
 const RED: Style = AnsiColor::Red.on_default().bold();
-/// The bytes of stack that each thread may use, as many as Linux gives the main thread.
+/// The stack size of tokio's blocking threads, equal to Linux's default for the main thread.
 const STACK_SIZE: usize = 8 << 20;
 
 /// Flushes the log when `main` returns or panics.
@@ -33,13 +33,13 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(failure) => {
             let _ = writeln!(anstream::stderr(), "{failure}");
-            return ended(&failure, Audience::Container);
+            return exit_code_for(&failure, Audience::Container);
         }
     };
     let audience = Audience::of(&arguments);
     let cli = match cli::parse(arguments.clone()) {
         Ok(cli) => cli,
-        Err(error) => return not_parsed(error, &arguments, audience),
+        Err(error) => return handle_parse_error(error, &arguments, audience),
     };
     let log_format = match cli.log_format {
         LogFormat::Auto if commands::logs_json(&cli.command) => LogFormat::Json,
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     for name in cli::unknown_variables() {
         warn!(
             reason = %Reason::ConfigurationUnclear,
-            "ignoring the unknown variable {name}. To see the valid variables, run the command \
+            "ignoring unknown environment variable {name}. To list the valid ones, run the command \
              with --help"
         );
     }
@@ -63,11 +63,11 @@ fn main() -> ExitCode {
         .enable_all()
         .thread_stack_size(STACK_SIZE)
         .build();
-    let ended_with = match runtime {
+    let result = match runtime {
         Ok(runtime) => {
             if matches!(cli.command, Command::Run(_)) {
-                // The threads of `run` may wait for a disk. To drop the runtime would wait for them,
-                // also after a panic.
+                // Dropping the runtime joins its blocking threads, also after a panic, and those of
+                // `run` may be stuck on a hung disk.
                 ManuallyDrop::new(runtime).block_on(commands::dispatch(cli.command))
             } else {
                 runtime.block_on(commands::dispatch(cli.command))
@@ -75,21 +75,20 @@ fn main() -> ExitCode {
         }
         Err(error) => Err(Failure::from_error(Reason::CommandNotStarted, &error)),
     };
-    match ended_with {
+    match result {
         Ok(code) => code,
         Err(failure) => {
             match log_format {
                 LogFormat::Auto => print_error(&failure),
                 LogFormat::Json | LogFormat::Plain => error!(reason = %failure.reason, "{failure}"),
             }
-            ended(&failure, audience)
+            exit_code_for(&failure, audience)
         }
     }
 }
 
-/// Prints the help or the version if the user asked for it, and otherwise what is wrong with the
-/// command line. Returns the exit code.
-fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) -> ExitCode {
+/// Prints the help, the version or a usage error, and returns the exit code.
+fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audience) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let _ = error.print();
@@ -102,25 +101,24 @@ fn not_parsed(error: clap::Error, arguments: &[OsString], audience: Audience) ->
         _ => {
             let mistake = Mistake::new(error, arguments);
             let failure = Failure::new(Reason::InvalidConfiguration, mistake.one_line());
-            // If the log has a fixed format, its readers expect one line for each message.
+            // With an explicit log format, log collectors expect one line per message.
             let format = std::env::var("CONVENE_LOG_FORMAT").unwrap_or_default();
             match format.to_ascii_lowercase().as_str() {
                 "json" | "plain" => print_error(&failure),
                 _ => drop(writeln!(anstream::stderr(), "{}", mistake.text())),
             }
-            ended(&failure, audience)
+            exit_code_for(&failure, audience)
         }
     }
 }
 
-/// Prints a failure for a person.
 fn print_error(failure: &Failure) {
     let _ = writeln!(anstream::stderr(), "{RED}error:{RED:#} {failure}");
 }
 
-/// Writes the failure into the termination log if this is the container's own command, so that
-/// `kubectl describe pod` shows the failure. Returns the exit code.
-fn ended(failure: &Failure, audience: Audience) -> ExitCode {
+/// Returns the failure's exit code. A container command also writes the failure to the termination
+/// log, so that `kubectl describe pod` shows it.
+fn exit_code_for(failure: &Failure, audience: Audience) -> ExitCode {
     if audience == Audience::Container
         && let Ok(mut file) = std::fs::OpenOptions::new()
             .write(true)

@@ -1,10 +1,10 @@
-//! The data directory: Consul's own files, and what convene remembers beside them.
+//! The data directory: Consul's own files, and the files that convene keeps alongside them.
 //!
-//! No file of convene contains a secret, and each that a rule depends on is written completely or
-//! not at all. The agent may run as another user than convene. So all users can read the files, and
-//! the owner of the data directory owns them.
+//! convene's files contain no secrets, and those that affect a decision are written atomically. The
+//! agent may run as a different user, so the files are world-readable and belong to the owner of
+//! the data directory.
 //!
-//! `docs/reference/files.md` is made of the comments on the constants.
+//! `docs/reference/files.md` is generated from the doc comments of the path constants.
 
 mod no_follow;
 mod snapshot;
@@ -19,7 +19,7 @@ pub use state::{PendingRecovery, SavedDiscovery, State};
 use convene_consul::{agent_command, if_exists};
 use convene_report::{Failure, Reason};
 use nix::sys::statvfs::statvfs;
-use no_follow::{Entry, is_linkable};
+use no_follow::{PathAt, is_linkable};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
@@ -27,15 +27,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DIRECTORY: &str = "convene";
-/// The agent's node ID. Consul creates this file. But convene writes it if you set `node_id`, for
-/// clients in Kubernetes, and for an empty server that has a cluster marker or takes over a vote.
+/// The agent's node ID. Consul normally creates this file. convene writes it if you set `node_id`,
+/// for clients in Kubernetes, and for an empty server that has a cluster marker or takes over a
+/// vote.
 pub const NODE_ID: &str = "node-id";
 /// The settings that convene adds to the agent's configuration: see [the agent's
 /// configuration](agent.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = agent_command::RENDERED_CONFIG;
-/// What convene remembers between two starts.
+/// The state that convene persists across restarts.
 pub const STATE: &str = "convene/state.json";
-/// A state file that was damaged, and that convene has replaced: see [a damaged state
+/// A damaged state file that convene has replaced: see [a damaged state
 /// file](../runbook.md#a-damaged-state-file).
 pub const DAMAGED_STATE: &str = "convene/state.json.damaged";
 /// The Raft configuration with which Consul recovers a cluster at its next start. `convene recover`
@@ -46,20 +47,20 @@ pub const PEERS_JSON: &str = "raft/peers.json";
 pub const PEERS_INFO: &str = "raft/peers.info";
 /// The `peers.json` of a recovery that was cancelled.
 pub const CANCELLED_PEERS_JSON: &str = "raft/peers.json.void";
-/// A copy of the Raft data. `convene recover` makes a snapshot of it, and then deletes it.
+/// A temporary copy of the Raft data, from which `convene recover` creates a snapshot.
 pub const LOG_COPY: &str = "convene/log-copy";
-/// A lock file, which is locked while a convene process prepares or supervises the agent.
+/// Locked while a convene process prepares or supervises the agent.
 const LOCK: &str = "convene/lock";
-/// A file that you create to end a wait: see [a Pod waits](../runbook.md#a-pod-waits). It counts
-/// for one start, and convene deletes it.
+/// Create this file to start a waiting server anyway: see [a Pod waits](../runbook.md#a-pod-waits).
+/// It applies to one start, and convene then deletes it.
 pub const START_NOW: &str = "convene/start-now";
-/// Whether the server has applied its log since the agent's last start. Until then, it is not
-/// ready.
+/// Records whether the server has applied its Raft log since the agent last started. The server is
+/// not ready until it has.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
-/// `convene run` writes this file each second, to see whether a server's disk works.
+/// `convene run` writes and fsyncs this file every second to detect a hung disk on a server.
 const DISK_CHECK: &str = "convene/disk-check";
-/// Data that the server no longer uses, with one directory for each time that convene moved or
-/// copied data here. Delete these directories when you no longer need them.
+/// Consul data that the server no longer uses, in one directory per move or copy. Your own files in
+/// the data directory are never moved here. Delete these directories when you no longer need them.
 const ARCHIVE: &str = "convene/archive";
 
 /// The entries of the data directory that hold Consul's state, in the order in which they are
@@ -97,7 +98,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What a volume has in the place of the state file.
+/// The result of reading the state file.
 #[derive(Debug)]
 pub enum StateFile {
     Missing,
@@ -105,7 +106,7 @@ pub enum StateFile {
     Read(Box<State>),
 }
 
-/// The bytes of a volume.
+/// A volume's free space and size, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {
     pub free: u64,
@@ -127,8 +128,8 @@ impl DataDir {
         Ok(this)
     }
 
-    /// Reads the state file. Returns `None` if it is missing or damaged. A start tells the two
-    /// apart, by [`DataDir::state_file`].
+    /// Reads the state file. Returns `None` if it is missing or damaged. Use
+    /// [`DataDir::state_file`] to distinguish the two.
     pub fn state(&self) -> Result<Option<State>, Error> {
         Ok(match self.state_file()? {
             StateFile::Read(state) => Some(*state),
@@ -155,7 +156,7 @@ impl DataDir {
         self.write(STATE, &text.map_err(self.error("write", STATE))?)
     }
 
-    /// Makes [`DataDir::state_is_recent`] true again, even if the state has not changed.
+    /// Updates the state file's modification time for [`DataDir::state_is_recent`].
     pub fn touch_state(&self) {
         let file = self.entry(STATE).and_then(|entry| entry.open_existing());
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
@@ -168,8 +169,8 @@ impl DataDir {
             .filter(|id| !id.is_empty()))
     }
 
-    /// Whether the volume has a server's Raft log. Snapshots alone do not count as data: a server
-    /// without its log has forgotten its votes.
+    /// Whether the volume has a Raft log. Snapshots alone do not count, because the record of the
+    /// server's votes is stored with the log.
     pub fn has_raft_data(&self) -> Result<bool, Error> {
         let exists = |file: &str| {
             self.path
@@ -189,12 +190,12 @@ impl DataDir {
             .any(|name| name != "lost+found"))
     }
 
-    /// `None` if the file system does not tell.
+    /// `None` if the file system reports no size.
     pub fn capacity(&self) -> Option<Capacity> {
         let found = statvfs(&self.path)
             .ok()
             .filter(|found| found.blocks() > 0)?;
-        // The type of a count differs between systems.
+        // The integer type of block counts is platform-specific.
         #[allow(clippy::useless_conversion)]
         Some(Capacity {
             free: u64::from(found.blocks_available()) * found.fragment_size(),
@@ -202,20 +203,19 @@ impl DataDir {
         })
     }
 
-    /// Writes one byte, and waits until the disk has it. This needs no new space after the first
-    /// time.
+    /// Writes and fsyncs one byte. It overwrites in place, so it also works on a full disk.
     pub fn check_disk(&self) -> io::Result<()> {
         let is_new =
             !fs::symlink_metadata(self.path.join(DISK_CHECK)).is_ok_and(|file| file.is_file());
         let mut file = self.entry(DISK_CHECK)?.open_or_create()?;
         if is_new {
-            self.share(&file);
+            self.inherit_permissions(&file);
         }
         file.write_all(b"\n")?;
         file.sync_data()
     }
 
-    /// The snapshots that Consul has begun since `start`. `None` if they cannot be listed.
+    /// The snapshots that Consul has started since `start`. `None` if they cannot be listed.
     pub fn snapshots_since(&self, start: SystemTime) -> Option<Vec<Snapshot>> {
         let mut snapshots: Vec<_> = fs::read_dir(self.path.join("raft/snapshots"))
             .ok()?
@@ -239,7 +239,7 @@ impl DataDir {
             .map(|directory| directory.join("state.bin"))
     }
 
-    /// The paths in a directory below the data directory, as far as they can be read.
+    /// The paths in a subdirectory. Empty if it cannot be read.
     fn paths(&self, name: &str) -> impl Iterator<Item = PathBuf> + use<> {
         let (directory, entries) = (self.path.join(name), self.entries(name));
         entries
@@ -265,8 +265,8 @@ impl DataDir {
         Ok(self.copy_raft_data(&new_archive())?.path)
     }
 
-    /// Makes `name` a data directory with a copy of the Raft data. After a failure, nothing of the
-    /// copy is left.
+    /// Creates a data directory at `name` with a copy of the Raft data. A partial copy is removed
+    /// on failure.
     pub fn copy_raft_data(&self, name: &str) -> Result<Self, Error> {
         self.delete_directory(name)?;
         if let Err(error) = self.copy_directory("raft", &format!("{name}/raft")) {
@@ -298,7 +298,7 @@ impl DataDir {
         copy.sync_all()
     }
 
-    /// Returns the names in a directory below the data directory. A missing directory has none.
+    /// Lists the names in a subdirectory. Empty if it does not exist.
     pub fn entries(&self, name: &str) -> Result<Vec<String>, Error> {
         let entries =
             fs::read_dir(self.path.join(name)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
@@ -338,15 +338,15 @@ impl DataDir {
         .map(drop)
     }
 
-    /// Takes the lock of the data directory, which lasts as long as the returned file is open.
-    /// Returns `None` if another process holds it.
+    /// Locks the data directory until the returned file is closed. Returns `None` if another
+    /// process holds the lock.
     pub fn try_lock(&self) -> Result<Option<File>, Error> {
         self.create_directory(DIRECTORY)?;
         let file = self
             .entry(LOCK)
             .and_then(|entry| entry.open_or_create())
             .map_err(self.error("open", LOCK))?;
-        self.share(&file);
+        self.inherit_permissions(&file);
         match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -354,7 +354,7 @@ impl DataDir {
         }
     }
 
-    /// Writes a file below the data directory, completely or not at all.
+    /// Atomically writes a file below the data directory, unless it already has this content.
     pub fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         if self
             .read(name)
@@ -369,7 +369,7 @@ impl DataDir {
         let write = || {
             let (entry, temporary) = (self.entry(name)?, self.entry(&temporary)?);
             let mut file = temporary.create()?;
-            self.share(&file);
+            self.inherit_permissions(&file);
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             temporary.rename(&entry)?;
@@ -378,11 +378,12 @@ impl DataDir {
         write().map_err(self.error("write", name))
     }
 
-    /// Writes a file that may be lost or damaged. Does not wait for the disk, which may be busy.
+    /// Writes a file without fsync, so that a busy disk does not block. A crash can lose or corrupt
+    /// it.
     pub fn note(&self, name: &str, text: &str) -> Result<(), Error> {
         self.create_directory(DIRECTORY)?;
         let mut file = self.create_private(name)?;
-        self.share(&file);
+        self.inherit_permissions(&file);
         file.write_all(text.as_bytes())
             .map_err(self.error("write", name))
     }
@@ -399,7 +400,7 @@ impl DataDir {
         if_exists(fs::read_to_string(self.path.join(name))).map_err(self.error("read", name))
     }
 
-    /// Creates a directory below the data directory, and those above it.
+    /// Creates a directory below the data directory, including its parents.
     pub fn create_directory(&self, name: &str) -> Result<(), Error> {
         if let Some((parent, _)) = name.rsplit_once('/') {
             self.create_directory(parent)?;
@@ -415,21 +416,21 @@ impl DataDir {
             }
             entry.open_directory()
         };
-        // Also share an existing directory, because the image's entrypoint may have changed the
+        // Do this for an existing directory too, because the image's entrypoint may have changed the
         // owner of the data directory.
-        self.share(&create().map_err(self.error("create", name))?);
+        self.inherit_permissions(&create().map_err(self.error("create", name))?);
         Ok(())
     }
 
     /// Resolves a path below the data directory for a write or a delete.
-    fn entry<'a>(&self, name: &'a str) -> io::Result<Entry<'a>> {
-        Entry::resolve(&self.path, name)
+    fn entry<'a>(&self, name: &'a str) -> io::Result<PathAt<'a>> {
+        PathAt::resolve(&self.path, name)
     }
 
-    /// Lets all users read a file. Everyone who can write the data directory can then write the
-    /// file too. This is needed because the agent, or convene after the next rollout, may run as
-    /// another user. If another user owns the file, nothing changes.
-    fn share(&self, file: &File) {
+    /// Makes a file world-readable, and gives it the owner and the write permissions of the data
+    /// directory. The agent, or convene after the next rollout, may run as a different user. Errors
+    /// are ignored, since the file may belong to someone else.
+    fn inherit_permissions(&self, file: &File) {
         let Ok(data) = fs::metadata(&self.path) else {
             return;
         };
@@ -456,15 +457,14 @@ impl DataDir {
     }
 }
 
-/// Returns the name of a directory below `convene/archive`, which is the time in seconds.
+/// Returns the path of a new archive directory, named after the current Unix time.
 fn new_archive() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     format!("{ARCHIVE}/{}", now.unwrap_or_default().as_secs())
 }
 
-/// Creates the data directory and those above it, unless they exist. Each gets the owner of its
-/// parent. If the agent runs `as_another_user`, each also gets the permissions of its parent, such
-/// as /tmp.
+/// Creates the data directory and any missing parents. Each inherits the owner of its parent. If
+/// the agent runs `as_another_user`, each also inherits the parent's mode, such as that of /tmp.
 pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
     if path.exists() {
         return Ok(());
@@ -481,13 +481,13 @@ pub fn create(path: &Path, as_another_user: bool) -> Result<(), Error> {
     })
 }
 
-/// Creates one directory, and gives it to the owner of its parent if that is allowed.
+/// Creates one directory and, if permitted, gives it the owner of its parent.
 fn create_in(parent: &Path, path: &Path, as_another_user: bool) -> std::io::Result<()> {
     fs::create_dir(path)?;
-    let above = fs::metadata(parent)?;
-    let _ = lchown(path, Some(above.uid()), Some(above.gid()));
+    let inherited = fs::metadata(parent)?;
+    let _ = lchown(path, Some(inherited.uid()), Some(inherited.gid()));
     if as_another_user {
-        fs::set_permissions(path, above.permissions())?;
+        fs::set_permissions(path, inherited.permissions())?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Reads and changes what other agents' gossip says about its members. This needs no token, only
-//! the agent's gossip key.
+//! Reads and updates other agents' member lists through the gossip protocol. This needs the agent's
+//! gossip key, but no ACL token.
 
 use crate::server::context::Context;
 use convene_consul::gossip::{self, Encryption, Member};
@@ -11,35 +11,37 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long an agent may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The file in which Consul keeps the gossip keys.
 pub const KEYRING: &str = "serf/local.keyring";
 
-/// Returns the members that the agent at this gossip port lists, as its API would with a token.
-/// `None` if it does not tell.
+/// Returns the member list of the agent at this gossip address, in the form of Consul's API. `None`
+/// on any error.
 pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<convene_consul::Member>> {
     let members = exchange(agent, &encryption(context)?, &[]).await.ok()?;
     Some(members.iter().filter_map(Member::listed).collect())
 }
 
-/// Does what [`gossip::exchange`] does, with deadlines.
+/// Calls [`gossip::exchange`] with connect and response timeouts.
 pub async fn exchange(
     agent: SocketAddr,
     encryption: &Encryption,
-    news: &[Member],
+    updates: &[Member],
 ) -> Result<Vec<Member>, gossip::Error> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(agent))
         .await
         .map_err(io::Error::from)??;
-    timeout(ANSWER_TIMEOUT, gossip::exchange(stream, encryption, news))
-        .await
-        .map_err(io::Error::from)?
+    timeout(
+        RESPONSE_TIMEOUT,
+        gossip::exchange(stream, encryption, updates),
+    )
+    .await
+    .map_err(io::Error::from)?
 }
 
-/// Returns how this server's agent encrypts its gossip. `None` if the keys cannot be read.
+/// Returns the gossip encryption settings of this server's agent. `None` if the keys are
+/// unreadable.
 pub fn encryption(context: &Context) -> Option<Encryption> {
     let agent = &context.config.agent;
     let keyring = match agent.boolean("disable_keyring_file") {

@@ -16,12 +16,12 @@ use std::path::Path;
 const LINKABLE: [&str; 3] = ["raft", "raft/snapshots", "raft/wal"];
 
 /// A name in an open directory. The file need not exist.
-pub struct Entry<'a> {
+pub struct PathAt<'a> {
     pub directory: File,
     name: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> PathAt<'a> {
     /// Opens the directory that contains `path`, which is relative to `root`. `root` itself may be
     /// a symlink.
     pub fn resolve(root: &Path, path: &'a str) -> io::Result<Self> {
@@ -31,7 +31,7 @@ impl<'a> Entry<'a> {
                 name: path,
             });
         };
-        let entry = Entry::resolve(root, parent)?;
+        let entry = PathAt::resolve(root, parent)?;
         let directory = if is_linkable(parent) {
             entry.open(OFlag::O_DIRECTORY, Mode::empty())?
         } else {
@@ -92,7 +92,7 @@ impl<'a> Entry<'a> {
         )?)
     }
 
-    pub fn rename(&self, to: &Entry<'_>) -> io::Result<()> {
+    pub fn rename(&self, to: &PathAt<'_>) -> io::Result<()> {
         Ok(renameat(
             &self.directory,
             self.name,

@@ -2,7 +2,7 @@ use super::*;
 use std::os::unix::fs::symlink;
 
 #[test]
-fn all_data_is_archived_but_what_convene_remembers() {
+fn archive_keeps_the_state_file_in_place() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
     assert!(!data.has_raft_data().unwrap());
@@ -18,7 +18,7 @@ fn all_data_is_archived_but_what_convene_remembers() {
 }
 
 #[test]
-fn all_who_may_write_the_data_directory_may_write_what_is_in_it() {
+fn files_inherit_write_permissions_of_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
     for (mode, directories, files) in [(0o2775, 0o2775, 0o664), (0o700, 0o755, 0o644)] {
@@ -33,7 +33,7 @@ fn all_who_may_write_the_data_directory_may_write_what_is_in_it() {
 }
 
 #[test]
-fn one_process_has_the_lock() {
+fn lock_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();
     let lock = data.try_lock().unwrap();
@@ -43,7 +43,7 @@ fn one_process_has_the_lock() {
 }
 
 #[test]
-fn a_missing_directory_is_an_error_unless_it_may_be_created() {
+fn missing_data_directory_is_an_error_until_created() {
     let path = tempfile::tempdir().unwrap().path().join("missing");
     assert!(DataDir::open(&path).is_err());
     create(&path, false).unwrap();

@@ -1,20 +1,18 @@
-//! Where other servers are found: the values of `--discover`, and what Consul's own `retry_join`
-//! says.
+//! Discovery sources, parsed from `--discover` or from Consul's `retry_join`.
 
 pub use convene_network::dns::Host;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-const ALLOWED: &str =
-    "allowed are statefulset, k8s:SELECTOR, dns:NAME, srv:NAME, static:HOST,… and provider=k8s …";
+const SUPPORTED_SOURCES: &str = "the supported sources are statefulset, k8s:SELECTOR, dns:NAME, srv:NAME, static:HOST,… and provider=k8s …";
 const NEEDS_K8S_PREFIX: &str = "a label selector needs the prefix k8s:, as in k8s:KEY=VALUE";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// The other Pods of this server's StatefulSet.
     StatefulSet,
-    /// Pods that the Kubernetes API returns for a selector.
+    /// The Pods that match a selector.
     Pods(Selector),
     /// The targets of a name's SRV records.
     Srv(String),
@@ -26,9 +24,9 @@ pub enum Source {
 pub struct Selector {
     pub labels: String,
     pub fields: String,
-    /// The Pods' namespace. `None` for the namespace of this Pod.
+    /// The namespace to search. `None` means this Pod's namespace.
     pub namespace: Option<String>,
-    /// Whether to use the addresses of the Pods' nodes, instead of those of the Pods.
+    /// Whether to use the Pods' host IPs instead of their Pod IPs.
     pub host_network: bool,
     /// Whether the go-discover string had a key or a word that is not understood. go-discover
     /// ignores those too, but a misspelled selector then matches more Pods than intended.
@@ -36,7 +34,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Returns the selector as an entry of `retry_join`.
+    /// Formats the selector as a `retry_join` entry in go-discover syntax.
     pub fn to_go_discover(&self) -> String {
         let mut text = "provider=k8s".to_owned();
         for (key, value) in [
@@ -56,7 +54,8 @@ impl Selector {
 }
 
 impl Source {
-    /// Returns a value of `--discover` that means exactly this source.
+    /// Formats the source as a `--discover` value. Unlike `Display`, this keeps every selector
+    /// field.
     pub fn to_argument(&self) -> String {
         match self {
             Self::Pods(selector) => selector.to_go_discover(),
@@ -68,8 +67,8 @@ impl Source {
         }
     }
 
-    /// Reads an entry of `retry_join`. Returns `None` if only Consul can resolve it, such as a
-    /// cloud provider or a template.
+    /// Parses a `retry_join` entry. Returns `None` if only Consul can resolve it, such as a cloud
+    /// provider or a template.
     pub fn from_retry_join(entry: &str) -> Option<Self> {
         if entry.contains("provider=") {
             Self::from_go_discover(entry).ok()
@@ -86,7 +85,7 @@ impl Source {
         }
     }
 
-    /// Reads `key=value key="quoted value"` as go-discover does.
+    /// Parses go-discover's `key=value key="quoted value"` syntax.
     fn from_go_discover(mut text: &str) -> Result<Self, String> {
         let mut selector = Selector::default();
         let mut has_provider = false;
@@ -98,7 +97,7 @@ impl Source {
             match key.trim() {
                 "provider" if value != "k8s" => {
                     return Err(format!(
-                        "convene does not support provider={value}; {ALLOWED}"
+                        "convene does not support provider={value}; {SUPPORTED_SOURCES}"
                     ));
                 }
                 "provider" => has_provider = true,
@@ -161,7 +160,7 @@ impl FromStr for Source {
             None if text.contains('.') => {
                 Err("a name needs the prefix dns:, and an address static:".to_owned())
             }
-            _ => Err(ALLOWED.to_owned()),
+            _ => Err(SUPPORTED_SOURCES.to_owned()),
         }
     }
 }
@@ -188,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_read_and_written_back() {
+    fn sources_round_trip() {
         for text in [
             "statefulset",
             "k8s:app=consul,component=server",
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn go_discovers_strings_are_understood() {
+    fn go_discover_syntax_is_parsed() {
         let text = "provider=k8s namespace=prod host_network=true label_selector=\"app = consul, component in (server)\"";
         let selector = Selector {
             labels: "app = consul, component in (server)".to_owned(),

@@ -1,4 +1,4 @@
-//! Changes the conditions of Pods, which needs the right to patch `pods/status`.
+//! Sets Pod conditions, which requires permission to patch `pods/status`.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::authorization::v1::{
@@ -10,11 +10,13 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-/// The target of a question for a right. If it is silent, other calls still get their full time.
+/// A separate request target for access reviews, so that a slow authorizer does not shorten the
+/// timeout of other requests.
 const AUTHORIZER: &str = "authorizer";
 
 impl Kube {
-    /// Whether convene has the right to change the conditions of this Pod. Everybody may ask that.
+    /// Whether RBAC allows patching this Pod's status. The access review itself needs no
+    /// permission.
     pub async fn may_set_conditions(&self, pod: &str) -> Result<bool, Error> {
         let review = SelfSubjectAccessReview {
             spec: SelfSubjectAccessReviewSpec {
@@ -31,16 +33,15 @@ impl Kube {
             ..SelfSubjectAccessReview::default()
         };
         let (api, params) = (Api::all(self.client.clone()), PostParams::default());
-        let answer = self
-            .ask::<SelfSubjectAccessReview, _, _>(AUTHORIZER, "create", pod, || {
+        let result = self
+            .request_to::<SelfSubjectAccessReview, _, _>(AUTHORIZER, "create", pod, || {
                 api.create(&params, &review)
             })
             .await?;
-        Ok(answer.status.is_some_and(|status| status.allowed))
+        Ok(result.status.is_some_and(|status| status.allowed))
     }
 
-    /// Sets a condition of a Pod to True. Fails if the Pod was replaced by a new one with the same
-    /// name.
+    /// Sets a Pod condition to True. Fails if the Pod was replaced by another of the same name.
     pub async fn set_condition(&self, pod: &Pod, name: &str, reason: &str) -> Result<(), Error> {
         let change = json!({
             "metadata": {"uid": pod.uid()},
@@ -49,13 +50,12 @@ impl Kube {
         let (name, params) = (pod.name_any(), PatchParams::default());
         let patch = Patch::Strategic(&change);
         let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
-        self.within::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
+        self.request::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
             .await
             .map(drop)
     }
 
-    /// Sets the condition `Ready` of a Pod to False. Fails if the Pod has changed since it was
-    /// read.
+    /// Sets a Pod's `Ready` condition to False. Fails if the Pod has changed since it was read.
     pub async fn set_not_ready(&self, pod: &Pod, reason: &str) -> Result<(), Error> {
         let change = json!({
             "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},
@@ -63,7 +63,7 @@ impl Kube {
         });
         let (name, params) = (&pod.name_any(), &PatchParams::default());
         let patch = &Patch::Strategic(&change);
-        self.call("patch", name, |api: Api<Pod>| async move {
+        self.namespaced_request("patch", name, |api: Api<Pod>| async move {
             api.patch_status(name, params, patch).await
         })
         .await

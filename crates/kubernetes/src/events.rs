@@ -1,4 +1,4 @@
-//! Writes Events about a Pod. `kubectl describe pod` shows them.
+//! Publishes Kubernetes Events about a Pod, which `kubectl describe pod` shows.
 
 use crate::{Kube, TIMEOUT};
 use convene_report::Reason;
@@ -11,16 +11,16 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// The longest message that the API server accepts, in bytes.
-const MAX_MESSAGE: usize = 1024;
+const MAX_MESSAGE_LEN: usize = 1024;
 
-/// The field `type` of an Event.
+/// An Event's `type`. The variant names are sent to the API as they are.
 #[derive(Debug, Clone, Copy)]
 pub enum EventType {
     Normal,
     Warning,
 }
 
-/// Writes Events about one Pod. Does nothing without access to the Kubernetes API.
+/// An Event recorder for one Pod. The default has no API client and publishes nothing.
 #[derive(Clone, Default)]
 pub struct Events {
     target: Option<(Kube, String)>,
@@ -28,7 +28,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// `pod` is the Pod's name. Its UID is looked up for the first Event.
+    /// `pod` is the Pod's name. Its UID is looked up when the first Event is published.
     pub fn new(kube: &Kube, pod: &str) -> Self {
         Self {
             target: Some((kube.clone(), pod.to_owned())),
@@ -56,25 +56,25 @@ impl Events {
         Some((kube, self.pod.get_or_try_init(|| find).await.ok()?))
     }
 
-    /// Logs a warning, and writes it as an Event.
+    /// Logs a warning and publishes it as a Warning Event.
     pub async fn warn(&self, reason: Reason, message: &str) {
         warn!(%reason, "{message}");
         self.publish(EventType::Warning, reason, message).await;
     }
 
-    /// Logs what convene has done, and writes it as an Event.
+    /// Logs a message and publishes it as a Normal Event.
     pub async fn info(&self, reason: Reason, message: &str) {
         info!(%reason, "{message}");
         self.publish(EventType::Normal, reason, message).await;
     }
 
-    /// Writes one Event. A failure is only logged.
+    /// Publishes an Event on a best-effort basis: a failure is only logged.
     pub async fn publish(&self, type_: EventType, reason: Reason, message: &str) {
         let Some((kube, pod)) = self.pod().await else {
             return;
         };
         let now = Timestamp::now();
-        let end = message.floor_char_boundary(MAX_MESSAGE);
+        let end = message.floor_char_boundary(MAX_MESSAGE_LEN);
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(format!(
@@ -101,10 +101,10 @@ impl Events {
         let kube = kube.clone();
         let write = tokio::spawn(async move {
             if let Err(error) = kube.write(&event).await {
-                debug!(%reason, %error, "could not write an Event");
+                debug!(%reason, %error, "could not publish an Event");
             }
         });
-        // A slow write goes on, but delays no start and no stop any further.
+        // A slow write continues in the background instead of delaying a start or a shutdown.
         let _ = timeout(TIMEOUT, write).await;
     }
 }

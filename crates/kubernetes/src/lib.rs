@@ -1,18 +1,17 @@
-//! Access to the Kubernetes API, with a deadline for each call. The modules below handle the
-//! objects that convene reads or writes there.
+//! A Kubernetes API client with a timeout on every request, and helpers for the objects that
+//! convene reads or writes.
 
-mod call;
+mod cli;
 mod conditions;
 mod config;
 pub mod events;
-mod person;
 pub mod pod;
+mod request;
 pub mod restart_lock;
 pub mod stateful_set;
 pub mod this_pod;
 mod transport;
 
-use call::{API_SERVER, Retry};
 use convene_report::{Failure, Reason};
 use futures_util::Stream;
 use hyper::Request;
@@ -23,6 +22,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
+use request::{API_SERVER, Retry};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,29 +33,31 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use transport::Transport;
 
-pub use person::{Destination, LoginPlugins};
+pub use cli::{CredentialPlugins, Destination};
 
-/// How long one call to the Kubernetes API may take. A write gets more time: see `call.rs`.
+/// The timeout of one API request from a Pod. Writes get longer: see `request.rs`.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For this long, convene assumes that an API server that refuses every call is still starting.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How many seconds a watch lasts before it is renewed. If the API server loses power, the watch is
-/// deaf for this long. 5,000 nodes renew 125 watches a second, but 500 leases.
-const WATCH_S: u32 = 40;
+/// For this long after the client is created, a 403 on `/readyz` is taken to mean that the API
+/// server is still starting.
+const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
+/// How many seconds a watch lasts before it is renewed. If the API server's host loses power, the
+/// watch misses events for up to this long. The load is modest: 5,000 nodes renew 125 watches per
+/// second, compared with 500 node leases.
+const WATCH_TIMEOUT_SECONDS: u32 = 40;
 /// The number of objects per page of a list, as in kubectl.
 const PAGE_SIZE: u32 = 500;
 /// A list with more pages than this fails, so that a faulty proxy cannot keep it going forever.
 const MAX_PAGES: usize = 200;
-/// The age of the oldest log lines to read, in seconds. A container that crashes can wait five
-/// minutes for its next start.
-const LOG_AGE_S: i64 = 600;
+/// How far back to read a container's log, in seconds. `CrashLoopBackOff` can delay a restart by
+/// five minutes.
+const LOG_SINCE_SECONDS: i64 = 600;
 /// Enough for two minutes, even if Consul logs ten errors a second.
-const LOG_LINES: i64 = 1500;
+const LOG_TAIL_LINES: i64 = 1500;
 
-/// A call that has failed. `name` is the object's name, or the selector of a list.
+/// A failed API request. `name` is the object's name, or the selector of a list.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{verb} {kind} {name}: {message}")]
-pub struct FailedCall {
+pub struct RequestError {
     verb: &'static str,
     kind: String,
     name: String,
@@ -64,23 +66,22 @@ pub struct FailedCall {
     pub message: String,
 }
 
-/// Why a call to the Kubernetes API failed.
+/// Why a Kubernetes API request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     #[error("forbidden: {0}")]
-    Forbidden(FailedCall),
-    /// The API server does not know the token. It refuses the token of a ServiceAccount that was
-    /// deleted.
+    Forbidden(RequestError),
+    /// The API server rejected the token, for example because its ServiceAccount was deleted.
     #[error("unauthorized: {0}")]
-    Unauthorized(FailedCall),
-    #[error("another program changed {name}")]
+    Unauthorized(RequestError),
+    #[error("{name} was modified concurrently")]
     Conflict { name: String },
     #[error("{name} does not exist")]
     Missing { name: String },
     #[error("the namespace is being deleted")]
     NamespaceTerminating,
     #[error("could not {0}")]
-    Failed(FailedCall),
+    Failed(RequestError),
     #[error("no access to the Kubernetes API: {0}")]
     NoAccess(String),
 }
@@ -91,7 +92,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// A kind of Kubernetes objects that belong to a namespace.
+/// A namespaced Kubernetes resource type.
 pub trait Object:
     Resource<Scope = NamespaceResourceScope, DynamicType = ()>
     + Clone
@@ -121,18 +122,18 @@ pub struct Kube {
     client: Client,
     /// The API server's URL.
     server: String,
-    since: Instant,
+    created_at: Instant,
     retry: Retry,
-    /// For the API server and each agent behind it: when a call last waited in vain, unless another
-    /// one was answered since.
-    silent_since: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// When a request to each target (the API server, or a Pod behind its proxy) last timed out.
+    /// Any response clears the target's entry.
+    timed_out_at: Arc<Mutex<BTreeMap<String, Instant>>>,
     pub namespace: String,
-    /// The context of the kubeconfig file. `None` in a Pod.
+    /// The kubeconfig context. `None` in a Pod.
     pub context: Option<String>,
 }
 
 impl Error {
-    /// Whether the right for this call is missing, or any access to the API.
+    /// Whether RBAC denied the request, or there are no credentials for the API at all.
     pub fn is_forbidden(&self) -> bool {
         matches!(self, Self::Forbidden(_) | Self::NoAccess(_))
     }
@@ -146,7 +147,7 @@ impl Error {
         matches!(self, Self::Failed(call) if call.status == Some(429))
     }
 
-    /// The reason to log while convene tries again.
+    /// The reason to log while retrying.
     pub fn reason(&self) -> Reason {
         match self {
             Self::Forbidden(_) => Reason::KubernetesForbidden,
@@ -156,10 +157,11 @@ impl Error {
 }
 
 impl Kube {
-    /// Uses the kubeconfig file of `kubectl`, or else this Pod's service account. `namespace`
-    /// overrides their namespace. `retry` repeats a call if the API server is overloaded or
-    /// restarts. Do not use this for requests to a Pod: there, the same answer can mean that no
-    /// process listens.
+    /// Creates a client from the default kubeconfig, or else from this Pod's ServiceAccount.
+    /// `namespace` overrides the configured namespace.
+    ///
+    /// With `retry`, responses 429, 503 and 504 are retried within the request's timeout. Do not
+    /// set it for requests through the Pod proxy, where 503 can mean that nothing is listening.
     pub async fn new(namespace: Option<&str>, retry: bool) -> Result<Self, Error> {
         let (config, context) = config::infer().await?;
         let destination = Destination {
@@ -183,15 +185,15 @@ impl Kube {
         Self {
             client: Client::new(transport, &destination.namespace),
             server: destination.server,
-            since: Instant::now(),
+            created_at: Instant::now(),
             retry,
-            silent_since: Arc::default(),
+            timed_out_at: Arc::default(),
             namespace: destination.namespace,
             context: destination.context,
         }
     }
 
-    /// Names the API server and the context of the kubeconfig file, for messages: a person may have
+    /// Describes the API server and the kubeconfig context for error messages, in case the user
     /// meant another cluster.
     pub fn asked(&self) -> String {
         let server = self.server.trim_end_matches('/');
@@ -212,43 +214,43 @@ impl Kube {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Makes a call, and repeats it once if it was forbidden: an API server that is starting
-    /// refuses every call, since it has not loaded any rights yet
-    /// (<https://github.com/kubernetes/kubernetes/issues/121635>). So only a refusal after that
-    /// start counts.
-    async fn call<K: Object, T, F: Future<Output = kube::Result<T>>>(
+    /// Sends a namespaced request, and retries it once after a 403. An API server that is starting
+    /// denies everything until it has loaded its RBAC rules
+    /// (<https://github.com/kubernetes/kubernetes/issues/121635>), so only a 403 from a started
+    /// server is reported as [`Error::Forbidden`].
+    async fn namespaced_request<K: Object, T, F: Future<Output = kube::Result<T>>>(
         &self,
         verb: &'static str,
         name: &str,
         call: impl Fn(Api<K>) -> F,
     ) -> Result<T, Error> {
         match self
-            .within::<K, _, _>(verb, name, || call(self.api()))
+            .request::<K, _, _>(verb, name, || call(self.api()))
             .await
         {
             Err(Error::Forbidden(_)) if self.has_started().await => {
-                self.within::<K, _, _>(verb, name, || call(self.api()))
+                self.request::<K, _, _>(verb, name, || call(self.api()))
                     .await
             }
             Err(Error::Forbidden(mut call)) => {
                 call.message += "; the API server is starting";
                 Err(Error::Failed(call))
             }
-            answer => answer,
+            result => result,
         }
     }
 
-    /// Whether the API server has started. Before that, it refuses even `/readyz`, which every
-    /// service account may read by default.
+    /// Whether the API server has finished starting. Until then it denies even `/readyz`, which
+    /// every ServiceAccount may read by default.
     async fn has_started(&self) -> bool {
         match self.get_text(API_SERVER, "/readyz", "/readyz").await {
-            Err(Error::Forbidden(_)) => self.since.elapsed() >= START_TIMEOUT,
-            answer => answer.is_ok(),
+            Err(Error::Forbidden(_)) => self.created_at.elapsed() >= API_STARTUP_PERIOD,
+            result => result.is_ok(),
         }
     }
 
     async fn get_text(&self, target: &str, name: &str, url: &str) -> Result<String, Error> {
-        self.ask::<Pod, _, _>(target, "get", name, || async {
+        self.request_to::<Pod, _, _>(target, "get", name, || async {
             let request = Request::get(url).body(Vec::new());
             let request = request.map_err(kube::Error::HttpError)?;
             self.client.request_text(request).await
@@ -257,7 +259,7 @@ impl Kube {
     }
 
     pub async fn get<K: Object>(&self, name: &str) -> Result<Option<K>, Error> {
-        self.call(
+        self.namespaced_request(
             "get",
             name,
             |api: Api<K>| async move { api.get_opt(name).await },
@@ -265,13 +267,13 @@ impl Kube {
         .await
     }
 
-    /// Returns an object that belongs to no namespace, such as a node.
+    /// Gets a cluster-scoped object, such as a Node.
     pub async fn get_global<K>(&self, name: &str) -> Result<K, Error>
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
         let objects = Api::<K>::all(self.client.clone());
-        self.within::<K, _, _>("get", name, || objects.get(name))
+        self.request::<K, _, _>("get", name, || objects.get(name))
             .await
     }
 
@@ -287,7 +289,7 @@ impl Kube {
         for _ in 0..MAX_PAGES {
             let request = &params;
             let page = self
-                .call("list", selector, |api: Api<K>| async move {
+                .namespaced_request("list", selector, |api: Api<K>| async move {
                     api.list(request).await
                 })
                 .await?;
@@ -297,7 +299,7 @@ impl Kube {
                 return Ok(objects);
             }
         }
-        Err(Error::Failed(FailedCall {
+        Err(Error::Failed(RequestError {
             verb: "list",
             kind: K::kind(&()).into_owned(),
             name: selector.to_owned(),
@@ -306,25 +308,25 @@ impl Kube {
         }))
     }
 
-    /// Returns all objects of a kind, from all namespaces. Fails if there are so many that the
-    /// answer takes too long.
+    /// Lists all objects of a kind across all namespaces, in one unpaginated request that can time
+    /// out in a large cluster.
     pub async fn all<K>(&self) -> Result<Vec<K>, Error>
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
-        // Let the API server answer from its cache, which is faster in a large cluster.
+        // Serve the list from the API server's watch cache, which is faster in a large cluster.
         let (objects, params) = (
             Api::<K>::all(self.client.clone()),
             ListParams::default().match_any(),
         );
         Ok(self
-            .within::<K, _, _>("list", "in all namespaces", || objects.list(&params))
+            .request::<K, _, _>("list", "in all namespaces", || objects.list(&params))
             .await?
             .items)
     }
 
-    /// Whether the namespace has an object of a core resource, such as `limitranges`. This needs no
-    /// type for these objects, which would enlarge the program.
+    /// Whether the namespace has any object of a core resource, such as `limitranges`. The response
+    /// stays untyped to keep that resource's type out of the binary.
     pub async fn has_any(&self, resource: &str) -> Result<bool, Error> {
         let url = format!("/api/v1/namespaces/{}/{resource}?limit=1", self.namespace);
         let list = self.get_text(API_SERVER, resource, &url).await?;
@@ -332,19 +334,19 @@ impl Kube {
         Ok(list.pointer("/items/0").is_some())
     }
 
-    /// Returns what a container logged in the last ten minutes, or in its last run if it waits for
-    /// its next start after a crash.
+    /// Returns a container's log of the last ten minutes. For a container in `CrashLoopBackOff`,
+    /// that is the log of its last run.
     pub async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, Error> {
         let params = LogParams {
             container: Some(container.to_owned()),
-            since_seconds: Some(LOG_AGE_S),
-            tail_lines: Some(LOG_LINES),
+            since_seconds: Some(LOG_SINCE_SECONDS),
+            tail_lines: Some(LOG_TAIL_LINES),
             timestamps: true,
             ..LogParams::default()
         };
         let api = self.api::<Pod>();
         let log = self
-            .within::<Pod, _, _>("read the log of", pod, || api.logs(pod, &params))
+            .request::<Pod, _, _>("read the log of", pod, || api.logs(pod, &params))
             .await?;
         let parse = |line: &str| {
             let (time, text) = line.split_once(' ')?;
@@ -356,9 +358,9 @@ impl Kube {
         Ok(log.lines().filter_map(parse).collect())
     }
 
-    /// Sends a GET request to a Pod through the API server, and returns the answer. This works even
-    /// where Pods cannot be reached directly. `pod` is `NAME:PORT`, or `https:NAME:PORT`. No Consul
-    /// token is sent. [`Error::Forbidden`] can also be the answer of the Pod itself.
+    /// Sends a GET request to a Pod through the API server's proxy, which works even if Pods are
+    /// not directly reachable. `pod` is `NAME:PORT` or `https:NAME:PORT`. No Consul token is sent.
+    /// [`Error::Forbidden`] can also come from the Pod itself.
     pub async fn get_from_pod(&self, pod: &str, path: &str) -> Result<String, Error> {
         let url = format!(
             "/api/v1/namespaces/{}/pods/{pod}/proxy{path}",
@@ -367,17 +369,17 @@ impl Kube {
         self.get_text(pod, &format!("{pod}{path}"), &url).await
     }
 
-    /// Creates an object, or replaces one that was read before. Returns false if another program
-    /// has changed it meanwhile.
+    /// Creates an object, or replaces it if it has a `resourceVersion`. Returns false on a conflict
+    /// with another writer.
     pub async fn write<K: Object>(&self, object: &K) -> Result<bool, Error> {
         let (name, params, api) = (object.name_any(), PostParams::default(), self.api::<K>());
         let written = match object.meta().resource_version {
             None => {
-                self.within::<K, _, _>("create", &name, || api.create(&params, object))
+                self.request::<K, _, _>("create", &name, || api.create(&params, object))
                     .await
             }
             Some(_) => {
-                self.within::<K, _, _>("update", &name, || api.replace(&name, &params, object))
+                self.request::<K, _, _>("update", &name, || api.replace(&name, &params, object))
                     .await
             }
         };
@@ -387,8 +389,8 @@ impl Kube {
         }
     }
 
-    /// Whether the namespace is being deleted, and so refuses new objects. Tries to create an Event
-    /// as a dry run.
+    /// Whether the namespace is being deleted. Detected by a dry-run create of an Event, which a
+    /// terminating namespace rejects.
     pub async fn namespace_is_terminating(&self, pod: &str) -> bool {
         let event = Event {
             metadata: ObjectMeta {
@@ -406,38 +408,38 @@ impl Kube {
             ..PostParams::default()
         };
         let api = self.api::<Event>();
-        let tried = self.within::<Event, _, _>("create", pod, || api.create(&params, &event));
-        // The API server refuses before it calls any webhook.
+        let dry_run = self.request::<Event, _, _>("create", pod, || api.create(&params, &event));
+        // This rejection comes before any admission webhook, so the read timeout is enough.
         matches!(
-            timeout(TIMEOUT, tried).await,
+            timeout(TIMEOUT, dry_run).await,
             Ok(Err(Error::NamespaceTerminating))
         )
     }
 
-    /// Changes an object by a JSON merge patch.
+    /// Applies a JSON merge patch to an object.
     pub async fn patch<K: Object>(&self, name: &str, change: &Value) -> Result<(), Error> {
         let (params, patch) = (&PatchParams::default(), &Patch::Merge(change));
-        self.call("patch", name, |api: Api<K>| async move {
+        self.namespaced_request("patch", name, |api: Api<K>| async move {
             api.patch(name, params, patch).await
         })
         .await
         .map(drop)
     }
 
-    /// Watches the Pods of a node, except those that have completed. After a failure, the stream
-    /// connects again by itself.
+    /// Watches a node's Pods, except completed ones. The stream reconnects with backoff after an
+    /// error.
     pub fn watch_pods(
         &self,
         node: &str,
     ) -> impl Stream<Item = watcher::Result<watcher::Event<Pod>>> + use<> {
         let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
         let pods = Api::<Pod>::all(self.client.clone());
-        // Let the API server answer from its cache. Otherwise older versions of Kubernetes read all
-        // Pods of the cluster for each node.
+        // Serve the initial list from the watch cache. Otherwise older Kubernetes versions read
+        // every Pod of the cluster from etcd for each node.
         let config = watcher::Config::default()
             .fields(&fields)
             .any_semantic()
-            .timeout(WATCH_S);
+            .timeout(WATCH_TIMEOUT_SECONDS);
         watcher(pods, config).default_backoff().modify(|pod| {
             pod.metadata.managed_fields = None;
         })

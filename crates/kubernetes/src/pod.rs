@@ -1,4 +1,4 @@
-//! What convene reads from a Pod.
+//! Accessors for Pod fields, and the labels and annotations that convene uses on Pods.
 
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec};
@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// The label by which a server's own Service selects its Pod. A server that stops sets it to
-/// `false`, so that connections are refused.
+/// The label that a per-Pod Service selects on. A server sets it to `false` when it shuts down, so
+/// that connections to the Service are refused instead of timing out.
 pub const REACHABLE: &str = "convene.dev/reachable";
-/// The annotation that overrides whether the server in this Pod leaves the cluster when it stops.
-/// The value is `always` or `never`.
+/// The annotation that overrides whether this Pod's server leaves the cluster on shutdown: `always`
+/// or `never`.
 pub const LEAVE: &str = "convene.dev/leave";
 
-/// Volumes of these kinds end with their Pod.
+/// The volume types whose content is deleted with the Pod.
 pub const TEMPORARY_VOLUMES: [&str; 8] = [
     "configMap",
     "csi",
@@ -35,7 +35,7 @@ pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
     ips.filter_map(|ip| ip.ip.parse().ok()).collect()
 }
 
-/// Whether all containers of the Pod have ended and will not restart.
+/// Whether the Pod is in a terminal phase, so that none of its containers will restart.
 pub fn is_over(pod: &Pod) -> bool {
     let phase = pod
         .status
@@ -44,7 +44,7 @@ pub fn is_over(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Returns when the Pod last started one of its running containers.
+/// Returns the latest start time among the Pod's running containers.
 pub fn last_start(pod: &Pod) -> Option<SystemTime> {
     let containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     containers
@@ -73,7 +73,7 @@ pub fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
         .map(String::as_str)
 }
 
-/// Returns the revision of its StatefulSet from which a Pod was made.
+/// Returns the StatefulSet revision that the Pod was created from.
 pub fn revision(pod: &Pod) -> Option<&str> {
     let labels = pod.metadata.labels.as_ref()?;
     labels.get("controller-revision-hash").map(String::as_str)
@@ -91,17 +91,17 @@ pub fn has_condition(pod: &Pod, name: &str) -> bool {
     conditions.any(|condition| condition.type_ == name && condition.status == "True")
 }
 
-/// Returns a condition of a Pod if the condition is not met.
+/// Returns the Pod's condition of this type, if it exists and is not True.
 pub fn unmet<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|one| one.type_ == condition && one.status != "True")
+    conditions.find(|found| found.type_ == condition && found.status != "True")
 }
 
-/// Returns the name of the PersistentVolumeClaim that has `directory` in a Pod of a StatefulSet.
-/// `None` if the directory is on another kind of volume.
+/// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
+/// directory is not on a PVC.
 pub fn claim_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> Option<String> {
-    let above = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
-    let (volume, _) = above.max_by_key(|(_, path)| path.len())?;
+    let ancestors = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
+    let (volume, _) = ancestors.max_by_key(|(_, path)| path.len())?;
     if has_template(stateful_set, volume) {
         return Some(format!("{volume}-{pod}"));
     }
@@ -111,14 +111,14 @@ pub fn claim_at(stateful_set: &StatefulSetSpec, pod: &str, directory: &Path) -> 
     Some(source.persistent_volume_claim.as_ref()?.claim_name.clone())
 }
 
-/// Whether a Pod mounts a PersistentVolumeClaim.
+/// Whether the Pod has a volume for this PVC.
 pub fn mounts_claim(pod: &PodSpec, claim: &str) -> bool {
     let volumes = pod.volumes.iter().flatten();
     let mut sources = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
 }
 
-/// Returns the first volume that has a claim template, and the path at which the Pods mount it.
+/// Returns the name and mount path of the first volume that comes from a `volumeClaimTemplate`.
 pub fn any_claim(stateful_set: &StatefulSetSpec) -> Option<(&str, &str)> {
     mounts(stateful_set).find(|(name, _)| has_template(stateful_set, name))
 }

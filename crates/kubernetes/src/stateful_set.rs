@@ -1,13 +1,12 @@
-//! What follows from a StatefulSet: the numbers and names of its Pods, and the name of its marker.
+//! Names derived from a StatefulSet: its Pods, their ordinals, and its cluster marker.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-/// The highest number at the end of a Pod's name that counts as its number in a StatefulSet. The
-/// end of another Pod's name is random, and may consist of digits too, but always has five
-/// characters.
+/// The largest name suffix that is treated as an ordinal. The random suffix of other Pods can be
+/// all digits too, but always has five characters.
 const MAX_ORDINAL: u32 = 9999;
 
-/// The place of a Pod in its StatefulSet.
+/// A Pod's StatefulSet and its ordinal in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ordinal {
     pub stateful_set: String,
@@ -15,7 +14,7 @@ pub struct Ordinal {
 }
 
 impl Ordinal {
-    /// Reads a Pod's name, `<statefulset>-<ordinal>`.
+    /// Parses a Pod name of the form `<statefulset>-<ordinal>`.
     pub fn of_pod(name: &str) -> Option<Self> {
         let (stateful_set, digits) = name
             .rsplit_once('-')
@@ -31,7 +30,7 @@ impl Ordinal {
     }
 }
 
-/// A StatefulSet's first ordinal and its replicas.
+/// Returns a StatefulSet's first ordinal and its number of replicas.
 pub fn ordinals(stateful_set: &StatefulSet) -> (u32, u32) {
     let spec = stateful_set.spec.as_ref();
     let start = spec
@@ -51,7 +50,7 @@ pub fn pod_names(name: &str, stateful_set: &StatefulSet) -> Vec<String> {
         .collect()
 }
 
-/// Returns the name of the cluster marker, the ConfigMap that says that a cluster exists.
+/// Returns the name of the cluster marker, the ConfigMap that records that a cluster has formed.
 pub fn marker_name(stateful_set: &str) -> String {
     format!("{stateful_set}-cluster")
 }
@@ -61,12 +60,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pods_name_tells_its_place_in_the_stateful_set() {
-        let place = |name: &str| {
+    fn ordinal_is_parsed_from_the_pod_name() {
+        let parse = |name: &str| {
             Ordinal::of_pod(name).map(|ordinal| (ordinal.stateful_set, ordinal.number))
         };
         assert_eq!(
-            place("consul-server-12"),
+            parse("consul-server-12"),
             Some(("consul-server".to_owned(), 12))
         );
         for name in [
@@ -76,7 +75,7 @@ mod tests {
             "consul-x",
             "consul-1-5d8f9c7b6d-24567",
         ] {
-            assert_eq!(place(name), None, "{name}");
+            assert_eq!(parse(name), None, "{name}");
         }
     }
 }

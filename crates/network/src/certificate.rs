@@ -1,19 +1,19 @@
-//! When certificates end.
+//! Reads the validity periods of X.509 certificates.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::parse_x509_certificate;
 
-/// How long before the end of a certificate authority convene warns of it.
+/// How long before a CA certificate expires convene starts to warn.
 pub const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(90 * 24);
 
-/// Returns when each certificate of a text in the format PEM ends.
+/// Returns the expiry time of each certificate in a PEM bundle.
 pub fn ends(pem: &str) -> impl Iterator<Item = Timestamp> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(|der| end(&der.ok()?))
+    CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(|der| not_after(&der.ok()?))
 }
 
-/// Returns for how long the first certificate of such a text is valid, from its start to its end.
+/// Returns the total validity period of the first certificate in a PEM bundle.
 pub fn lifetime(pem: &str) -> Option<SignedDuration> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let (_, certificate) = parse_x509_certificate(&der).ok()?;
@@ -22,7 +22,7 @@ pub fn lifetime(pem: &str) -> Option<SignedDuration> {
     Some(SignedDuration::from_secs(seconds))
 }
 
-fn end(certificate: &[u8]) -> Option<Timestamp> {
+fn not_after(certificate: &[u8]) -> Option<Timestamp> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
 }
@@ -32,7 +32,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     #[test]
-    fn the_end_of_a_certificate_is_read_in_both_formats() {
+    fn expiry_is_parsed_from_utc_time_and_generalized_time() {
         let mut both = String::new();
         for year in [2049, 2050] {
             let mut params = CertificateParams::default();

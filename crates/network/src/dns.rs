@@ -1,8 +1,8 @@
-//! Resolves names by /etc/hosts, then by the nameservers of resolv.conf or of `--nameserver`.
+//! Resolves names from /etc/hosts, then through the nameservers in resolv.conf or `--nameserver`.
 //!
-//! A lookup of a name that does not exist returns nothing. If a nameserver fails, the lookup
-//! returns an error. Nothing is cached. convene does not use the C library's resolver, since a
-//! static binary cannot load that resolver's plug-ins.
+//! A name that does not exist yields an empty result, whereas a nameserver failure is an error.
+//! Nothing is cached. libc's resolver is avoided because a static binary cannot safely load NSS
+//! plugins.
 
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup::Lookup;
@@ -18,11 +18,11 @@ use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, fs};
 
-/// The file with names that need no nameserver, such as a Pod's `hostAliases`.
+/// Static host entries, including a Pod's `hostAliases`.
 const HOSTS: &str = "/etc/hosts";
-/// How long one lookup may take, including a second attempt.
+/// The timeout of one lookup, including its retry.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The cluster's domain if resolv.conf does not name it: Kubernetes' default.
+/// Kubernetes' default cluster domain, used if resolv.conf has none.
 const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -77,25 +77,25 @@ impl Dns {
     /// The addresses of a name, sorted. Empty if the name does not exist.
     pub async fn addresses(&self, name: &str) -> Result<BTreeSet<IpAddr>, Error> {
         let hosts = fs::read_to_string(HOSTS).unwrap_or_default();
-        let known = in_hosts(&hosts, name);
+        let known = lookup_in_hosts(&hosts, name);
         if !known.is_empty() {
             return Ok(known);
         }
         let records = match (
             self.records(name, RecordType::A).await,
-            self.in_pods_domain(&hosts, name),
+            self.qualify_in_namespace(&hosts, name),
         ) {
-            // Nameservers without an upstream fail for a name that does not exist yet, since it
-            // could be outside of the cluster.
+            // A nameserver without an upstream returns an error instead of NXDOMAIN for a name that
+            // could be outside the cluster. Retry with the fully qualified name.
             (Err(_), Some(name)) => self.records(&name, RecordType::A).await,
             (records, _) => records,
         };
         Ok(records?.iter().filter_map(RData::ip_addr).collect())
     }
 
-    /// The full name, if `name` is short for a Service in this namespace, or for a Pod of this
+    /// Qualifies `name` if it is short for a Service in this namespace, or for a Pod behind this
     /// Pod's own headless Service.
-    fn in_pods_domain(&self, hosts: &str, name: &str) -> Option<String> {
+    fn qualify_in_namespace(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);
         name.split_once('.')
             .is_none_or(|(_, service)| hosts.contains(&format!(".{service}.{domain}.")))
@@ -129,8 +129,8 @@ impl Dns {
             .resolver
             .as_ref()
             .map_err(|reason| failed(reason.clone()))?;
-        // Names in Docker Compose have underscores. hickory accepts these only in a `Name`, not in
-        // a string.
+        // Docker Compose names contain underscores, which hickory accepts in a `Name` but not in a
+        // string.
         let absolute =
             Name::from_ascii(self.absolute(name)).map_err(|error| failed(error.to_string()))?;
         let found = match kind {
@@ -145,14 +145,14 @@ impl Dns {
                 .collect()),
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => match none.response_code {
                 ResponseCode::NXDomain | ResponseCode::NoError => Ok(Vec::new()),
-                code => Err(failed(format!("the nameserver answers {code}"))),
+                code => Err(failed(format!("the nameserver returned {code}"))),
             },
             Err(error) => Err(failed(error.to_string())),
         }
     }
 
-    /// Adds the cluster's domain to a Service's name, so that the lookup does not leave the
-    /// cluster.
+    /// Appends the cluster domain to a name that ends in `.svc`, so that the query is not forwarded
+    /// outside the cluster.
     fn absolute(&self, name: &str) -> String {
         if name.ends_with(".svc") {
             format!("{name}.{}.", self.cluster_domain())
@@ -161,7 +161,7 @@ impl Dns {
         }
     }
 
-    /// The cluster's domain: resolv.conf's search entry `svc.DOMAIN`, else `cluster.local`.
+    /// The cluster domain from resolv.conf's search entry `svc.DOMAIN`, or else `cluster.local`.
     pub fn cluster_domain(&self) -> &str {
         self.search
             .iter()
@@ -169,7 +169,7 @@ impl Dns {
             .unwrap_or(DEFAULT_CLUSTER_DOMAIN)
     }
 
-    /// The Pod's namespace: resolv.conf's search entry `NAMESPACE.svc.DOMAIN`.
+    /// The Pod's namespace, from resolv.conf's search entry `NAMESPACE.svc.DOMAIN`.
     pub fn namespace(&self) -> Option<&str> {
         self.search
             .iter()
@@ -177,8 +177,8 @@ impl Dns {
             .map(|(namespace, _)| namespace)
     }
 
-    /// Whether the nameservers know Services. With `hostNetwork`, this needs the `dnsPolicy`
-    /// `ClusterFirstWithHostNet`.
+    /// Whether the nameservers resolve Service names. With `hostNetwork`, that requires `dnsPolicy:
+    /// ClusterFirstWithHostNet`.
     pub async fn knows_cluster(&self) -> bool {
         self.addresses("kubernetes.default.svc")
             .await
@@ -186,7 +186,7 @@ impl Dns {
     }
 }
 
-fn in_hosts(text: &str, name: &str) -> BTreeSet<IpAddr> {
+fn lookup_in_hosts(text: &str, name: &str) -> BTreeSet<IpAddr> {
     let name = name.trim_end_matches('.');
     let lines = text.lines().filter_map(|line| {
         line.split('#')
@@ -226,7 +226,7 @@ fn build((config, mut options): (ResolverConfig, ResolverOpts)) -> Result<TokioR
 impl FromStr for Host {
     type Err = String;
 
-    /// Takes `name`, `name:port`, an IPv4 address, and an IPv6 address with or without brackets.
+    /// Accepts `name`, `name:port`, an IPv4 address, or an IPv6 address with or without brackets.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let is_ip = |text: &str| text.parse::<IpAddr>().is_ok();
@@ -267,9 +267,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_have_underscores_and_gets_the_clusters_domain() {
+    fn only_svc_names_get_the_cluster_domain() {
         let dns = Dns::new(&[]);
-        for (name, asked) in [
+        for (name, expected) in [
             ("consul_server_1", "consul_server_1"),
             ("_server._tcp.consul", "_server._tcp.consul"),
             (
@@ -277,15 +277,15 @@ mod tests {
                 &format!("consul.x.svc.{}.", dns.cluster_domain()),
             ),
         ] {
-            assert_eq!(dns.absolute(name), asked);
+            assert_eq!(dns.absolute(name), expected);
         }
     }
 
     #[test]
-    fn a_hosts_file_has_several_names_and_addresses() {
+    fn hosts_file_lookup_handles_aliases_and_comments() {
         let text = "# consul\n127.0.0.1 localhost\n10.0.0.1\told.example Consul-1 # one\n::2 consul-1\nx consul-1\n";
         let find = |name: &str| {
-            in_hosts(text, name)
+            lookup_in_hosts(text, name)
                 .iter()
                 .map(ToString::to_string)
                 .collect::<Vec<_>>()
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_this_pods_domain_are_completed() {
+    fn short_names_in_this_namespace_are_qualified() {
         let search = ["demo.svc.cluster.local", "svc.cluster.local"]
             .map(str::to_owned)
             .to_vec();
@@ -317,7 +317,7 @@ mod tests {
             ("consul.example", None),
             ("consul-1.consul.demo.svc", None),
         ] {
-            assert_eq!(dns.in_pods_domain(hosts, name).as_deref(), full);
+            assert_eq!(dns.qualify_in_namespace(hosts, name).as_deref(), full);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! DNS and TLS for a static binary, which can rely on no library and no file of the system.
+//! DNS and TLS for a static binary, which cannot rely on system libraries or a system trust store.
 
 #[cfg(feature = "certificate")]
 pub mod certificate;

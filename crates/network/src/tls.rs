@@ -1,8 +1,8 @@
-//! The TLS provider that all clients share.
+//! The rustls crypto provider that all clients share.
 
 use rustls::crypto::CryptoProvider;
 
-/// Returns the provider `ring`, which can be built without C++ and cmake.
+/// Returns the `ring` provider, which builds without C++ or cmake.
 #[expect(
     deprecated,
     reason = "post-quantum key exchange is not needed within a cluster"
@@ -11,7 +11,7 @@ pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// Makes `ring` the provider of the whole process. A second call changes nothing.
+/// Installs `ring` as the process-wide default provider. Idempotent.
 pub fn choose_provider() {
     let _ = provider().install_default();
 }

@@ -1,10 +1,10 @@
-//! Failures of commands. Each failure is reported in one line that includes the fix, and has a
-//! reason that decides the exit code.
+//! The error type of commands. A failure is reported as one line that includes the fix, and its
+//! reason determines the exit code.
 
 use crate::Reason;
 use std::error::Error;
 
-/// Why a command failed: a stable reason, and one line for people that includes the fix.
+/// Why a command failed: a stable reason, and a one-line message for the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
@@ -21,14 +21,13 @@ impl Failure {
         }
     }
 
-    /// Creates a failure from an error. The message includes all causes of the error.
+    /// Creates a failure whose message is the error and its chain of sources.
     pub fn from_error(reason: Reason, error: &dyn Error) -> Self {
         Self::new(reason, chain(error))
     }
 }
 
-/// Returns an error and its causes in one line. Skips a cause if the line already contains the text
-/// of that cause.
+/// Formats an error and its sources on one line, skipping a source whose text is already included.
 pub fn chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut source = error.source();

@@ -1,4 +1,4 @@
-//! What convene tells: reasons and exit codes, failures, log lines and metrics.
+//! convene's diagnostics: reasons, exit codes, failures, logging and metrics.
 
 mod failure;
 pub mod log;

@@ -23,8 +23,8 @@ static QUEUE: Mutex<Option<(NonBlocking, WorkerGuard)>> = Mutex::new(None);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// The agent's format, since both write into the same log. Without an agent, plain text.
-    /// Commands that a person runs leave out the timestamps.
+    /// Match the agent's format, since both write to the same log. Without an agent, plain text.
+    /// Interactive commands omit the timestamps.
     Auto,
     /// One JSON object per line.
     Json,
@@ -32,16 +32,15 @@ pub enum LogFormat {
     Plain,
 }
 
-/// Starts logging. A second call does nothing.
+/// Installs the global subscriber. A second call does nothing.
 pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)
         .with_writer(writer)
-        // The report of a failed write would go to stderr too, and panic there.
+        // A failed write would be reported on stderr too, and that would panic.
         .log_internal_errors(false)
         .with_target(false);
-    // Turn off the log of the Kubernetes client libraries. convene itself logs the errors of these
-    // libraries, with a reason.
+    // Disable kube's own logging. convene logs its errors itself, with a reason.
     let targets = Targets::new()
         .with_default(level)
         .with_target("kube_client", LevelFilter::OFF)
@@ -110,17 +109,17 @@ fn queue() -> MutexGuard<'static, Option<(NonBlocking, WorkerGuard)>> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How often to repeat a message about something that lasts.
+/// The minimum interval between repetitions of a message about an ongoing condition.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Limits how often a message is repeated.
+/// A rate limiter for a repeated log message.
 #[derive(Debug)]
 pub struct Limit {
     next: Instant,
 }
 
 impl Limit {
-    /// Whether to log the message now. The first time, the answer is yes.
+    /// Whether to log the message now. The first call returns true.
     pub fn allows(&mut self) -> bool {
         let now = Instant::now();
         let allows = now >= self.next;

@@ -1,4 +1,4 @@
-//! The metrics of this process, for Prometheus. `docs/reference/metrics.md` lists them.
+//! This process's Prometheus metrics, which `docs/reference/metrics.md` lists.
 
 use crate::Reason;
 use prometheus_client::encoding::text::encode;
@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 
-/// The content type of [`Metrics::text`], without which Prometheus 3 reads nothing.
+/// The content type of [`Metrics::text`]. Prometheus 3 fails a scrape without one.
 pub const TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::default);
@@ -24,7 +24,7 @@ pub struct Metrics {
     /// How often convene made the running agent join a server.
     pub joins: Counter,
     pub kubernetes_failures: Counter,
-    /// 1 if convene started the agent's command unchanged, since it could not read the settings.
+    /// 1 if convene could not read the agent's config and started its command unchanged.
     pub unprotected: Gauge,
     /// In seconds.
     pub disk_wait: Gauge,
@@ -35,7 +35,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Sets why the agent's start waits. `None` means that the start no longer waits.
+    /// Sets the reason for which the agent's start is delayed, or clears it.
     pub fn set_waiting(&self, reason: Option<Reason>) {
         self.waiting.clear();
         if let Some(reason) = reason {
@@ -59,7 +59,7 @@ impl Metrics {
             .set(seconds);
     }
 
-    /// Sets the free bytes of a server's volume, and its size.
+    /// Sets the free space and the size of a server's volume, in bytes.
     pub fn set_volume(&self, free: u64, size: u64) {
         self.volume_free.set(free.cast_signed());
         self.volume_size.set(size.cast_signed());
@@ -82,19 +82,19 @@ impl Metrics {
         registry.register("restart_step_seconds", help, self.restart_step.clone());
         registry.register(
             "joins",
-            "How often convene made the running agent join a server, because it knew no leader",
+            "How often convene made the running agent join a server, because it had no leader",
             self.joins.clone(),
         );
         let help =
-            "Whether the agent runs without protection, since convene could not read its settings";
+            "Whether the agent runs without protection, because convene could not read its config";
         registry.register("unprotected", help, self.unprotected.clone());
-        let help = "Calls to the Kubernetes API that failed";
+        let help = "Failed Kubernetes API requests";
         registry.register(
             "kubernetes_failures",
             help,
             self.kubernetes_failures.clone(),
         );
-        let help = "How long a server's log has stood still behind the leader's";
+        let help = "How long a server's Raft log has been stalled behind the leader's";
         registry.register("log_stalled_seconds", help, self.log_stalled.clone());
         let help = "How long a small write to a server's volume has been waiting for the disk";
         registry.register("disk_wait_seconds", help, self.disk_wait.clone());

@@ -1,4 +1,4 @@
-//! The user's `kubectl`. It logs in wherever the user does, and has the user's rights.
+//! Runs the user's `kubectl`, so that the tools get the user's credentials and permissions.
 
 mod api;
 mod kuberc;
@@ -19,29 +19,29 @@ pub use api::connect;
 
 /// How long `kubectl` may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The longest part of an error that is worth showing.
-const MAX_ERROR: usize = 400;
-/// Runs `kubectl` until standard input ends, so that no port stays open if convene is killed.
-const WHILE_NEEDED: &str = r#"kubectl "$@" & exec >&- 2>&-; read -r _; kill $!"#;
-/// Passes bytes between standard input and output and a port, by `nc` or else by bash.
-const PIPE: &str = r#"command -v nc >/dev/null && exec nc "$0" "$1"
+/// The maximum length of a kubectl error in a message, in bytes.
+const MAX_ERROR_LEN: usize = 400;
+/// Runs `kubectl` until stdin is closed, so that no port stays open if convene is killed.
+const RUN_UNTIL_EOF: &str = r#"kubectl "$@" & exec >&- 2>&-; read -r _; kill $!"#;
+/// Connects stdin and stdout to a TCP port, with `nc` or else with bash.
+const TCP_RELAY: &str = r#"command -v nc >/dev/null && exec nc "$0" "$1"
 exec bash -c 'exec 3<>"/dev/tcp/$0/$1"; cat <&3 & cat >&3; kill $!' "$0" "$1""#;
 
-/// `kubectl` with the cluster and the namespace that each command names.
+/// The cluster and the namespace to pass to every `kubectl` command.
 #[derive(Debug, Clone, Default)]
 pub struct Kubectl {
     pub kubeconfig: Option<PathBuf>,
     /// `None` in a Pod, which has no kubeconfig file.
     pub context: Option<String>,
-    /// Whether the person chose the cluster by a flag, so that `kubectl` alone could mean another
-    /// one.
+    /// Whether the user selected the cluster with a flag, so that a bare `kubectl` could target a
+    /// different one.
     pub is_chosen: bool,
     pub namespace: String,
-    /// Whether `kubectl delete` is known to have the flag `--interactive`.
+    /// Whether `kubectl delete` is known to support `--interactive`.
     pub knows_interactive: bool,
 }
 
-/// A local port that leads to a port of a Pod, until this is dropped.
+/// A local port that is forwarded to a Pod until this value is dropped.
 pub struct Tunnel {
     pub address: SocketAddr,
     task: JoinHandle<io::Result<()>>,
@@ -54,7 +54,7 @@ impl Drop for Tunnel {
 }
 
 impl Kubectl {
-    /// Returns the flags that choose the cluster.
+    /// Returns the flags that select the cluster.
     pub fn cluster_flags(&self) -> Vec<String> {
         let file = self.kubeconfig.iter();
         file.map(|file| format!("--kubeconfig={}", file.display()))
@@ -62,7 +62,7 @@ impl Kubectl {
             .collect()
     }
 
-    /// Returns the flags that choose the cluster and the namespace, and then these words.
+    /// Returns the flags that select the cluster and the namespace, followed by `words`.
     pub fn arguments(&self, words: &[&str]) -> Vec<String> {
         let mut arguments = self.cluster_flags();
         arguments.push(format!("--namespace={}", self.namespace));
@@ -75,15 +75,16 @@ impl Kubectl {
         self.arguments(&["exec", pod, "-c", container, "--", "sh", "-c", script])
     }
 
-    /// Works like [`Self::shell`], but the script gets the standard input of `kubectl`.
+    /// Like [`Self::shell`], but passes kubectl's stdin to the script.
     pub fn shell_with_input(&self, pod: &str, container: &str, script: &str) -> Vec<String> {
         self.arguments(&["exec", "-i", pod, "-c", container, "--", "sh", "-c", script])
     }
 
-    /// Reaches what listens at 127.0.0.1 or at all addresses. Needs nothing in the container.
+    /// Opens a tunnel with `kubectl port-forward`. It reaches listeners on 127.0.0.1 or on all
+    /// addresses, and needs no tools in the container.
     pub async fn forward(&self, pod: &str, port: u16) -> io::Result<Tunnel> {
         let mut child = Command::new("sh")
-            .args(["-c", WHILE_NEEDED, "sh"])
+            .args(["-c", RUN_UNTIL_EOF, "sh"])
             .args(self.arguments(&[
                 "port-forward",
                 "--address=127.0.0.1",
@@ -105,14 +106,15 @@ impl Kubectl {
             return Err(failure(&child.wait_with_output().await?));
         };
         let task = tokio::spawn(async move {
-            // `kubectl` prints a line for each connection.
+            // Drain stdout, where `kubectl` prints a line for each connection.
             while lines.next_line().await?.is_some() {}
             child.wait().await.map(drop)
         });
         Ok(Tunnel { address, task })
     }
 
-    /// Reaches what listens only at the Pod's address, by one `kubectl exec` for each connection.
+    /// Opens a tunnel with one `kubectl exec` per connection, for a listener that is bound only to
+    /// the Pod's IP.
     pub async fn pipe(
         &self,
         pod: &str,
@@ -120,7 +122,7 @@ impl Kubectl {
         ip: IpAddr,
         port: u16,
     ) -> io::Result<Tunnel> {
-        let mut arguments = self.shell_with_input(pod, container, PIPE);
+        let mut arguments = self.shell_with_input(pod, container, TCP_RELAY);
         arguments.extend([ip.to_string(), port.to_string()]);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
@@ -141,14 +143,14 @@ impl Kubectl {
     }
 }
 
-/// Whether `kubectl delete` has the flag `--interactive`. Older versions refuse that flag.
+/// Whether `kubectl delete` supports `--interactive`. Older versions reject the flag.
 pub async fn knows_interactive() -> bool {
     let mut help = command(&["delete".to_owned(), "--help".to_owned()]);
     let help = finish(&mut help, CONNECT_TIMEOUT).await;
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--interactive"))
 }
 
-/// Prepares `kubectl`. Ctrl-C does not reach it, so that no command ends in the middle.
+/// Builds a `kubectl` command in its own process group, so that Ctrl-C cannot interrupt it halfway.
 pub fn command(arguments: &[String]) -> Command {
     let mut command = Command::new("kubectl");
     command
@@ -161,24 +163,24 @@ pub fn command(arguments: &[String]) -> Command {
     command
 }
 
-/// Runs a prepared `kubectl` to its end, whatever its exit code.
+/// Runs a `kubectl` command to completion with a timeout. A non-zero exit code is not an error.
 pub async fn finish(command: &mut Command, limit: Duration) -> io::Result<Output> {
     let child = command
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run kubectl: {error}")))?;
-    let text = format!("no answer within {} s", limit.as_secs());
+    let text = format!("kubectl timed out after {} s", limit.as_secs());
     timeout(limit, child.wait_with_output())
         .await
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text))?
 }
 
-/// Returns what a `kubectl` that failed has said, in one line.
+/// Converts the output of a failed `kubectl` into a one-line error.
 pub fn failure(output: &Output) -> io::Error {
-    let said = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
-    let text = said.join(" ");
+    let streams = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
+    let text = streams.join(" ");
     let mut line = String::new();
     for word in text.split_whitespace() {
-        if line.len() + word.len() > MAX_ERROR {
+        if line.len() + word.len() > MAX_ERROR_LEN {
             line += "...";
             break;
         }
@@ -205,13 +207,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_failure_ends_between_two_words() {
+    fn long_error_is_truncated_at_a_word_boundary() {
         let output = Output {
             status: std::process::ExitStatus::default(),
             stdout: Vec::new(),
             stderr: "refused\n".repeat(99).replacen('r', "it r", 1).into(),
         };
         let text = failure(&output).to_string();
-        assert!(text.ends_with(" refused ...") && text.len() <= MAX_ERROR + 4);
+        assert!(text.ends_with(" refused ...") && text.len() <= MAX_ERROR_LEN + 4);
     }
 }

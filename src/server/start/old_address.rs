@@ -1,19 +1,20 @@
-//! Makes the other servers' gossip accept this server at a new address, if the last agents of its
-//! name and of its address could not leave.
+//! Makes the peers accept this server at a new address, when the previous agent with its name, or
+//! the previous agent at that address, did not leave gracefully.
 //!
-//! Gossip refuses a known name at another address, unless the member has left, or has been dead for
-//! 30 s (hashicorp/consul#1580). Until then, the leader sends its log to the old address. So
-//! convene says that the member at the old address has left. Consul counts that as a failure: the
-//! server keeps its vote, and the sessions of the old agent end.
+//! Gossip rejects a known name at a new address unless the member has left or has been dead for 30
+//! s (hashicorp/consul#1580). Until then, the leader replicates to the old address. So convene
+//! announces that the member at the old address has left. Consul treats that as a failure: the
+//! server keeps its vote, and the old agent's sessions are invalidated.
 //!
-//! An address is no identity, since Pods get each other's addresses. That has two consequences:
+//! Pod IPs are reused, so an address does not identify a member. This has two consequences:
 //!
-//! - When a member fails, Consul forgets whichever server has that address (hashicorp/consul#23533).
-//!   So a member that is still listed at the new address must go before this server's agent comes.
-//! - A dead member can only leave by joining for a moment, and the leader then removes any other
-//!   server at its address. So it stays dead if another member has that address.
+//! - When a member fails, Consul drops whichever server has that address from its routing
+//!   (hashicorp/consul#23533). So a member that is still listed at the new address must be evicted
+//!   before this server's agent starts.
+//! - A dead member can only leave by briefly rejoining, and the leader then removes any other
+//!   server at its address. So it is left dead if another member has that address.
 //!
-//! Whatever fails here, the agent starts.
+//! All of this is best effort. The agent starts in any case.
 
 use super::decide::StartFacts;
 use crate::server::context::Context;
@@ -30,68 +31,68 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// How long all of this may delay the agent's start. Most of it is the wait until the others
-/// suspect the old agent. A server that has lost two peers needs up to 7 s for that, since each
-/// probe that fails makes its next one slower.
+/// The longest that an announcement may delay the agent's start. Most of it is spent waiting for
+/// the peers to suspect the old agent. That takes a server up to 7 s after losing two peers,
+/// because each failed probe slows down the next.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before the servers are asked again. Gossip spreads news five times a second.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The interval between polls of the peers, equal to Consul's gossip interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The server that starts.
+/// The server that is starting.
 struct MovedServer<'a> {
     name: &'a str,
     /// `None` if the server starts empty. Then any member of its name is its predecessor.
     node_id: Option<&'a str>,
-    /// The addresses of its Pod and of its own Service.
+    /// The addresses of its Pod and of its per-Pod Service.
     addresses: &'a BTreeSet<IpAddr>,
-    /// The address that its agent's gossip will have.
+    /// The gossip address that its agent will advertise.
     gossip: SocketAddr,
 }
 
 #[derive(Debug)]
 enum GossipStep {
-    /// No server would refuse the new address.
+    /// No peer would reject the new address.
     Done,
-    /// The servers may suspect a member some seconds later.
+    /// A member is still listed as alive, but the peers may soon suspect it.
     Wait(GossipObstacle),
-    /// Say that the members at these addresses have left, unless one accepts a connection.
-    Tell(BTreeSet<SocketAddr>),
+    /// Announce that the members at these addresses have left, unless one accepts connections.
+    Announce(BTreeSet<SocketAddr>),
     GiveUp(GossipObstacle),
 }
 
-/// Why the other servers may refuse the new address.
+/// Why the peers may reject the new address.
 #[derive(Debug, thiserror::Error)]
 enum GossipObstacle {
     #[error("convene cannot read the gossip keys in {KEYRING} or in the setting encrypt")]
     KeysUnreadable,
-    #[error("no server has answered at its gossip port: {0}")]
-    NoAnswer(gossip::Error),
-    #[error("they list another node ID under this server's name")]
+    #[error("no peer responded on its gossip port: {0}")]
+    NoResponse(gossip::Error),
+    #[error("peers list another node ID under this server's name")]
     OtherNodeId,
-    /// For example, this volume is a copy.
+    /// For example, this volume is a copy of a running server's.
     #[error("an agent may still run at the old address")]
     MayStillRun,
     #[error("another member has the old address")]
     OldAddressTaken,
-    #[error("they list another member as alive at the new address")]
+    #[error("peers list another member as alive at the new address")]
     NewAddressTaken,
-    #[error("they did not confirm in time that the old address has left")]
+    #[error("peers did not confirm in time that the old address has left")]
     NotConfirmed,
 }
 
-/// What this start has found out and done so far.
-struct Attempt<'a> {
+/// The state of an announcement in progress.
+struct Announcement<'a> {
     this: MovedServer<'a>,
-    /// The gossip ports of the servers that may answer, and the members that each has last listed.
-    lists: BTreeMap<SocketAddr, Vec<Member>>,
-    /// The addresses that were said to have left.
-    told: BTreeSet<SocketAddr>,
-    /// What to report if the time ends now.
+    /// The latest member list of each peer that may respond, by gossip address.
+    member_lists: BTreeMap<SocketAddr, Vec<Member>>,
+    /// The addresses that have been announced as left.
+    announced: BTreeSet<SocketAddr>,
+    /// The obstacle to report on a timeout.
     pending: GossipObstacle,
 }
 
-/// Makes the other servers accept the address `advertise` at once. `node_id` is that of the data
-/// with which the server starts. `own` has the addresses of its Pod and of its own Service.
+/// Makes the peers accept the address `advertise` immediately. `node_id` belongs to the data that
+/// the server starts with. `own` has the addresses of its Pod and of its per-Pod Service.
 pub(super) async fn announce(
     context: &Context,
     facts: &StartFacts<'_>,
@@ -99,16 +100,16 @@ pub(super) async fn announce(
     advertise: IpAddr,
     own: &BTreeSet<IpAddr>,
 ) {
-    let Some(mut attempt) = Attempt::new(context, facts, node_id, advertise, own) else {
+    let Some(mut announcement) = Announcement::new(context, facts, node_id, advertise, own) else {
         return;
     };
-    match attempt.run_with_timeout(context).await {
+    match announcement.run_with_timeout(context).await {
         Ok(()) => {}
-        // Servers that do not run remember no address.
-        Err(GossipObstacle::NoAnswer(_)) if !facts.discovery.peers.iter().any(Peer::runs) => {}
+        // Peers that are not running have no member list to update.
+        Err(GossipObstacle::NoResponse(_)) if !facts.discovery.peers.iter().any(Peer::runs) => {}
         Err(obstacle) => warn!(
             reason = %Reason::OldAddressKept,
-            "the other servers may refuse this server's new address for a minute: {obstacle}"
+            "peers may reject this server's new address for a minute: {obstacle}"
         ),
     }
 }
@@ -125,18 +126,18 @@ pub(super) async fn announce_dead_predecessor(
     advertise: IpAddr,
     own: &BTreeSet<IpAddr>,
 ) -> bool {
-    let Some(mut attempt) = Attempt::new(context, facts, None, advertise, own) else {
+    let Some(mut announcement) = Announcement::new(context, facts, None, advertise, own) else {
         return false;
     };
-    if !attempt.finds_dead_predecessor(context).await {
+    if !announcement.finds_dead_predecessor(context).await {
         return false;
     }
-    let _ = attempt.run_with_timeout(context).await;
+    let _ = announcement.run_with_timeout(context).await;
     true
 }
 
 impl MovedServer<'_> {
-    /// Whether this is the entry of an earlier agent of this name, at another address.
+    /// Whether this is an earlier agent with this server's name, at another address.
     fn is_old_entry(&self, member: &Member) -> bool {
         let is_here = member
             .address()
@@ -149,8 +150,8 @@ impl MovedServer<'_> {
         member.name != self.name && member.is_present() && member.address() == Some(self.gossip)
     }
 
-    /// Whether this entry has the server's name, but is another node's.
-    fn is_namesake(&self, member: &Member) -> bool {
+    /// Whether this member has the server's name but a different node ID.
+    fn is_name_conflict(&self, member: &Member) -> bool {
         let has_other_id = self
             .node_id
             .is_some_and(|id| member.node_id().as_deref() != Some(id));
@@ -162,10 +163,11 @@ impl MovedServer<'_> {
     }
 }
 
-/// Decides by the members that all other servers list.
+/// Chooses the next step from the combined member lists of all peers.
 fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
-    // The news name no node ID and no address, and reach all servers.
-    if members.iter().any(|member| this.is_namesake(member)) {
+    // A gossip leave message identifies a member by name only, so it would also evict another node
+    // with this name.
+    if members.iter().any(|member| this.is_name_conflict(member)) {
         return GossipStep::GiveUp(GossipObstacle::OtherNodeId);
     }
     let (old, occupants): (Vec<&Member>, Vec<&Member>) = members
@@ -177,7 +179,7 @@ fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
         return GossipStep::Wait(GossipObstacle::NewAddressTaken);
     }
     if !occupants.is_empty() {
-        return GossipStep::Tell([this.gossip].into());
+        return GossipStep::Announce([this.gossip].into());
     }
     if old.is_empty() {
         return GossipStep::Done;
@@ -189,18 +191,18 @@ fn decide(this: &MovedServer, members: &[&Member]) -> GossipStep {
     if dead.any(|dead| shares_address(dead, members)) {
         return GossipStep::GiveUp(GossipObstacle::OldAddressTaken);
     }
-    GossipStep::Tell(old.iter().filter_map(|member| member.address()).collect())
+    GossipStep::Announce(old.iter().filter_map(|member| member.address()).collect())
 }
 
-/// Whether another member is listed at this one's address. Even a member that has failed may be a
-/// Raft peer there.
+/// Whether another member is listed at this one's address. Even a failed member may still be a Raft
+/// peer there.
 fn shares_address(member: &Member, members: &[&Member]) -> bool {
     members
         .iter()
         .any(|other| other.name != member.name && other.address() == member.address())
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> Announcement<'a> {
     /// Returns `None` if the server's address has not changed.
     fn new(
         context: &'a Context,
@@ -224,13 +226,13 @@ impl<'a> Attempt<'a> {
                 gossip: SocketAddr::new(advertise, serf_port),
             },
             // Gossip needs no certificate, so a peer of unknown status may still respond there.
-            lists: discovery
+            member_lists: discovery
                 .peers
                 .iter()
                 .filter(|peer| matches!(peer.status, Status::InCluster(_) | Status::Unknown(_)))
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
                 .collect(),
-            told: BTreeSet::new(),
+            announced: BTreeSet::new(),
             pending: GossipObstacle::NotConfirmed,
         })
     }
@@ -242,7 +244,7 @@ impl<'a> Attempt<'a> {
         };
         self.exchange(&encryption, &BTreeSet::new()).await.is_ok()
             && self
-                .lists
+                .member_lists
                 .values()
                 .flatten()
                 .any(|member| self.this.is_old_entry(member) && member.state == State::Dead)
@@ -257,66 +259,71 @@ impl<'a> Attempt<'a> {
             ));
         };
         result?;
-        for old in self.told.iter().filter(|old| **old != self.this.gossip) {
+        for old in self
+            .announced
+            .iter()
+            .filter(|old| **old != self.this.gossip)
+        {
             info!(
                 reason = %Reason::OldAddressLeft, old = %old.ip(),
-                "told the other servers that this server's old address has left"
+                "announced to the peers that this server's old address has left"
             );
         }
         Ok(())
     }
 
-    /// Asks and tells the servers until none of them lists a member that must leave. An entry can
-    /// change between the question and the news, so only the next question shows whether they
-    /// counted.
+    /// Polls and updates the peers until none of them lists a member that must leave. An entry can
+    /// change between a poll and an update, so only the next poll confirms the update.
     async fn run(&mut self, context: &Context) -> Result<(), GossipObstacle> {
-        if self.lists.is_empty() {
+        if self.member_lists.is_empty() {
             return Ok(());
         }
         let encryption = encryption(context).ok_or(GossipObstacle::KeysUnreadable)?;
         loop {
             self.exchange(&encryption, &BTreeSet::new()).await?;
-            let members: Vec<&Member> = self.lists.values().flatten().collect();
+            let members: Vec<&Member> = self.member_lists.values().flatten().collect();
             match decide(&self.this, &members) {
                 GossipStep::Done => return Ok(()),
                 GossipStep::GiveUp(obstacle) => return Err(obstacle),
                 GossipStep::Wait(obstacle) => self.pending = obstacle,
-                GossipStep::Tell(addresses) if any_accepts(&addresses).await => {
+                GossipStep::Announce(addresses) if any_accepts(&addresses).await => {
                     return Err(GossipObstacle::MayStillRun);
                 }
-                GossipStep::Tell(addresses) => {
+                GossipStep::Announce(addresses) => {
                     self.pending = GossipObstacle::NotConfirmed;
                     self.exchange(&encryption, &addresses).await?;
-                    self.told.extend(addresses);
+                    self.announced.extend(addresses);
                 }
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Asks each server for its members, and tells it that those at these `addresses` have left. A
-    /// server that fails a mere question is not asked again.
+    /// Fetches each peer's member list, and announces that the members at `addresses` have left. A
+    /// peer that fails a plain poll is dropped from later rounds.
     async fn exchange(
         &mut self,
         encryption: &Encryption,
         addresses: &BTreeSet<SocketAddr>,
     ) -> Result<(), GossipObstacle> {
-        let asked = self.lists.iter().map(async |(peer, members)| {
-            let news: Vec<Member> = members
+        let exchanges = self.member_lists.iter().map(async |(peer, members)| {
+            let updates: Vec<Member> = members
                 .iter()
                 .filter(|member| self.this.must_leave(member))
                 .filter(|member| member.address().is_some_and(|at| addresses.contains(&at)))
                 .flat_map(Member::leave)
                 .collect();
-            (*peer, exchange(*peer, encryption, &news).await)
+            (*peer, exchange(*peer, encryption, &updates).await)
         });
-        for (peer, answer) in join_all(asked).await {
-            match answer {
-                Ok(members) => self.lists.insert(peer, members),
-                // The next question shows whether the news have arrived.
+        for (peer, result) in join_all(exchanges).await {
+            match result {
+                Ok(members) => self.member_lists.insert(peer, members),
+                // The next poll shows whether the update was applied.
                 Err(_) if !addresses.is_empty() => continue,
-                Err(error) if self.lists.len() == 1 => return Err(GossipObstacle::NoAnswer(error)),
-                Err(_) => self.lists.remove(&peer),
+                Err(error) if self.member_lists.len() == 1 => {
+                    return Err(GossipObstacle::NoResponse(error));
+                }
+                Err(_) => self.member_lists.remove(&peer),
             };
         }
         Ok(())

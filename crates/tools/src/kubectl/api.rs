@@ -1,7 +1,7 @@
-//! Reaches the Kubernetes API wherever `kubectl` does.
+//! Connects to the same Kubernetes API as `kubectl`.
 //!
-//! Only `kubectl` itself knows all of its rules for kubeconfig files, proxies and logins. So
-//! `kubectl proxy` carries the calls. If that does not work, convene reads the kubeconfig file.
+//! Only `kubectl` implements all of its rules for kubeconfig files, proxies and authentication, so
+//! requests go through `kubectl proxy`. If that fails, convene reads the kubeconfig itself.
 
 use super::{CONNECT_TIMEOUT, Kubectl, command, failure, finish, kuberc};
 use convene_kubernetes::{Destination, Error, Kube};
@@ -13,14 +13,14 @@ use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Runs `kubectl` until standard input ends, also if convene is killed. Whoever reaches the socket
-/// has the person's rights, so its directory is closed to other users. `/tmp` comes first, since a
-/// socket's path can have only about 100 characters. `kubectl` may be a script with children, so
-/// the whole process group ends.
-const WHILE_NEEDED: &str = r#"d=$(mktemp -d /tmp/convene.XXXXXXXX || mktemp -d) || exit
+/// Runs `kubectl` until stdin is closed, which also happens if convene is killed. The socket grants
+/// the user's permissions, so it lives in a private directory. `/tmp` is tried first, because
+/// socket paths are limited to about 100 bytes. `kubectl` may be a wrapper script, so the whole
+/// process group is killed.
+const RUN_UNTIL_EOF: &str = r#"d=$(mktemp -d /tmp/convene.XXXXXXXX || mktemp -d) || exit
 kubectl "$@" --unix-socket="$d/api" & exec >&- 2>&-; read -r _; rm -r "$d"; kill 0"#;
 
-/// A `kubectl proxy`, which ends when this is dropped.
+/// A running `kubectl proxy`, which exits when this value is dropped.
 struct Proxy {
     socket: PathBuf,
     _shell: Child,
@@ -32,30 +32,30 @@ impl AsRef<Path> for Proxy {
     }
 }
 
-/// Connects to the cluster that `kubectl` chooses with these flags.
+/// Connects to the cluster that `kubectl` selects with these flags.
 pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Kube, Error> {
     let kubectl = Kubectl {
         kubeconfig: kubeconfig.map(Path::to_owned),
         context: context.map(str::to_owned),
         ..Kubectl::default()
     };
-    let carried = match through_kubectl(&kubectl).await {
-        Ok(kube) if kube.answers().await => return Ok(kube),
-        carried => carried,
+    let proxied = match through_kubectl(&kubectl).await {
+        Ok(kube) if kube.is_reachable().await => return Ok(kube),
+        proxied => proxied,
     };
-    let own = Kube::for_person(kubeconfig, context, kuberc::login_plugins()).await;
-    match (own, carried) {
-        // The first call through `kubectl` says why it fails.
+    let direct = Kube::for_cli(kubeconfig, context, kuberc::credential_plugins()).await;
+    match (direct, proxied) {
+        // If only the proxy is available, its first request will report why it fails.
         (Ok(kube), _) | (Err(_), Ok(kube)) => Ok(kube),
-        (Err(Error::NoAccess(own)), Err(error)) => {
-            Err(Error::NoAccess(format!("{own}. With kubectl: {error}")))
+        (Err(Error::NoAccess(direct)), Err(error)) => {
+            Err(Error::NoAccess(format!("{direct}. With kubectl: {error}")))
         }
         (Err(error), Err(_)) => Err(error),
     }
 }
 
 async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
-    // This prints only the chosen context with its cluster and user, and hides their secrets.
+    // This prints only the selected context, cluster and user, with secrets redacted.
     let view = arguments(kubectl, &["config", "view", "--minify", "--output=json"]);
     let output = finish(&mut command(&view), CONNECT_TIMEOUT).await?;
     if !output.status.success() {
@@ -72,13 +72,16 @@ async fn through_kubectl(kubectl: &Kubectl) -> io::Result<Kube> {
     if config.pointer("/users/0/user/exec").is_some() {
         log_in(kubectl).await?;
     }
-    Ok(Kube::through(start_proxy(kubectl).await?, destination))
+    Ok(Kube::through_proxy(
+        start_proxy(kubectl).await?,
+        destination,
+    ))
 }
 
-/// Makes one call at the person's terminal, since a login plugin may show a link or ask for a
-/// password there. The plugin then remembers the login for the calls in the background.
+/// Sends one request from the user's terminal, where a credential plugin can show a link or prompt
+/// for a password. The plugin then caches the credentials for background requests.
 async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
-    // The timeout does not end the plugin, so the person has time.
+    // The timeout does not apply to the plugin, so the user has time to log in.
     let call = ["get", "--raw=/version", "--request-timeout=10s"];
     Command::new("kubectl")
         .args(arguments(kubectl, &call))
@@ -90,7 +93,7 @@ async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
 
 async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     let mut shell = Command::new("sh")
-        .args(["-c", WHILE_NEEDED, "sh"])
+        .args(["-c", RUN_UNTIL_EOF, "sh"])
         .args(arguments(kubectl, &["proxy"]))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -101,7 +104,7 @@ async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
     let mut lines = BufReader::new(stdout).lines();
     while let Some(line) = timeout(CONNECT_TIMEOUT, lines.next_line()).await?? {
         if let Some(socket) = line.strip_prefix("Starting to serve on ") {
-            // `kubectl` logs each call that fails, and would stop at a full pipe.
+            // `kubectl` logs every failed request, and would block on a full pipe.
             let mut log = shell.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
             tokio::spawn(async move { copy(&mut log, &mut sink()).await });
             return Ok(Proxy {

@@ -1,7 +1,7 @@
-//! Reads from the person's kuberc file whether convene itself may run login plugins.
+//! Reads the credential plugin policy from the user's kuberc file.
 
 use convene_consul::variable;
-use convene_kubernetes::LoginPlugins;
+use convene_kubernetes::CredentialPlugins;
 use serde::Deserialize;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,22 @@ struct Preferences {
     credential_plugin_policy: Option<String>,
 }
 
-/// Only `kubectl` applies a list of allowed plugins. So with any limit, convene runs none, and
-/// neither with a file that it cannot read.
-pub fn login_plugins() -> LoginPlugins {
+/// Whether convene itself may run credential plugins. Only `kubectl` evaluates the allowlist, so
+/// any restriction, or an unreadable kuberc, forbids all of them.
+pub fn credential_plugins() -> CredentialPlugins {
     let allows_all = match file().map(std::fs::read_to_string) {
         None => true,
         Some(Ok(text)) => allows_all(&text),
         Some(Err(error)) => error.kind() == ErrorKind::NotFound,
     };
     if allows_all {
-        LoginPlugins::Allowed
+        CredentialPlugins::Allowed
     } else {
-        LoginPlugins::Limited
+        CredentialPlugins::Restricted
     }
 }
 
-/// Returns the file that `kubectl` reads, unless the person has turned that off.
+/// Returns the path of the kuberc file, unless the user has disabled it.
 fn file() -> Option<PathBuf> {
     if variable("KUBECTL_KUBERC").as_deref() == Some("false") {
         return None;

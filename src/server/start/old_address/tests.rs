@@ -2,7 +2,7 @@ use super::State::{Alive, Dead, Left, Suspect};
 use super::*;
 use serde_json::json;
 
-/// The last bytes of this server's addresses, and of two earlier ones.
+/// The last octets of this server's addresses, and of two earlier ones.
 const POD: u8 = 1;
 const SERVICE: u8 = 2;
 const OLD: u8 = 3;
@@ -13,7 +13,7 @@ const OLDER: u8 = 4;
 enum Expected {
     Done,
     Wait,
-    Tell(Vec<SocketAddr>),
+    Announce(Vec<SocketAddr>),
     GiveUp,
 }
 use Expected::{Done, GiveUp, Wait};
@@ -22,8 +22,8 @@ fn gossip(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 8301))
 }
 
-fn tell(hosts: &[u8]) -> Expected {
-    Expected::Tell(hosts.iter().copied().map(gossip).collect())
+fn announces(hosts: &[u8]) -> Expected {
+    Expected::Announce(hosts.iter().copied().map(gossip).collect())
 }
 
 fn entry(id: &str, host: u8, state: State) -> Member {
@@ -60,13 +60,13 @@ fn step(node_id: Option<&str>, members: &[Member]) -> Expected {
     match decide(&this, &members.iter().collect::<Vec<_>>()) {
         GossipStep::Done => Done,
         GossipStep::Wait(_) => Wait,
-        GossipStep::Tell(addresses) => Expected::Tell(addresses.into_iter().collect()),
+        GossipStep::Announce(addresses) => Expected::Announce(addresses.into_iter().collect()),
         GossipStep::GiveUp(_) => GiveUp,
     }
 }
 
 #[test]
-fn only_an_old_address_of_this_node_that_nobody_hears_has_left() {
+fn only_unreachable_old_addresses_of_this_node_are_announced() {
     let without_tags = Member {
         meta: Vec::new().into(),
         ..at(OLD, Dead)
@@ -76,20 +76,28 @@ fn only_an_old_address_of_this_node_that_nobody_hears_has_left() {
         ("has left", vec![at(OLD, Left)], Done),
         ("at this Pod", vec![at(POD, Dead)], Done),
         ("at its Service", vec![at(SERVICE, Alive)], Done),
-        ("suspect", vec![at(OLD, Suspect)], tell(&[OLD])),
-        ("dead", vec![at(OLD, Dead), at(OLD, Left)], tell(&[OLD])),
+        ("suspect", vec![at(OLD, Suspect)], announces(&[OLD])),
+        (
+            "dead",
+            vec![at(OLD, Dead), at(OLD, Left)],
+            announces(&[OLD]),
+        ),
         (
             "moved twice",
             vec![at(OLD, Suspect), at(OLDER, Dead)],
-            tell(&[OLD, OLDER]),
+            announces(&[OLD, OLDER]),
         ),
         (
-            "one knows it",
+            "one peer has the new address",
             vec![at(POD, Alive), at(OLD, Dead)],
-            tell(&[OLD]),
+            announces(&[OLD]),
         ),
         ("alive", vec![at(OLD, Alive)], Wait),
-        ("one hears it", vec![at(OLD, Dead), at(OLD, Alive)], Wait),
+        (
+            "alive for one peer",
+            vec![at(OLD, Dead), at(OLD, Alive)],
+            Wait,
+        ),
         ("another node", vec![entry("other", OLD, Dead)], GiveUp),
         (
             "two nodes",
@@ -104,13 +112,13 @@ fn only_an_old_address_of_this_node_that_nobody_hears_has_left() {
 }
 
 #[test]
-fn an_empty_server_speaks_for_a_predecessor_that_nobody_hears() {
-    assert_eq!(step(None, &[at(OLD, Suspect)]), tell(&[OLD]));
+fn empty_server_announces_an_unreachable_predecessor() {
+    assert_eq!(step(None, &[at(OLD, Suspect)]), announces(&[OLD]));
     assert_eq!(step(None, &[at(OLD, Alive)]), Wait);
 }
 
 #[test]
-fn another_member_at_the_new_address_goes_first() {
+fn occupant_of_the_new_address_is_evicted_first() {
     let on_another_port = Member {
         port: 9301,
         ..another(POD, Alive)
@@ -118,8 +126,8 @@ fn another_member_at_the_new_address_goes_first() {
     for (case, own, other, expected) in [
         ("alive", Suspect, another(POD, Alive), Wait),
         ("alive, after a leave", Left, another(POD, Alive), Wait),
-        ("suspect", Suspect, another(POD, Suspect), tell(&[POD])),
-        ("dead", Suspect, another(POD, Dead), tell(&[OLD])),
+        ("suspect", Suspect, another(POD, Suspect), announces(&[POD])),
+        ("dead", Suspect, another(POD, Dead), announces(&[OLD])),
         ("has left", Left, another(POD, Left), Done),
         ("on another port", Left, on_another_port, Done),
     ] {
@@ -129,11 +137,11 @@ fn another_member_at_the_new_address_goes_first() {
 }
 
 #[test]
-fn nobody_is_revived_at_the_address_of_another_member() {
+fn dead_member_is_not_revived_at_a_reused_address() {
     for state in [Alive, Suspect, Dead, Left] {
-        let beside = |own, host| step(Some("id"), &[at(OLD, own), another(host, state)]);
-        assert_eq!(beside(Dead, OLD), GiveUp, "{state:?}");
-        assert_eq!(beside(Dead, OLDER), tell(&[OLD]), "{state:?}");
-        assert_eq!(beside(Suspect, OLD), tell(&[OLD]), "{state:?}");
+        let with_other = |own, host| step(Some("id"), &[at(OLD, own), another(host, state)]);
+        assert_eq!(with_other(Dead, OLD), GiveUp, "{state:?}");
+        assert_eq!(with_other(Dead, OLDER), announces(&[OLD]), "{state:?}");
+        assert_eq!(with_other(Suspect, OLD), announces(&[OLD]), "{state:?}");
     }
 }

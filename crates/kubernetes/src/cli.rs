@@ -1,7 +1,7 @@
-//! The two ways to the Kubernetes API for a command that a person runs: through a local proxy that
-//! logs in for the person, or by reading the kubeconfig file.
+//! Clients for CLI commands: either through a local `kubectl proxy`, which handles authentication,
+//! or directly from the kubeconfig.
 
-use crate::call::{API_SERVER, Retry};
+use crate::request::{API_SERVER, Retry};
 use crate::{Error, Kube, config, transport};
 use convene_report::chain;
 use hyper::body::Incoming;
@@ -24,21 +24,21 @@ pub struct Destination {
     pub namespace: String,
 }
 
-/// Whether convene may run the login plugin that a kubeconfig file names.
+/// Whether convene may run the exec credential plugin of a kubeconfig.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoginPlugins {
+pub enum CredentialPlugins {
     Allowed,
-    /// The person has limited them in a kuberc file.
-    Limited,
+    /// The user's kuberc file restricts credential plugins.
+    Restricted,
 }
 
 impl Kube {
-    /// Reads the kubeconfig file that these flags of `kubectl` mean, or else uses this Pod's
-    /// service account.
-    pub async fn for_person(
+    /// Creates a client from the kubeconfig and context that these kubectl flags select. Without
+    /// flags or a default kubeconfig, uses this Pod's ServiceAccount.
+    pub async fn for_cli(
         kubeconfig: Option<&Path>,
         context: Option<&str>,
-        plugins: LoginPlugins,
+        plugins: CredentialPlugins,
     ) -> Result<Self, Error> {
         let (config, context) = if kubeconfig.is_some() || context.is_some() {
             config::from_kubeconfig(kubeconfig, context)
@@ -47,9 +47,10 @@ impl Kube {
         } else {
             config::infer().await?
         };
-        if plugins == LoginPlugins::Limited && config.auth_info.exec.is_some() {
+        if plugins == CredentialPlugins::Restricted && config.auth_info.exec.is_some() {
             return Err(Error::NoAccess(
-                "your kuberc file limits login plugins, so only kubectl may run one".to_owned(),
+                "your kuberc file restricts credential plugins, so only kubectl may run one"
+                    .to_owned(),
             ));
         }
         let transport = transport::build(&config)?;
@@ -65,11 +66,14 @@ impl Kube {
         ))
     }
 
-    /// Sends all calls to a proxy at a Unix socket. `proxy` is dropped with the last copy of the
-    /// result.
-    pub fn through(proxy: impl AsRef<Path> + Send + 'static, destination: Destination) -> Self {
-        // `kubectl proxy` leaves out the path of the server's URL. Rancher names its clusters by
-        // it.
+    /// Creates a client that sends all requests to a proxy on a Unix socket. `proxy` is dropped
+    /// with the last clone of the client.
+    pub fn through_proxy(
+        proxy: impl AsRef<Path> + Send + 'static,
+        destination: Destination,
+    ) -> Self {
+        // `kubectl proxy` drops the path of the server's URL, which Rancher uses to select the
+        // cluster.
         let url = destination.server.parse::<Uri>().unwrap_or_default();
         let prefix = url.path().trim_end_matches('/').to_owned();
         let service =
@@ -77,10 +81,10 @@ impl Kube {
         Self::with_transport(service.boxed(), destination, Retry::Interactive)
     }
 
-    /// Whether the API server answers, and accepts the login.
-    pub async fn answers(&self) -> bool {
-        let answer = self.get_text(API_SERVER, "/version", "/version").await;
-        matches!(answer, Ok(_) | Err(Error::Forbidden(_)))
+    /// Whether the API server responds and accepts the credentials.
+    pub async fn is_reachable(&self) -> bool {
+        let result = self.get_text(API_SERVER, "/version", "/version").await;
+        matches!(result, Ok(_) | Err(Error::Forbidden(_)))
     }
 }
 
@@ -90,7 +94,7 @@ async fn send(
     mut request: Request<Body>,
 ) -> Result<Response<Incoming>, BoxError> {
     *request.uri_mut() = format!("{prefix}{}", request.uri()).parse()?;
-    // `kubectl proxy` refuses other names.
+    // `kubectl proxy` rejects other host names.
     let host = HeaderValue::from_static("localhost");
     request.headers_mut().insert(HOST, host);
     let stream = UnixStream::connect(socket).await?;

@@ -1,7 +1,6 @@
-//! Makes the calls to the Kubernetes API: each with a deadline, and again while the API server is
-//! overloaded.
+//! Timeouts, retries and error mapping for Kubernetes API requests.
 
-use super::FailedCall;
+use super::RequestError;
 use crate::{Error, Kube, TIMEOUT};
 use convene_report::chain;
 use convene_report::metrics::METRICS;
@@ -10,21 +9,22 @@ use kube::Resource;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// The API server itself, in contrast to a Pod that it forwards requests to.
+/// The target name of the API server itself, as opposed to a Pod behind its proxy.
 pub(super) const API_SERVER: &str = "";
-/// The status codes of an API server that is overloaded or restarts.
-const BUSY: [u16; 3] = [429, 503, 504];
-/// How long a call may take after another one got no answer. So a series of calls waits only once.
-const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long [`SILENT_TIMEOUT`] applies. An API server that is only slow then gets more time again.
-const SILENT_FOR: Duration = Duration::from_secs(10);
-/// How much longer a write may take. Only writes pass admission webhooks, whose default timeout
-/// this is. The API server drops a write whose caller has gone.
+/// The status codes of an API server that is overloaded or restarting.
+const RETRYABLE_CODES: [u16; 3] = [429, 503, 504];
+/// The timeout for a target whose last request timed out, so that a series of requests waits out
+/// the full timeout only once.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long [`UNRESPONSIVE_TIMEOUT`] applies. After that, a target that is merely slow gets the full
+/// timeout again.
+const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(10);
+/// Extra time for writes, which pass through admission webhooks. This is a webhook's default
+/// timeout. The API server abandons a write if its client disconnects.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
-const WRITES: [&str; 3] = ["create", "update", "patch"];
-/// The first pause before a call is repeated, if the API server is overloaded or restarts. The
-/// pause doubles each time.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const WRITE_VERBS: [&str; 3] = ["create", "update", "patch"];
+/// The first delay of the exponential backoff.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// The timeout of one request by a CLI command, which may run over a slow link and reads long logs.
 const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a CLI command waits in total for one throttled request.
@@ -41,8 +41,8 @@ pub(super) enum Retry {
 }
 
 impl Kube {
-    /// Makes a call with a deadline.
-    pub(super) async fn within<
+    /// Sends a request to the API server, with a timeout.
+    pub(super) async fn request<
         K: Resource<DynamicType = ()>,
         T,
         F: Future<Output = kube::Result<T>>,
@@ -52,11 +52,13 @@ impl Kube {
         name: &str,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        self.ask::<K, T, F>(API_SERVER, verb, name, call).await
+        self.request_to::<K, T, F>(API_SERVER, verb, name, call)
+            .await
     }
 
-    /// Makes a call with a deadline. `target` answers it: the API server, or an agent in a Pod.
-    pub(super) async fn ask<
+    /// Sends a request with a timeout. `target` is who must respond: the API server, or a Pod
+    /// behind its proxy.
+    pub(super) async fn request_to<
         K: Resource<DynamicType = ()>,
         T,
         F: Future<Output = kube::Result<T>>,
@@ -67,50 +69,50 @@ impl Kube {
         name: &str,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (mut limit, is_silent) = self.limit(target);
-        let repeat_until = Instant::now() + limit;
-        if WRITES.contains(&verb) && !is_silent {
+        let (mut limit, is_unresponsive) = self.timeout_for(target);
+        let retry_until = Instant::now() + limit;
+        if WRITE_VERBS.contains(&verb) && !is_unresponsive {
             limit += WEBHOOK_TIMEOUT;
         }
         let mut budget = RETRY_AFTER_BUDGET;
-        let answer = loop {
-            let answer = timeout(limit, self.repeat(repeat_until, &call)).await;
-            let delay = match &answer {
+        let result = loop {
+            let result = timeout(limit, self.with_backoff(retry_until, &call)).await;
+            let delay = match &result {
                 Ok(Err(error)) if self.retry == Retry::Interactive => retry_after(error),
                 _ => None,
             };
             let Some(delay) = delay.filter(|delay| *delay <= budget) else {
-                break answer;
+                break result;
             };
             budget -= delay;
             sleep(delay).await;
         };
-        if let Ok(mut since) = self.silent_since.lock() {
-            match answer {
+        if let Ok(mut since) = self.timed_out_at.lock() {
+            match result {
                 Ok(_) => _ = since.remove(target),
-                Err(_) if !is_silent => _ = since.insert(target.to_owned(), Instant::now()),
+                Err(_) if !is_unresponsive => _ = since.insert(target.to_owned(), Instant::now()),
                 Err(_) => {}
             }
         }
-        let code = match &answer {
+        let code = match &result {
             Ok(Err(kube::Error::Api(status))) => Some(status.code),
             _ => None,
         };
-        let failed = |message| FailedCall {
+        let failed = |message| RequestError {
             status: code,
             verb,
             kind: K::kind(&()).into_owned(),
             name: name.to_owned(),
             message,
         };
-        let error = match answer {
-            Ok(Ok(answer)) => return Ok(answer),
+        let error = match result {
+            Ok(Ok(result)) => return Ok(result),
             Ok(Err(kube::Error::Api(status))) => {
                 let mut causes = status.details.iter().flat_map(|details| &details.causes);
                 if causes.any(|cause| cause.reason == "NamespaceTerminating") {
                     return Err(Error::NamespaceTerminating);
                 }
-                // For an update, "not found" means that the object was deleted. For a new object,
+                // A 404 on an update means that the object was deleted concurrently. On a create,
                 // it means that the namespace does not exist.
                 if status.is_conflict()
                     || status.is_already_exists()
@@ -125,14 +127,18 @@ impl Kube {
                 } else if status.is_forbidden() {
                     Error::Forbidden(failed(status.message))
                 } else if status.message.trim().is_empty() {
-                    Error::Failed(failed(format!("{} answered {}", self.asked(), status.code)))
+                    Error::Failed(failed(format!(
+                        "{} returned HTTP {}",
+                        self.asked(),
+                        status.code
+                    )))
                 } else {
                     Error::Failed(failed(status.message.trim().to_owned()))
                 }
             }
             Ok(Err(error)) => Error::Failed(failed(format!("{}: {}", self.asked(), chain(&error)))),
             Err(_) => Error::Failed(failed(format!(
-                "{} did not answer within {} ms",
+                "{} did not respond within {} ms",
                 self.asked(),
                 limit.as_millis()
             ))),
@@ -141,41 +147,41 @@ impl Kube {
         Err(error)
     }
 
-    /// Returns how long a call may take, and whether its target did not answer lately. A person
-    /// gives the API server its time again and again: a slow connection is no silence.
-    fn limit(&self, target: &str) -> (Duration, bool) {
+    /// Returns the timeout for a request, and whether its target timed out recently. CLI commands
+    /// always get the full timeout for the API server, since they may run over a slow link.
+    fn timeout_for(&self, target: &str) -> (Duration, bool) {
         if target == API_SERVER && self.retry == Retry::Interactive {
             return (INTERACTIVE_TIMEOUT, false);
         }
-        let since = self.silent_since.lock();
+        let since = self.timed_out_at.lock();
         let since = since.map_or(None, |since| since.get(target).copied());
-        if since.is_some_and(|since| since.elapsed() < SILENT_FOR) {
-            (SILENT_TIMEOUT, true)
+        if since.is_some_and(|since| since.elapsed() < UNRESPONSIVE_PERIOD) {
+            (UNRESPONSIVE_TIMEOUT, true)
         } else {
             (TIMEOUT, false)
         }
     }
 
-    /// Repeats a call while the API server is overloaded or restarts, as long as there is time.
-    /// Then the last answer says why the call failed.
-    async fn repeat<T, F: Future<Output = kube::Result<T>>>(
+    /// Retries while the API server is overloaded or restarting. Stops before `until`, so that the
+    /// caller sees the last error instead of a timeout.
+    async fn with_backoff<T, F: Future<Output = kube::Result<T>>>(
         &self,
         until: Instant,
         call: impl Fn() -> F,
     ) -> kube::Result<T> {
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
-            let answer = call().await;
-            match &answer {
+            let result = call().await;
+            match &result {
                 Err(kube::Error::Api(status))
                     if self.retry == Retry::Backoff
-                        && BUSY.contains(&status.code)
-                        && Instant::now() + pause < until =>
+                        && RETRYABLE_CODES.contains(&status.code)
+                        && Instant::now() + backoff < until =>
                 {
-                    sleep(pause).await;
-                    pause *= 2;
+                    sleep(backoff).await;
+                    backoff *= 2;
                 }
-                _ => return answer,
+                _ => return result,
             }
         }
     }

@@ -75,7 +75,7 @@ fn slow(_: usize, request: &str) -> String {
     while request.contains("unresponsive") {
         thread::park();
     }
-    thread::sleep(SILENT_TIMEOUT * 2);
+    thread::sleep(UNRESPONSIVE_TIMEOUT * 2);
     if request.contains("webhook") {
         thread::sleep(TIMEOUT);
         response(200, "", "{}")
