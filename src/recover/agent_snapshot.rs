@@ -12,10 +12,8 @@ use convene_consul::agent_command::RunningAgent;
 use convene_consul::raft_files::Replay;
 use convene_report::chain;
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 use std::time::Duration;
 
 /// The timeout for saving a snapshot, which is at most a few hundred MB.
@@ -39,32 +37,25 @@ pub async fn save_backup(context: &Context, this: &ThisServer, log: &Replay) -> 
 /// Saves a snapshot, and returns a message with its path or the reason for the failure.
 pub async fn save(context: &Context, this: &ThisServer) -> String {
     let (term, index) = this.log_end.unwrap_or_default();
-    let path = context
-        .data
-        .path
-        .join(format!("recovery-{term}-{index}.snap"));
-    let incomplete = path.with_added_extension("incomplete");
+    let data = &context.data;
+    let name = format!("recovery-{term}-{index}.snap");
+    let incomplete = format!("{name}.incomplete");
     let saved = download(context, &incomplete).await;
-    let Err(error) = saved.and_then(|()| Ok(fs::rename(&incomplete, &path)?)) else {
-        return format!("saved a snapshot: {}", path.display());
+    let Err(error) = saved.and_then(|()| Ok(data.rename(&incomplete, &name)?)) else {
+        return format!("saved a snapshot: {}", data.path.join(name).display());
     };
-    let _ = fs::remove_file(incomplete);
+    let _ = data.delete_file(&incomplete);
     if error.downcast_ref().is_some_and(consul::Error::is_denied) {
         return "could not save a snapshot: a management token is required".to_owned();
     }
     format!("could not save a snapshot: {}", chain(&*error))
 }
 
-/// Streams the snapshot to `path`, because this process shares its memory limit with the agent.
-async fn download(context: &Context, path: &Path) -> Result<(), Box<dyn Error>> {
+/// Streams the snapshot to a file, because this process shares its memory limit with the agent.
+async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
     let mut snapshot = context.config.agent_client.snapshot(TIMEOUT).await?;
     // Snapshots contain secrets.
-    let mut file = File::options()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = context.data.create_private(name)?;
     while let Some(chunk) = snapshot.chunk().await? {
         file.write_all(&chunk)?;
     }

@@ -116,7 +116,7 @@ impl Shell<'_> {
                 "stat -c %Y node-id",
                 &format!("grep -a '^alive: ' {MEMBERS_FILE} | tail -n 1000"),
                 "df -Pk .",
-                "du -sk raft",
+                "du -sk raft/",
                 "du -sk raft/snapshots/*",
                 "cat serf/local.keyring",
                 &find_convene,

@@ -130,7 +130,7 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
          an agent may need a restart: docs/runbook.md#the-disk-is-full\n{} >{name}-keys.json\n{} \
          >{name}.tar && tar tf {name}.tar >/dev/null",
         view.manage(name, "consul kv export -stale"),
-        view.exec(name, &format!("tar c -C {data} raft")),
+        view.exec(name, &format!("tar c -h -C {data} raft")),
     );
     let mut claims = view.objects.claims.seen().iter();
     let claim = claims.find(|listed| {

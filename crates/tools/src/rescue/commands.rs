@@ -34,7 +34,11 @@ const SAVE_DEADLINE_SECS: u32 = 3600;
 ///
 /// `kubectl exec` can drop output that is still in flight when the command exits
 /// (kubernetes/kubernetes#124571), so `cat` keeps the command running until stdin is closed.
-const TAR: &str = "{ tar c raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
+const TAR: &str = "{ tar c -h raft || { [ $? = 1 ] && tar --version | grep -q GNU; }; } && cat";
+/// Writes `$0` to `raft/peers.new`. Without `peers.info`, Consul deletes `peers.json` without reading
+/// it. The `rm` keeps both writes from following a symlink.
+const STAGE_PEERS: &str =
+    r#"rm -f raft/peers.info raft/peers.new && touch raft/peers.info && echo "$0" >raft/peers.new"#;
 /// A script that writes a snapshot of the whole log to `raft.snapshot`, tagged with
 /// [`SNAPSHOT_MARK`].
 const SNAPSHOT_LOG: &str = include_str!("snapshot-log.sh");
@@ -456,8 +460,7 @@ impl CommandBuilder<'_> {
             return Some(self.recover(server, lost, &["--yes"]));
         }
         let end = quit_agent();
-        // Without peers.info, Consul deletes peers.json without reading it.
-        let mut script = vec![r#"touch raft/peers.info && echo "$0" >raft/peers.new"#];
+        let mut script = vec![STAGE_PEERS];
         if uses_snapshot {
             script.push("mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot");
         }
@@ -705,4 +708,49 @@ fn register(server: &Server, leader: &str) -> Option<Vec<StepCommand>> {
             &entry.to_string(),
         ),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a script in a data directory whose `raft` is a symlink to `disk`. Returns its stdout.
+    fn run_on_linked_raft(root: &Path, script: &str) -> Vec<u8> {
+        let setup = "mkdir data disk && echo log >disk/raft.db && echo mine >other && \
+                     ln -s ../other disk/peers.new && ln -s ../disk data/raft && cd data";
+        let output = std::process::Command::new("sh")
+            .args(["-c", &format!("{setup} || exit\n{script}"), "PEERS"])
+            .current_dir(root)
+            .output();
+        output.unwrap().stdout
+    }
+
+    #[test]
+    fn saved_data_includes_a_symlinked_raft_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let saved = run_on_linked_raft(root.path(), TAR);
+        let mut archive = tar::Archive::new(saved.as_slice());
+        let mut entries = archive.entries().unwrap();
+        assert!(entries.any(|entry| entry.unwrap().path().unwrap() == Path::new("raft/raft.db")));
+    }
+
+    #[test]
+    fn peers_are_not_written_through_a_symlink() {
+        let root = tempfile::tempdir().unwrap();
+        run_on_linked_raft(root.path(), STAGE_PEERS);
+        let read = |name| std::fs::read_to_string(root.path().join(name)).unwrap();
+        assert_eq!(
+            [read("other"), read("disk/peers.new")],
+            ["mine\n", "PEERS\n"]
+        );
+    }
+
+    #[test]
+    fn trial_recovery_leaves_a_symlinked_raft_directory_unchanged() {
+        let root = tempfile::tempdir().unwrap();
+        let stub = "consul() { cat raft.copy/raft/peers.json >>../seen 2>/dev/null || true; }";
+        run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));
+        let seen = std::fs::read_to_string(root.path().join("seen")).unwrap();
+        assert!(seen.contains("PEERS") && !root.path().join("disk/peers.json").exists());
+    }
 }

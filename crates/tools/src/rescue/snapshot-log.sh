@@ -13,7 +13,8 @@ set -- -bind=127.0.0.1 -serf-lan-port=18301 -log-level=error \
 consul agent -dev -http-port=18500 -server-port=18300 "$@" >/dev/null &
 # shellcheck disable=SC2064 # The PID has to be expanded now.
 trap "kill -KILL $! || true; wait; rm -rf raft.copy" EXIT
-cp -R raft raft.copy
+# Without -L, a symlinked raft would be copied as a link, and the live data would be recovered.
+cp -RL raft raft.copy
 for _ in $(seq 30); do consul members >/dev/null 2>&1 && break; sleep 1; done
 # Exit code 69 means that the cause is not the data but, for example, a missing license.
 consul members >/dev/null || exit 69
@@ -31,6 +32,6 @@ consul members >/dev/null
 new=$(ls -dt raft.copy/raft/snapshots/* | head -n 1)
 touch "$new/for-recovery"
 # The agent may run as a different user, and must be able to delete the snapshot.
-chown -R "$(stat -c %u:%g raft)" "$new" 2>/dev/null || true
+chown -R "$(stat -Lc %u:%g raft)" "$new" 2>/dev/null || true
 mv "$new" raft.copy/made
 mv raft.copy/made raft.snapshot

@@ -26,7 +26,7 @@ fn saves_uncompressed_data_even_from_unresponsive_agents() {
     };
     let files = Vec::from_iter(archives.iter().map(|it| it.file.to_str().unwrap()));
     assert_eq!(files, ["saved/consul-0.tar", "saved/consul-1.tar"]);
-    assert!(archives[1].arguments.concat().contains("tar c raft"));
+    assert!(archives[1].arguments.concat().contains("tar c -h raft"));
 }
 
 #[test]
