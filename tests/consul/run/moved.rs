@@ -288,3 +288,28 @@ fn a_server_waits_for_a_late_suspicion() {
         assert_eq!(setup.init(&mut copy), ["OldAddressLeft"]);
     });
 }
+
+#[test]
+#[ignore = "needs consul"]
+fn dead_predecessor_does_not_return_as_a_raft_peer() {
+    let (setup, mut servers) = Setup::new(consul_binary(), &[]);
+    setup.form(&mut servers);
+    let [peer, _, replaced] = &mut servers;
+    for is_removed_by_operator in [false, true] {
+        let old_id = fs::read_to_string(replaced.data.join("node-id")).unwrap();
+        replaced.kill();
+        peer.until("the failure", || {
+            (status(peer, &replaced.name) == FAILED).then_some(())
+        });
+        if is_removed_by_operator {
+            let path = format!("/v1/operator/raft/peer?id={old_id}");
+            call(peer, "DELETE", &path, &Value::Null);
+        }
+        replaced.wipe();
+        replaced.ip = new_ip();
+        setup.run(replaced);
+        until_accepted(peer, replaced);
+        let raft = call(peer, "GET", "/v1/operator/raft/configuration", &Value::Null);
+        assert!(!raft.contains(&old_id), "{is_removed_by_operator}: {raft}");
+    }
+}

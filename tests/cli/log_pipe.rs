@@ -1,0 +1,85 @@
+//! Tests how a container command logs to a pipe, including one whose reader has stalled.
+
+use crate::common::fake_agent::{ALONE, agent, fake};
+use serde_json::Value;
+use std::io::Write;
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
+use support::http::request;
+use support::server::Server;
+
+fn run(server: &Server, options: &[&str], agent: &[String]) -> Command {
+    let mut command = server.convene(["run"]);
+    command.args(ALONE).args(options).arg("--").args(agent);
+    command
+}
+
+/// Returns both ends of a stream on which the next write blocks.
+fn full_pipe() -> (UnixStream, OwnedFd) {
+    let (reader, mut writer) = UnixStream::pair().unwrap();
+    writer.set_nonblocking(true).unwrap();
+    while writer.write(b"\n").is_ok() {}
+    writer.set_nonblocking(false).unwrap();
+    (reader, writer.into())
+}
+
+#[test]
+fn full_pipe_blocks_neither_probes_nor_exit() {
+    // The agent exits when its stdin is closed.
+    let server = fake("read -r _; exit 3");
+    let port = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0))
+        .and_then(|listener| listener.local_addr())
+        .unwrap()
+        .port();
+    let (_reader, writer) = full_pipe();
+    let mut convene = run(&server, &[&format!("--probe-port={port}")], &agent(&server))
+        .stdin(Stdio::piped())
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+    // convene logs before it writes this file.
+    server.until("the agent's config", || {
+        server.rendered().as_object().map(drop)
+    });
+    let probes = SocketAddr::new(server.ip, port);
+    server.until("a probe response", || {
+        request(probes, "GET", "/metrics", "")
+    });
+    drop(convene.stdin.take());
+    let status = server.until("exit", || convene.try_wait().unwrap());
+    assert_eq!(status.code(), Some(3));
+}
+
+#[test]
+fn full_pipe_does_not_block_exec() {
+    let server = fake("exit 3");
+    let (_reader, writer) = full_pipe();
+    let mut convene = run(&server, &["--exec"], &agent(&server))
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+    let status = server.until("exit", || convene.try_wait().unwrap());
+    assert_eq!(status.code(), Some(3));
+}
+
+#[test]
+fn log_is_flushed_before_exec_and_before_exit() {
+    let server = fake(r#"echo '{"reason": "FromAgent"}' >&2"#);
+    let mut missing = agent(&server);
+    missing[0] = server.file("consul").display().to_string();
+    for (options, agent, last) in [
+        (&["--exec"][..], &agent(&server), "FromAgent"),
+        (&["--exec"], &missing, "CommandNotFound"),
+        (&[], &missing, "CommandNotFound"),
+    ] {
+        let output = run(&server, options, agent).output().unwrap();
+        let log: Vec<Value> = String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect();
+        assert!(log.iter().any(|line| line["rule"].is_string()), "{log:?}");
+        assert_eq!(log.last().unwrap()["reason"], last, "{log:?}");
+    }
+}
