@@ -55,7 +55,7 @@ tolerations: []
 # The servers' PriorityClass.
 priorityClassName: ""
 podDisruptionBudget:
-  # Lets a drain stop only one server at a time. Turn it off if you have your own: two budgets block each drain.
+  # Limits node drains to one server at a time. Not created for a single server. Disable it if you have your own, since two budgets block every drain.
   enabled: true
 fastFailover:
   # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.

@@ -172,7 +172,10 @@ spec:
         {{- end }}
   # Kubernetes can never change these. So they have no labels.
   volumeClaimTemplates:
-    - metadata: {name: data}
+    {{- /* The API server adds apiVersion and kind. Without them, Argo CD reports the StatefulSet as OutOfSync. */}}
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}

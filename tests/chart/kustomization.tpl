@@ -68,6 +68,10 @@ patches:
       {{- with $config }}
       - {op: add, path: /spec/template/spec/containers/0/args/-, value: {{ include "convene.argument" . }}}
       {{- end }}
+  {{- if eq (int .Values.replicaCount) 1 }}
+  - patch: |
+      {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: consul-server}, $patch: delete}
+  {{- end }}
   {{- if has "external" $components }}
   # Only servers that exist need a load balancer.
   - target: {kind: Service, name: "consul-server-[{{ .Values.replicaCount }}-9]"}

@@ -1,7 +1,7 @@
 //! Tests that each value of the chart reaches the objects, alone and together with others. The values
 //! are in `values.yaml`.
 
-use super::{DEPLOY, objects, template, values_file};
+use super::{DEPLOY, SERVERS, objects, template, values_file};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +54,27 @@ fn only_the_disruption_budget_goes_if_it_is_turned_off() {
     assert!(budget.is_some());
     let without = render(&json!({"podDisruptionBudget": {"enabled": false}}));
     assert_eq!(without, expected);
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn a_single_server_gets_no_disruption_budget() {
+    for (replicas, has_budget) in [(1, false), (3, true), (5, true)] {
+        let objects = render(&json!({"replicaCount": replicas}));
+        let budget = objects.get("\"PodDisruptionBudget\" \"consul-server\"");
+        assert_eq!(budget.is_some(), has_budget, "{replicas}");
+        assert!(budget.is_none_or(|it| it["spec"]["unhealthyPodEvictionPolicy"].is_null()));
+    }
+}
+
+/// The API server adds these fields, so Argo CD reports a permanent diff if the chart omits them.
+#[test]
+#[ignore = "needs helm"]
+fn the_claim_template_has_api_version_and_kind() {
+    let objects = render(&json!({}));
+    let claim = &objects[SERVERS]["spec"]["volumeClaimTemplates"][0];
+    assert_eq!(claim["apiVersion"], "v1");
+    assert_eq!(claim["kind"], "PersistentVolumeClaim");
 }
 
 /// Merges values into others, as Helm does with two files.
