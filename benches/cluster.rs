@@ -77,12 +77,14 @@ const ROWS: [Row; 11] = [
 
 /// The setups that are compared. Those of `deploy/server` have aims, and the number is the aim for
 /// the median of a formation, in seconds.
-const SIDES: [(&str, Option<f64>); 7] = [
+const SIDES: [(&str, Option<f64>); 9] = [
     ("convene", Some(7.0)),
     ("init-container", Some(10.0)),
     ("locks", Some(7.0)),
     ("entrypoint-dns", None),
     ("init-container-selector", None),
+    ("entrypoint-injected", None),
+    ("init-container-injected", None),
     ("chart-shaped", None),
     ("chart-shaped-fast", None),
 ];

@@ -10,18 +10,22 @@ pub struct Side {
     /// A manifest or kustomization, relative to the repository root.
     resource: &'static str,
     components: &'static [&'static str],
+    /// Whether the manifest goes through `convene inject`.
+    is_injected: bool,
 }
 
-const SIDES: [Side; 8] = [
+const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
+const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
+
+const SIDES: [Side; 10] = [
     Side::of_deploy("convene", &[]),
     Side::of_deploy("fast-failover", &["fast-failover"]),
     Side::of_deploy("init-container", &["init-container"]),
     Side::of_deploy("locks", &["locks"]),
-    Side::of("entrypoint-dns", "deploy/examples/entrypoint-dns.yaml"),
-    Side::of(
-        "init-container-selector",
-        "deploy/examples/init-container-selector.yaml",
-    ),
+    Side::of("entrypoint-dns", ENTRYPOINT),
+    Side::of("init-container-selector", INIT_CONTAINER),
+    Side::injected("entrypoint-injected", ENTRYPOINT),
+    Side::injected("init-container-injected", INIT_CONTAINER),
     Side::of("chart-shaped", "benches/chart-shaped.yaml"),
     Side::of("chart-shaped-fast", "benches/chart-shaped-fast"),
 ];
@@ -45,6 +49,14 @@ impl Side {
             name,
             resource,
             components: &[],
+            is_injected: false,
+        }
+    }
+
+    const fn injected(name: &'static str, resource: &'static str) -> Self {
+        Self {
+            is_injected: true,
+            ..Self::of(name, resource)
         }
     }
 
@@ -57,7 +69,7 @@ impl Side {
 
     /// Whether the setup runs convene with permission to read the StatefulSet.
     pub fn reads_stateful_set(&self) -> bool {
-        self.resource == "deploy/server"
+        self.resource == "deploy/server" || self.is_injected
     }
 
     /// Whether `convene run` supervises the agents.
@@ -80,6 +92,11 @@ impl Side {
     pub fn manifest(&self, servers: &Servers, changes: &[Value]) -> String {
         let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let patches = Vec::from_iter((!changes.is_empty()).then_some(patch));
-        servers.render(self.resource, self.components, json!(patches))
+        let manifest = servers.render(self.resource, self.components, json!(patches));
+        if !self.is_injected {
+            return manifest;
+        }
+        servers.write("example.yaml", &manifest);
+        servers.sh("convene inject example.yaml")
     }
 }
