@@ -29,6 +29,7 @@ mod recovery;
 mod rescue;
 mod restarts;
 mod secrets;
+mod statefulset;
 mod strict;
 mod sync;
 mod tutorial;

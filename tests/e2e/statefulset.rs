@@ -1,0 +1,70 @@
+//! Applies the manifests of `docs/statefulset.md` as they are printed, with ACLs enabled.
+
+use support::command::variable;
+use support::namespace::{Servers, TOKEN};
+
+const PAGE: &str = "statefulset.md";
+
+/// Returns the YAML blocks under a heading of the page, with the test cluster's images.
+fn manifests(heading: &str) -> Vec<String> {
+    let section = include_str!("../../docs/statefulset.md")
+        .split("\n## ")
+        .find(|section| section.lines().next() == Some(heading))
+        .unwrap();
+    section
+        .split("```yaml\n")
+        .skip(1)
+        .map(|rest| {
+            rest.split("```")
+                .next()
+                .unwrap()
+                .replace("convene:0.1.0", &variable("CONVENE_IMAGE"))
+                .replace("hashicorp/consul:1.22.6", &variable("CONSUL_IMAGE"))
+        })
+        .collect()
+}
+
+fn forms_a_cluster_and_uses_the_token(form: &str) {
+    let mut servers = Servers::new(&[]);
+    servers.allow_root();
+    servers.name = "consul".to_owned();
+    servers.selector = "app=consul".to_owned();
+    servers.use_token(TOKEN);
+    let [service, config_map] = manifests("Wire it by hand").try_into().unwrap();
+    let [stateful_set] = manifests(form).try_into().unwrap();
+    let config_map = format!(
+        r#"{config_map}  acl.hcl: |
+    disable_update_check = true
+    acl {{
+      enabled        = true
+      default_policy = "deny"
+      tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }}
+    }}
+"#
+    );
+    servers.apply_manifest(&[service, config_map, stateful_set].join("---\n"));
+    servers.formed(3);
+    servers.run_commands(PAGE, "Check the result").unwrap();
+
+    let address = std::net::SocketAddr::new(servers.addresses()[0], 8500).to_string();
+    let management = [("CONSUL_HTTP_ADDR", &*address), ("CONSUL_HTTP_TOKEN", TOKEN)];
+    servers
+        .run_commands_with(PAGE, "The ACL token", &management)
+        .unwrap();
+    servers.delete(&[2]);
+    servers.formed(3);
+    // Reading the Raft configuration needs the token, which only the new Pod has.
+    let list_peers = "consul operator raft list-peers";
+    assert!(servers.exec("consul-0", list_peers).is_err());
+    servers.exec("consul-2", list_peers).unwrap();
+}
+
+#[test]
+fn the_entrypoint_manifest_works() {
+    forms_a_cluster_and_uses_the_token("Entrypoint");
+}
+
+#[test]
+fn the_init_container_manifest_works() {
+    forms_a_cluster_and_uses_the_token("Init container");
+}
