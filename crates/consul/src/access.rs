@@ -1,5 +1,6 @@
-//! How to reach an agent's HTTP API. The `CONSUL_HTTP_*` variables have the same meaning as in
-//! Consul's CLI (<https://developer.hashicorp.com/consul/commands#environment-variables>).
+//! Connection settings for an agent's HTTP API. The `CONSUL_HTTP_*` environment variables have the
+//! same meaning as in Consul's CLI
+//! (<https://developer.hashicorp.com/consul/commands#environment-variables>).
 
 use convene_network::dns::Host;
 use serde::{Deserialize, Serialize};
@@ -10,21 +11,21 @@ use std::path::PathBuf;
 pub const HTTP_PORT: u16 = 8500;
 pub const HTTPS_PORT: u16 = 8501;
 
-/// A text that no message shows, such as a token. The debug format hides it.
+/// A sensitive string, such as an ACL token or a private key. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
+/// The source of an ACL token.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Token {
     /// `CONSUL_HTTP_TOKEN`.
     Given(Secret),
-    /// `CONSUL_HTTP_TOKEN_FILE`. The file is read at each call, since it may be created or replaced
-    /// at any time.
+    /// `CONSUL_HTTP_TOKEN_FILE`. The file is read on every request, because it may be created or
+    /// replaced at any time.
     File(PathBuf),
 }
 
-/// Where the certificates for TLS are. The files are read at each call, since they may be replaced
-/// at any time.
+/// Paths of the TLS files. They are read on every request, because they may be rotated at any time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tls {
@@ -32,12 +33,12 @@ pub struct Tls {
     pub ca_path: Option<PathBuf>,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// Whether to accept any name in another server's certificate (`CONSUL_HTTP_SSL_VERIFY=false`).
-    /// That server then gets no token.
+    /// Whether to skip hostname verification of a peer's certificate
+    /// (`CONSUL_HTTP_SSL_VERIFY=false`). The ACL token is never sent to such a peer.
     pub unverified: bool,
 }
 
-/// Where an agent's HTTP API listens. The state file has it as a text, such as
+/// The address of an agent's HTTP API. Serialized in the state file as a URL, such as
 /// `http://127.0.0.1:8500` or `unix:///run/consul.sock`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -46,35 +47,35 @@ pub enum Endpoint {
     Tcp {
         tls: bool,
         host: Host,
-        /// The path before `/v1`, with a slash at its beginning.
+        /// The path before `/v1`. Either empty or starts with a slash.
         prefix: String,
     },
 }
 
-/// How to reach this server's agent and other servers. The state file has all of these fields
-/// except the secrets.
+/// A client for the local agent's HTTP API, plus the settings for RPC connections to peers.
+/// Persisted in the state file, except for the fields that serde skips.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AgentClient {
     pub local: Endpoint,
-    /// The agent's data directory, if the configuration does not say at which address the agent
-    /// listens. Then only the port in `local` is known, and convene looks up the address at each
-    /// call.
+    /// The agent's data directory, set if the listen address cannot be derived from the config. In
+    /// that case only the port in `local` is valid, and each request looks up the address among the
+    /// sockets of the process that uses this directory.
     #[serde(default)]
     pub listener_of: Option<PathBuf>,
-    /// Whether the agent runs on another host, as `convene sync` allows. Then its certificate is
-    /// verified, if the user set the authority.
+    /// Whether the agent runs on another host, which `convene sync` supports. If so, its
+    /// certificate is verified, provided that the user configured a CA.
     #[serde(skip)]
     pub is_remote: bool,
-    /// The certificates for calls to this server's agent.
+    /// The TLS files for requests to the local agent.
     pub tls: Tls,
     #[serde(skip)]
     pub token: Option<Token>,
     /// `CONSUL_HTTP_AUTH`: user and password for a proxy in front of the agent.
     #[serde(skip)]
     pub basic_auth: Option<Secret>,
-    /// The name in the certificates of all servers: `server.DATACENTER.DOMAIN`.
+    /// The hostname in every server's certificate: `server.DATACENTER.DOMAIN`.
     pub servers_name: String,
-    /// The certificates for calls to other servers. `None` if these calls do not use TLS.
+    /// The TLS files for RPC connections to peers. `None` if RPC does not use TLS.
     #[serde(default)]
     pub servers_tls: Option<Tls>,
 }
@@ -92,7 +93,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Endpoint {
-    /// An agent's API at a host with a port. If the agent listens on all addresses, uses loopback.
+    /// Creates a TCP endpoint. Wildcard addresses and `localhost` are mapped to loopback.
     pub fn tcp(tls: bool, host: Host, prefix: &str) -> Self {
         let name = match host.name.as_str() {
             // An image without /etc/hosts cannot resolve `localhost`.
@@ -110,26 +111,26 @@ impl Endpoint {
         }
     }
 
-    /// Reads an address. With `CONSUL_HTTP_SSL=true`, `http://` means HTTPS too. An error quotes
-    /// nothing: there may be a password.
+    /// Parses an address. If `ssl` is set (`CONSUL_HTTP_SSL=true`), `http://` also means HTTPS.
+    /// Errors never quote the input, which may contain a password.
     pub fn parse(text: &str, ssl: bool) -> Result<Self, String> {
-        let allowed = "allowed are HOST:PORT, http://HOST:PORT, https://HOST:PORT and unix:///PATH";
+        let expected = "expected HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix:///PATH";
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let tls = match scheme {
             "http" => ssl,
             "https" => true,
             "unix" if rest.starts_with('/') => return Ok(Self::Unix(rest.into())),
-            _ => return Err(allowed.to_owned()),
+            _ => return Err(expected.to_owned()),
         };
         let (host, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        // Consul's CLI takes everything after the last colon as the port, even if the address has
-        // no brackets: `$(HOST_IP):8500` in a manifest has none.
-        let with_port = host.rsplit_once(':').and_then(|(ip, port)| {
+        // Consul's CLI treats everything after the last colon as the port, even in an IPv6 address
+        // without brackets, which is what `$(HOST_IP):8500` in a manifest expands to.
+        let bracketed = host.rsplit_once(':').and_then(|(ip, port)| {
             let ip: Ipv6Addr = ip.parse().ok()?;
             Some(format!("[{ip}]:{port}"))
         });
-        let host = with_port.as_deref().unwrap_or(host);
-        let mut host: Host = host.parse().map_err(|_| allowed)?;
+        let host = bracketed.as_deref().unwrap_or(host);
+        let mut host: Host = host.parse().map_err(|_| expected)?;
         host.port
             .get_or_insert(if tls { HTTPS_PORT } else { HTTP_PORT });
         Ok(Self::tcp(tls, host, prefix.trim_end_matches('/')))
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_means_what_it_means_to_consuls_cli() {
+    fn parses_addresses_like_consul_cli() {
         for (text, ssl, url) in [
             ("10.0.0.1:8500", false, "http://10.0.0.1:8500"),
             ("localhost:8500", false, "http://127.0.0.1:8500"),
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_address_does_not_show_its_password() {
+    fn errors_and_debug_output_omit_secrets() {
         assert!(
             !Endpoint::parse("http://me:hunter2@a b", false)
                 .unwrap_err()

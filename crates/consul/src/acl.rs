@@ -1,5 +1,5 @@
-//! Consul's ACL API: <https://developer.hashicorp.com/consul/api-docs/acl>. `convene secrets` calls
-//! it at a Service, behind which any server can answer.
+//! A client for Consul's ACL API (<https://developer.hashicorp.com/consul/api-docs/acl>). `convene
+//! secrets` connects through a Service, so any server may handle a request.
 
 use super::access::Token;
 use super::api::{Api, parse};
@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a server may take, since it forwards each call to the leader.
+/// The request timeout, which includes forwarding to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The ID of Consul's own policy `global-management`, which allows everything.
+/// The ID of the built-in `global-management` policy, which grants all permissions.
 const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
 
-/// The servers' API, with a client that accepts only the servers' certificate.
+/// An ACL API client that only accepts a Consul server certificate.
 pub struct Acl(Api);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,10 +35,11 @@ pub struct Policy {
     pub rules: String,
 }
 
-/// What a new token may do.
+/// The permissions of a new token.
 pub enum Right<'a> {
+    /// The `global-management` policy.
     Everything,
-    /// What the policy with this name allows.
+    /// The policy with this name.
     Policy(&'a str),
 }
 
@@ -50,15 +51,16 @@ struct AclToken {
 }
 
 impl Acl {
-    /// `name` is the name in the certificate of all servers, and `authorities` are those that may
-    /// have signed it. `identity` has a certificate and its key, in case that the API demands one.
+    /// Creates a client that connects to `service`, and verifies that its certificate is valid for
+    /// `name` and signed by a CA in `ca_bundle`. `identity` is a PEM certificate and key, used if
+    /// the API requires a client certificate.
     pub async fn new(
         service: &Host,
         name: &str,
-        authorities: &str,
+        ca_bundle: &str,
         identity: &Secret,
     ) -> Result<Self, Error> {
-        let roots = Certificate::from_pem_bundle(authorities.as_bytes());
+        let roots = Certificate::from_pem_bundle(ca_bundle.as_bytes());
         let addresses: Vec<SocketAddr> = match service.name.parse() {
             Ok(ip) => vec![SocketAddr::new(ip, 0)],
             Err(_) => {
@@ -85,26 +87,26 @@ impl Acl {
         )))
     }
 
-    /// Succeeds if there is a leader, and the token may manage ACLs.
+    /// Verifies that the cluster has a leader and accepts `management` for listing ACL policies.
     pub async fn accepts(&self, management: &Secret) -> Result<(), Error> {
         self.call::<Value>(Method::GET, "/v1/acl/policies", management, None)
             .await
             .map(drop)
     }
 
-    /// The accessor ID of a token. `None` if Consul does not know the token.
+    /// Returns the accessor ID of `token`, or `None` if the token does not exist.
     pub async fn accessor_id(&self, token: &Secret) -> Result<Option<String>, Error> {
-        let own: Result<AclToken, Error> = self
+        let result: Result<AclToken, Error> = self
             .call(Method::GET, "/v1/acl/token/self", token, None)
             .await;
-        match own {
-            Ok(own) => Ok(Some(own.accessor_id)),
+        match result {
+            Ok(found) => Ok(Some(found.accessor_id)),
             Err(error) if error.is_unknown_token() => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Creates a token with the text that a Secret has.
+    /// Creates a token whose secret ID is `token`.
     pub async fn create_token(
         &self,
         management: &Secret,
@@ -131,7 +133,7 @@ impl Acl {
         }
     }
 
-    /// Creates a policy, or replaces the one with its ID.
+    /// Creates `policy` if its ID is empty, and updates it otherwise.
     pub async fn write_policy(&self, management: &Secret, policy: &Policy) -> Result<(), Error> {
         let path = match policy.id.as_str() {
             "" => "/v1/acl/policy".to_owned(),
@@ -152,7 +154,7 @@ impl Acl {
     ) -> Result<T, Error> {
         let url = format!("{}{path}", self.0.url);
         if HeaderValue::from_str(&token.0).is_err() {
-            let reason = "the token has characters that no token has".to_owned();
+            let reason = "the ACL token contains invalid characters".to_owned();
             return Err(Error::Unexpected { url, reason });
         }
         let api = Api {

@@ -1,4 +1,4 @@
-//! Sends each call to Consul's HTTP API: with a deadline, and with the token where one is needed.
+//! Low-level requests to Consul's HTTP API, with timeouts and authentication.
 
 use super::access::{Secret, Token};
 use super::{Error, client};
@@ -7,13 +7,13 @@ use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A way to the HTTP API of an agent.
+/// An HTTP client bound to one agent's base URL and credentials.
 #[derive(Clone)]
 pub struct Api {
     pub(crate) client: Client,
-    /// What comes before the path of a call.
+    /// The base URL of every request.
     pub(crate) url: String,
-    /// What errors show before the path of a call.
+    /// The base URL as shown in errors.
     pub(crate) name: String,
     pub(crate) token: Option<Token>,
     pub(crate) basic_auth: Option<Secret>,
@@ -30,14 +30,14 @@ impl Api {
         }
     }
 
-    /// Uses plain HTTP without a token.
+    /// Creates a client that uses plain HTTP and no token.
     pub fn plain(address: SocketAddr) -> Result<Self, Error> {
         let client = client::build(client::builder(None)?)?;
         Ok(Self::new(client, format!("http://{address}")))
     }
 
-    /// Uses a local port that leads into a Pod, and so accepts any certificate. `identity` has a
-    /// certificate and its key, as PEM.
+    /// Creates a client for a local port that is forwarded to a Pod. The agent's certificate is not
+    /// verified. `identity` is a PEM client certificate and key.
     pub fn tunnel(
         address: SocketAddr,
         is_tls: bool,
@@ -45,9 +45,9 @@ impl Api {
         token: Option<&Secret>,
     ) -> Result<Self, Error> {
         let mut builder = client::builder(None)?
-            // Kubernetes' API server has authenticated the other end of the tunnel.
+            // The Kubernetes API server has already authenticated the other end of the tunnel.
             .tls_danger_accept_invalid_certs(true)
-            // A new connection can cost a new `kubectl`.
+            // Reuse connections, because each new one may spawn a `kubectl` process.
             .pool_max_idle_per_host(usize::MAX);
         if let Some(Ok(identity)) = identity.map(|pem| Identity::from_pem(pem.0.as_bytes())) {
             builder = builder.identity(identity);
@@ -60,29 +60,31 @@ impl Api {
         })
     }
 
-    /// Returns the body of the answer.
+    /// Sends a request and returns the response body.
     pub async fn send(
         &self,
         method: Method,
         path: &str,
         body: Vec<u8>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, Error> {
-        let failed = |error| client::failed(format!("{}{path}", self.name), within, &error);
-        let response = self.open(method, path, body, within).await?;
-        Ok(response.bytes().await.map_err(failed)?.to_vec())
+        let to_error =
+            |error| client::request_error(format!("{}{path}", self.name), timeout, &error);
+        let response = self.open(method, path, body, timeout).await?;
+        Ok(response.bytes().await.map_err(to_error)?.to_vec())
     }
 
-    /// Returns a successful answer, whose body is not read yet.
+    /// Sends a request and returns the response without reading its body. Any status other than 200
+    /// is an error.
     pub(crate) async fn open(
         &self,
         method: Method,
         path: &str,
         body: Vec<u8>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Response, Error> {
         let mut request = self.client.request(method, format!("{}{path}", self.url));
-        // The status endpoints need no token, but would refuse an unknown one.
+        // The status endpoints need no token, but reject an invalid one.
         if !path.starts_with("/v1/status/")
             && let Some(token) = &self.token
             && let Some(value) = client::token_header(token)?
@@ -94,16 +96,16 @@ impl Api {
             request = request.basic_auth(user, Some(password));
         }
         let url = format!("{}{path}", self.name);
-        let failed = |error| client::failed(url.clone(), within, &error);
+        let to_error = |error| client::request_error(url.clone(), timeout, &error);
         let response = request
             .body(body)
-            .timeout(within)
+            .timeout(timeout)
             .send()
             .await
-            .map_err(failed)?;
+            .map_err(to_error)?;
         let status = response.status();
         if status != StatusCode::OK {
-            let body = response.bytes().await.map_err(failed)?;
+            let body = response.bytes().await.map_err(to_error)?;
             return Err(Error::Status {
                 url,
                 status: status.as_u16(),
@@ -114,12 +116,13 @@ impl Api {
     }
 }
 
-/// Reads the answer of a call to `url`. The error quotes nothing, since an answer can have a token.
+/// Deserializes the JSON response from `url`. Errors never quote the body, which may contain a
+/// token.
 pub fn parse<T: DeserializeOwned>(url: &str, body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(|error| Error::Unexpected {
         url: url.to_owned(),
         reason: format!(
-            "not the expected JSON, at line {}, column {}",
+            "invalid or unexpected JSON at line {}, column {}",
             error.line(),
             error.column()
         ),

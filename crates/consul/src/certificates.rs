@@ -1,5 +1,7 @@
-//! The certificates for a call. Consul reads its files only at a start or a reload, and serves on
-//! if they become unusable. So convene tries the files, and then the content that last worked.
+//! Loads TLS certificates, with a fallback to the last ones that worked.
+//!
+//! Consul only reads its TLS files on startup and reload, so it keeps serving if they later become
+//! unusable. convene reads them on every request, and needs the fallback to be equally tolerant.
 
 use crate::access::Tls;
 use crate::{Error, client};
@@ -7,29 +9,29 @@ use convene_report::Reason;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::warn;
 
-/// The content of the files, in the format PEM. The default has no certificate.
+/// The PEM contents of the TLS files. The default value has no certificates.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Certificates {
-    pub authorities: Vec<u8>,
-    /// convene's own certificate and its key.
+    pub ca_bundle: Vec<u8>,
+    /// The client certificate and its private key.
     pub identity: Option<Vec<u8>>,
 }
 
-/// The certificates that last worked for one kind of call.
-pub(super) struct LastWorking(Mutex<Memory>);
+/// Caches the last certificates that worked for one kind of connection.
+pub(super) struct CertificateCache(Mutex<CacheState>);
 
-struct Memory {
+struct CacheState {
     certificates: Option<Certificates>,
-    /// Whether the log has said that the files do not work.
-    is_told: bool,
+    /// Whether the warning about unusable files has been logged.
+    has_warned: bool,
 }
 
 impl Certificates {
     pub fn read(tls: &Tls) -> Result<Self, Error> {
         let mut this = Self::read_identity(tls)?;
-        for file in client::authorities(tls)? {
-            this.authorities.extend(client::read(&file)?);
-            this.authorities.push(b'\n');
+        for file in client::ca_files(tls)? {
+            this.ca_bundle.extend(client::read(&file)?);
+            this.ca_bundle.push(b'\n');
         }
         Ok(this)
     }
@@ -39,73 +41,74 @@ impl Certificates {
             return Ok(Self::default());
         };
         Ok(Self {
-            authorities: Vec::new(),
+            ca_bundle: Vec::new(),
             identity: Some([client::read(cert)?, client::read(key)?].join(&b'\n')),
         })
     }
 }
 
-impl LastWorking {
-    /// `first` stands in as long as no files have worked.
-    pub const fn new(first: Option<Certificates>) -> Self {
-        Self(Mutex::new(Memory {
-            certificates: first,
-            is_told: false,
+impl CertificateCache {
+    /// Creates a cache that falls back to `initial` until a request with the files has succeeded.
+    pub const fn new(initial: Option<Certificates>) -> Self {
+        Self(Mutex::new(CacheState {
+            certificates: initial,
+            has_warned: false,
         }))
     }
 
-    /// Returns the certificates that last worked, unless they are the same as `files`.
-    pub fn other_than(&self, files: Option<&Certificates>) -> Option<Certificates> {
-        let last = self.memory().certificates.clone();
-        last.filter(|last| Some(last) != files)
+    /// Returns the cached certificates if they differ from `files`.
+    pub fn fallback(&self, files: Option<&Certificates>) -> Option<Certificates> {
+        let cached = self.lock().certificates.clone();
+        cached.filter(|cached| Some(cached) != files)
     }
 
-    /// Makes a call with `files`, which were read for `tls`. If they may be the cause of a failure,
-    /// makes the call again with the certificates that last worked.
+    /// Runs `call` with `files`, the certificates loaded from the paths in `tls`. If loading
+    /// failed, or the call fails in a way that the certificates could explain, retries with the
+    /// cached ones.
     pub async fn call<T, Call: Future<Output = Result<T, Error>>>(
         &self,
         tls: &Tls,
         files: Result<Certificates, Error>,
         call: impl Fn(Certificates) -> Call,
     ) -> Result<T, Error> {
-        let last = self.other_than(files.as_ref().ok());
+        let cached = self.fallback(files.as_ref().ok());
         let error = match files {
             Ok(files) => match call(files.clone()).await {
-                answer @ (Ok(_) | Err(Error::Status { .. })) => {
-                    *self.memory() = Memory {
+                result @ (Ok(_) | Err(Error::Status { .. })) => {
+                    *self.lock() = CacheState {
                         certificates: Some(files),
-                        is_told: false,
+                        has_warned: false,
                     };
-                    return answer;
+                    return result;
                 }
                 Err(error @ (Error::Refused { .. } | Error::Timeout { .. })) => return Err(error),
-                Err(error) => naming_files(error, tls),
+                Err(error) => with_file_paths(error, tls),
             },
             Err(error) => error,
         };
-        let Some(last) = last else {
+        let Some(cached) = cached else {
             return Err(error);
         };
-        let answer = call(last).await;
-        if let Err(Error::Closed { .. } | Error::Unreachable { .. }) = answer {
+        let result = call(cached).await;
+        if let Err(Error::Closed { .. } | Error::Unreachable { .. }) = result {
             return Err(error);
         }
-        if answer.is_ok() && !std::mem::replace(&mut self.memory().is_told, true) {
+        if result.is_ok() && !std::mem::replace(&mut self.lock().has_warned, true) {
             warn!(
                 reason = %Reason::CertificateUnusable, %error,
-                "the files of the certificates do not work, so convene goes on without them"
+                "TLS files are unusable; falling back to the last working certificate, if any"
             );
         }
-        answer
+        result
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Adds the paths to an error about the content of the files.
-fn naming_files(error: Error, tls: &Tls) -> Error {
+/// Appends the file paths to a TLS error.
+fn with_file_paths(error: Error, tls: &Tls) -> Error {
     let Error::Tls { reason } = error else {
         return error;
     };

@@ -1,5 +1,4 @@
-//! The HTTP client that [`super::AgentClient`] uses: TLS, host names, and the reasons why a request
-//! failed.
+//! Builds the HTTP clients behind [`super::AgentClient`], and classifies their errors.
 
 use crate::Error;
 use crate::access::{Secret, Tls, Token};
@@ -14,27 +13,27 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// How many unused connections [`shared`] keeps, and for how long.
+/// The size and idle timeout of the connection pool of [`shared`].
 const IDLE_CONNECTIONS: usize = 3;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Resolves host names without the C library.
+/// A DNS resolver that does not depend on libc, whose resolver is unreliable in a static binary.
 struct Resolver;
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
             let found = Dns::new(&[]).addresses(name.as_str()).await?;
-            // reqwest replaces the port 0 by the port of the URL.
+            // reqwest replaces port 0 with the port of the URL.
             let addresses: Addrs = Box::new(found.into_iter().map(|ip| SocketAddr::new(ip, 0)));
             Ok(addresses)
         })
     }
 }
 
-/// Builds a client that follows no redirect, uses no proxy, and trusts no certificate until the
-/// caller adds authorities. `identity` has convene's own certificate and its key, for an agent that
-/// demands one.
+/// Returns a builder for a client that follows no redirects, uses no proxy, and trusts no CA until
+/// the caller adds one. `identity` is a PEM client certificate and key, for agents that require
+/// mutual TLS.
 pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
     convene_network::tls::choose_provider();
     let builder = Client::builder()
@@ -42,28 +41,28 @@ pub(super) fn builder(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
         .no_proxy()
         .pool_max_idle_per_host(0)
         .dns_resolver(Arc::new(Resolver))
-        // Otherwise reqwest would load the system's root certificates, even for http. That fails in
-        // an image without such files.
+        // Otherwise reqwest loads the system's root certificates even for plain HTTP, which fails
+        // in an image that has none.
         .tls_certs_only([]);
     let Some(pem) = identity else {
         return Ok(builder);
     };
-    Ok(builder.identity(Identity::from_pem(pem).map_err(not_prepared)?))
+    Ok(builder.identity(Identity::from_pem(pem).map_err(tls_setup_error)?))
 }
 
-/// Prepares a client for calls to this server's agent.
+/// Returns a builder for a client of the local agent, whose certificate is not verified.
 pub(super) fn local(identity: Option<&[u8]>) -> Result<ClientBuilder, Error> {
-    // The agent is in the same Pod. With auto-encryption, only Consul knows its authority.
+    // The agent runs in the same Pod, and with auto-encrypt only Consul has the CA certificate.
     Ok(builder(identity)?.tls_danger_accept_invalid_certs(true))
 }
 
-/// Returns the client for calls to this server's agent over TLS. It keeps its connections, since a
-/// handshake costs more than most calls. A new certificate gets a new client.
+/// Returns the cached TLS client for the local agent, rebuilding it if `identity` has changed. It
+/// pools connections, because a handshake costs more than most requests.
 pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
-    static LAST: Mutex<Option<(Option<Vec<u8>>, Client)>> = Mutex::new(None);
-    if let Ok(last) = LAST.lock()
-        && let Some((known, client)) = &*last
-        && known.as_deref() == identity
+    static CACHE: Mutex<Option<(Option<Vec<u8>>, Client)>> = Mutex::new(None);
+    if let Ok(cache) = CACHE.lock()
+        && let Some((cached_identity, client)) = &*cache
+        && cached_identity.as_deref() == identity
     {
         return Ok(client.clone());
     }
@@ -71,42 +70,42 @@ pub(super) fn shared(identity: Option<&[u8]>) -> Result<Client, Error> {
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT);
     let client = build(builder)?;
-    if let Ok(mut last) = LAST.lock() {
-        *last = Some((identity.map(Vec::from), client.clone()));
+    if let Ok(mut cache) = CACHE.lock() {
+        *cache = Some((identity.map(Vec::from), client.clone()));
     }
     Ok(client)
 }
 
-/// Returns the client for calls to an agent on another host over TLS.
+/// Builds a TLS client for an agent on another host.
 pub(super) fn remote(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
     let mut roots = Vec::new();
-    for file in authorities(tls)? {
+    for file in ca_files(tls)? {
         let found = Certificate::from_pem_bundle(&read(&file)?);
-        roots.extend(found.map_err(|error| file_error(&file, innermost(&error)))?);
+        roots.extend(found.map_err(|error| file_error(&file, root_cause(&error)))?);
     }
     let builder = builder(identity)?;
     if roots.is_empty() || tls.unverified {
-        // The user has set no authority, or has turned the verification off.
+        // The user configured no CA, or disabled verification.
         return build(builder.tls_danger_accept_invalid_certs(true));
     }
-    // An agent's certificate does not contain its node's address.
+    // An agent's certificate does not include its node's IP address.
     let builder = builder.tls_danger_accept_invalid_hostnames(true);
     build(builder.tls_certs_only(roots))
 }
 
 pub(super) fn build(builder: ClientBuilder) -> Result<Client, Error> {
-    builder.build().map_err(not_prepared)
+    builder.build().map_err(tls_setup_error)
 }
 
-fn not_prepared(error: reqwest::Error) -> Error {
+fn tls_setup_error(error: reqwest::Error) -> Error {
     Error::Tls {
-        reason: innermost(&error),
+        reason: root_cause(&error),
     }
 }
 
-/// The files with the certificates of the trusted authorities. As for Consul, `ca_path` counts only
-/// without `ca_file`, and includes its subdirectories.
-pub(super) fn authorities(tls: &Tls) -> Result<Vec<PathBuf>, Error> {
+/// Lists the CA certificate files. As in Consul, `ca_file` takes precedence over `ca_path`, and
+/// `ca_path` is searched recursively.
+pub(super) fn ca_files(tls: &Tls) -> Result<Vec<PathBuf>, Error> {
     let mut files: Vec<PathBuf> = tls.ca_file.iter().cloned().collect();
     let mut directories: Vec<PathBuf> = tls.ca_path.iter().cloned().collect();
     if !files.is_empty() {
@@ -137,9 +136,9 @@ pub(super) fn file_error(path: &Path, reason: String) -> Error {
     }
 }
 
-/// Reads the token. A missing file is not an error, since the token may be created only after the
-/// first leader exists.
-pub(super) fn token_text(token: &Token) -> Result<Option<Secret>, Error> {
+/// Loads the ACL token. Returns `None` if it is empty or its file is missing, because the token may
+/// not be created until the first leader is elected.
+pub(super) fn load_token(token: &Token) -> Result<Option<Secret>, Error> {
     let text = match token {
         Token::Given(secret) => secret.0.clone(),
         Token::File(path) => match std::fs::read_to_string(path) {
@@ -154,7 +153,7 @@ pub(super) fn token_text(token: &Token) -> Result<Option<Secret>, Error> {
 }
 
 pub(super) fn token_header(token: &Token) -> Result<Option<HeaderValue>, Error> {
-    let Some(text) = token_text(token)? else {
+    let Some(text) = load_token(token)? else {
         return Ok(None);
     };
     let path = if let Token::File(path) = token {
@@ -168,7 +167,8 @@ pub(super) fn token_header(token: &Token) -> Result<Option<HeaderValue>, Error> 
     Ok(Some(value))
 }
 
-pub(super) fn failed(url: String, waited: Duration, error: &reqwest::Error) -> Error {
+/// Converts a reqwest error into the most specific [`Error`] variant.
+pub(super) fn request_error(url: String, waited: Duration, error: &reqwest::Error) -> Error {
     if error.is_timeout() {
         return Error::Timeout { url, waited };
     }
@@ -190,11 +190,11 @@ pub(super) fn failed(url: String, waited: Duration, error: &reqwest::Error) -> E
     }
     Error::Unreachable {
         url,
-        reason: innermost(error),
+        reason: root_cause(error),
     }
 }
 
-fn innermost(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;
@@ -211,15 +211,15 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     #[tokio::test]
-    async fn a_new_client_refuses_an_unknown_certificate() {
+    async fn default_client_rejects_untrusted_certificate() {
         let client = build(builder(None).unwrap()).unwrap();
-        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let self_signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::try_from(self_signed.signing_key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(convene_network::tls::provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![own.cert.der().clone()], key);
+            .with_single_cert(vec![self_signed.cert.der().clone()], key);
         let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -227,16 +227,16 @@ mod tests {
             async move { drop(acceptor.accept(listener.accept().await.unwrap().0).await) },
         );
         let error = client.get(&url).send().await.unwrap_err();
-        let error = failed(url, Duration::ZERO, &error);
+        let error = request_error(url, Duration::ZERO, &error);
         assert!(error.is_about_certificate(), "{error}");
     }
 
     #[test]
-    fn authorities_are_those_that_consul_trusts() {
+    fn ca_path_is_recursive_and_ca_file_takes_precedence() {
         let directory = tempfile::tempdir().unwrap();
-        let below = directory.path().join("below");
-        std::fs::create_dir(&below).unwrap();
-        let files = [directory.path().join("a.pem"), below.join("b.pem")];
+        let nested = directory.path().join("below");
+        std::fs::create_dir(&nested).unwrap();
+        let files = [directory.path().join("a.pem"), nested.join("b.pem")];
         files
             .iter()
             .for_each(|file| std::fs::write(file, "").unwrap());
@@ -244,10 +244,10 @@ mod tests {
             ca_path: Some(directory.path().to_owned()),
             ..Tls::default()
         };
-        let mut found = authorities(&tls).unwrap();
+        let mut found = ca_files(&tls).unwrap();
         found.sort();
         assert_eq!(found, files);
         tls.ca_file = Some("other.pem".into());
-        assert_eq!(authorities(&tls).unwrap(), [Path::new("other.pem")]);
+        assert_eq!(ca_files(&tls).unwrap(), [Path::new("other.pem")]);
     }
 }

@@ -1,8 +1,8 @@
-//! The variables that only the entrypoint script of Consul's image reads, and when they have no
-//! effect.
+//! Detects environment variables that have no effect, because only the entrypoint script of
+//! Consul's image reads them and the container's command bypasses that script.
 //!
-//! convene never applies such a variable itself: that could turn on ACLs in the middle of a
-//! rollout. It never shows a value, which may have secrets.
+//! convene never applies these variables itself, because that could, for example, enable ACLs in
+//! the middle of a rollout. It never prints their values, which may contain secrets.
 
 use k8s_openapi::api::core::v1::Container;
 use std::path::Path;
@@ -14,42 +14,44 @@ pub const ENTRYPOINT: &str = "docker-entrypoint.sh";
 pub const CONFIG_DIR: &str = "/consul/config";
 pub const LOCAL_CONFIG: &str = "CONSUL_LOCAL_CONFIG";
 
-/// What the script does with a variable.
+/// What the script uses an environment variable for.
 #[derive(Clone, Copy)]
-enum Use {
-    /// It writes `local.json`, whatever its arguments are.
+enum Purpose {
+    /// Writing `local.json`, regardless of the script's arguments.
     File,
-    /// It adds a flag, if its first argument is `agent`.
+    /// Adding a flag, if the first argument is `agent`.
     Flag,
-    /// It prepares the agent's user, if its first argument is `agent` or `consul`.
+    /// Setting up the agent's user, if the first argument is `agent` or `consul`.
     User,
 }
 
-/// `CONSUL_DISABLE_PERM_MGMT` is not among them: it only turns off a part of the script.
-const VARIABLES: [(&str, Use); 10] = [
-    (LOCAL_CONFIG, Use::File),
-    ("CONSUL_BIND", Use::Flag),
-    ("CONSUL_BIND_INTERFACE", Use::Flag),
-    ("CONSUL_CLIENT", Use::Flag),
-    ("CONSUL_CLIENT_INTERFACE", Use::Flag),
-    ("CONSUL_CONFIG_DIR", Use::Flag),
-    ("CONSUL_DATA_DIR", Use::Flag),
-    ("CONSUL_UID", Use::User),
-    ("CONSUL_GID", Use::User),
-    ("CONSUL_ALLOW_PRIVILEGED_PORTS", Use::User),
+/// The environment variables that the script reads. `CONSUL_DISABLE_PERM_MGMT` is omitted, because
+/// it only disables a part of the script.
+const VARIABLES: [(&str, Purpose); 10] = [
+    (LOCAL_CONFIG, Purpose::File),
+    ("CONSUL_BIND", Purpose::Flag),
+    ("CONSUL_BIND_INTERFACE", Purpose::Flag),
+    ("CONSUL_CLIENT", Purpose::Flag),
+    ("CONSUL_CLIENT_INTERFACE", Purpose::Flag),
+    ("CONSUL_CONFIG_DIR", Purpose::Flag),
+    ("CONSUL_DATA_DIR", Purpose::Flag),
+    ("CONSUL_UID", Purpose::User),
+    ("CONSUL_GID", Purpose::User),
+    ("CONSUL_ALLOW_PRIVILEGED_PORTS", Purpose::User),
 ];
 
-/// The value of a variable that is set.
+/// The value of an environment variable that is set.
 pub enum Value {
     Is(String),
-    /// It comes from a Secret or a ConfigMap.
+    /// The value comes from a Secret or ConfigMap.
     Unknown,
 }
 
-/// Returns the variables that are set, but have no effect on the agent that `command` starts.
-/// `command` may be a script. If it does not show the agent's start, nothing is known.
+/// Returns the script's environment variables that are set but have no effect on the agent started
+/// by `command`, which may be a shell script. Returns nothing if `command` does not visibly start
+/// an agent.
 pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&'static str> {
-    let words: Vec<_> = parts(command).collect();
+    let words: Vec<_> = tokenize(command).collect();
     let Some(agent_at) = words.windows(2).position(starts_agent) else {
         return Vec::new();
     };
@@ -60,7 +62,7 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
         .and_then(|at| words.get(at + 1).copied());
     let directory = match value_of("CONSUL_CONFIG_DIR") {
         Some(Value::Is(directory)) if !directory.is_empty() => directory,
-        // Then any `-config-dir` or `-config-file` may mean this directory.
+        // Any `-config-dir` or `-config-file` flag might refer to the unknown directory.
         Some(Value::Unknown) => "-config-".to_owned(),
         _ => CONFIG_DIR.to_owned(),
     };
@@ -69,24 +71,24 @@ pub fn ignored(command: &str, value_of: impl Fn(&str) -> Option<Value>) -> Vec<&
 
     VARIABLES
         .into_iter()
-        .filter(|(_, usage)| match (first_argument, usage) {
-            (Some("agent"), _) | (Some("consul"), Use::User) => false,
-            (Some(_), Use::File) => !reads_file,
+        .filter(|(_, purpose)| match (first_argument, purpose) {
+            (Some("agent"), _) | (Some("consul"), Purpose::User) => false,
+            (Some(_), Purpose::File) => !reads_file,
             _ => true,
         })
-        .filter(|(name, _)| value_of(name).is_some_and(|value| !is_passed_on(&words, name, value)))
+        .filter(|(name, _)| value_of(name).is_some_and(|value| !is_forwarded(&words, name, value)))
         .map(|(name, _)| name)
         .collect()
 }
 
-/// Whether the command passes a variable on by itself: by its name, or with its value in place.
-fn is_passed_on(words: &[&str], name: &str, value: Value) -> bool {
+/// Whether the command itself passes the variable to the agent, by name or as a literal value.
+fn is_forwarded(words: &[&str], name: &str, value: Value) -> bool {
     words.contains(&name)
-        || matches!(value, Value::Is(text) if parts(&text).all(|part| words.contains(&part)))
+        || matches!(value, Value::Is(text) if tokenize(&text).all(|part| words.contains(&part)))
 }
 
-/// Works like [`ignored`] for a container of a manifest. `inherited` has the names of the
-/// variables that its `envFrom` sets.
+/// Like [`ignored`], for a container in a manifest. `inherited` lists the environment variables set
+/// by its `envFrom`.
 pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static str> {
     // Without a command, Kubernetes runs the image's entrypoint.
     let program = container.command.clone();
@@ -105,9 +107,9 @@ pub fn ignored_in(container: &Container, inherited: &[String]) -> Vec<&'static s
     })
 }
 
-/// Splits a command into its flags, values and names of variables. `convene run -- agent` runs the
-/// script, so this puts the script's name there.
-fn parts(command: &str) -> impl Iterator<Item = &str> {
+/// Splits a command into flags, values and variable names. `convene run -- agent` runs the
+/// entrypoint script, so the `--` is replaced with the script's name.
+fn tokenize(command: &str) -> impl Iterator<Item = &str> {
     let mut words = command
         .split(|next: char| next.is_whitespace() || "=:\"'\\$(){}".contains(next))
         .filter(|word| !word.is_empty())
@@ -122,8 +124,8 @@ fn starts_agent(pair: &[&str]) -> bool {
     matches!(pair, [program, "agent"] if is_consul(program))
 }
 
-/// Whether a program is Consul or the entrypoint of its image. The binary may be called
-/// `consul-1.22`.
+/// Whether `program` is Consul or its image's entrypoint script. Also matches renamed binaries,
+/// such as `consul-1.22`.
 pub(super) fn is_consul(program: impl AsRef<Path>) -> bool {
     let name = program.as_ref().file_name().unwrap_or_default();
     name.to_string_lossy().to_lowercase().contains("consul") || is_entrypoint(program)
@@ -144,7 +146,7 @@ mod tests {
     const UID: &str = "CONSUL_UID";
 
     #[test]
-    fn a_variable_counts_only_where_the_script_or_the_command_uses_it() {
+    fn reports_variables_unused_by_script_and_command() {
         let all = [LOCAL, BIND, DATA, UID];
         let run = Some("/convene/convene run --");
         let cases: [(Option<&str>, &str, &[&str]); 15] = [
@@ -155,7 +157,7 @@ mod tests {
             (run, "agent -server", &[]),
             (None, "agent -server", &[]),
             (Some("dumb-init /bin/docker-entrypoint.sh"), "agent", &[]),
-            // The script runs, but adds no flags. So nobody reads its file.
+            // The script runs but adds no flags, so the agent never reads `local.json`.
             (None, "consul agent", &[LOCAL, BIND, DATA]),
             (
                 run,
@@ -179,7 +181,7 @@ mod tests {
                 "consul agent -data-dir=\"${CONSUL_DATA_DIR}\" -bind='{{GetInterfaceIP \"eth1\"}}'",
                 &[LOCAL, UID],
             ),
-            // Nothing shows what these start.
+            // These commands do not visibly start a Consul agent.
             (Some("/start.sh"), "", &[]),
             (Some("vault"), "agent", &[]),
         ];

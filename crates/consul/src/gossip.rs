@@ -1,7 +1,7 @@
-//! Exchanges members with another agent at its gossip port, as two agents do when one joins.
+//! Exchanges member state with an agent over its gossip port, as agents do during a join.
 //!
-//! The protocol is memberlist's "push/pull" by TCP (`net.go` in 0.5.2). A message is one byte for
-//! its kind, and then MessagePack values. It may be compressed, and after that encrypted.
+//! This implements memberlist's TCP push/pull protocol (`net.go` in memberlist 0.5.2). A message is
+//! a type byte followed by MessagePack values. It may be compressed and then encrypted.
 
 #[cfg(test)]
 mod tests;
@@ -16,39 +16,39 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use weezl::{BitOrder, LzwStatus};
 
-/// The kinds of messages.
+/// memberlist's message types.
 const PUSH_PULL: u8 = 6;
 const COMPRESSED: u8 = 9;
 const ENCRYPTED: u8 = 10;
-const REFUSAL: u8 = 13;
-/// The format of encrypted messages: AES-GCM without padding.
+const ERROR_RESPONSE: u8 = 13;
+/// The encryption format: AES-GCM without padding.
 const ENCRYPTION_VERSION: u8 = 1;
-/// The bytes before the version of an encrypted message: its kind and its length.
-const HEAD_LEN: usize = 5;
-/// The first byte of a member's tags.
-const TAGS: u8 = 255;
-/// The most bytes of an answer, before and after decompression. This is memberlist's own limit.
-const MAX_ANSWER: usize = 20 << 20;
-/// How deep the values of an answer may nest. Those of memberlist need two levels.
+/// The length of an encrypted message's header (type and length), which precedes the version byte.
+const ENCRYPTED_HEADER_LEN: usize = 5;
+/// The magic byte that starts a member's encoded tags.
+const TAGS_MAGIC: u8 = 255;
+/// The maximum size of a response, both before and after decompression. Matches memberlist's limit.
+const MAX_RESPONSE_SIZE: usize = 20 << 20;
+/// The maximum nesting depth of a response. memberlist's messages need two levels.
 const MAX_DEPTH: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Connection(#[from] io::Error),
-    #[error("convene can use only gossip keys of 16 or 32 bytes")]
+    #[error("unsupported gossip key length: convene requires 16 or 32 bytes")]
     UnusableKey,
     #[error("the agents have different gossip keys")]
     KeyDiffers,
-    #[error("the agent refused the message")]
+    #[error("the agent rejected the gossip message")]
     Refused,
-    #[error("the answer has more than {MAX_ANSWER} bytes")]
+    #[error("the gossip response exceeds {MAX_RESPONSE_SIZE} bytes")]
     TooLarge,
-    #[error("the answer is no list of members")]
+    #[error("the gossip response is not a valid member list")]
     Malformed,
 }
 
-/// An agent as another agent's gossip lists it.
+/// A member's state in memberlist's wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Member {
@@ -56,8 +56,8 @@ pub struct Member {
     pub addr: ByteBuf,
     pub port: u16,
     pub meta: ByteBuf,
-    /// News about a member count only if they have at least this number. A member raises it to
-    /// deny that it has failed.
+    /// The version of this state. Agents ignore updates with a lower incarnation, and a member
+    /// increments it to refute a report that it has failed.
     pub incarnation: u32,
     pub state: State,
     pub vsn: ByteBuf,
@@ -72,10 +72,10 @@ pub enum State {
     Left = 3,
 }
 
-/// How an agent encrypts its gossip.
+/// An agent's gossip encryption config.
 #[derive(Default)]
 pub struct Encryption {
-    /// The keyring. The agent sends with the first key, and accepts each. Empty without encryption.
+    /// The keyring, empty if encryption is disabled. The first key encrypts, and all keys decrypt.
     pub keys: Vec<Vec<u8>>,
     /// The opposite of `encrypt_verify_outgoing`.
     pub sends_plain: bool,
@@ -102,27 +102,28 @@ struct Tags {
     id: String,
 }
 
-/// Sends `news` to an agent, which passes them on. Returns the members as the agent listed them
-/// before. The agent closes the connection when it has applied the news. Has no deadline.
+/// Pushes `updates` to an agent, which gossips them to the pool, and returns the agent's member
+/// list from before the updates. The agent closes the connection once it has applied them. The
+/// caller must set a timeout.
 pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     encryption: &Encryption,
-    news: &[Member],
+    updates: &[Member],
 ) -> Result<Vec<Member>, Error> {
-    let message = encryption.seal(write_members(news)?)?;
+    let message = encryption.seal(encode_members(updates)?)?;
     stream.write_all(&message).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     stream
-        .take(MAX_ANSWER as u64 + 1)
-        .read_to_end(&mut answer)
+        .take(MAX_RESPONSE_SIZE as u64 + 1)
+        .read_to_end(&mut response)
         .await?;
-    if answer.len() > MAX_ANSWER {
+    if response.len() > MAX_RESPONSE_SIZE {
         return Err(Error::TooLarge);
     }
-    read_members(&decompress(encryption.open(answer)?)?)
+    decode_members(&decompress(encryption.open(response)?)?)
 }
 
-fn write_members(members: &[Member]) -> io::Result<Vec<u8>> {
+fn encode_members(members: &[Member]) -> io::Result<Vec<u8>> {
     let header = Header {
         nodes: members.len(),
         user_state_len: 0,
@@ -136,42 +137,42 @@ fn write_members(members: &[Member]) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-fn read_members(message: &[u8]) -> Result<Vec<Member>, Error> {
+fn decode_members(message: &[u8]) -> Result<Vec<Member>, Error> {
     let mut rest = match message {
         [PUSH_PULL, rest @ ..] => rest,
-        [REFUSAL, ..] => return Err(Error::Refused),
+        [ERROR_RESPONSE, ..] => return Err(Error::Refused),
         _ => return Err(Error::Malformed),
     };
-    let header: Header = read(&mut rest)?;
-    (0..header.nodes).map(|_| read(&mut rest)).collect()
+    let header: Header = decode(&mut rest)?;
+    (0..header.nodes).map(|_| decode(&mut rest)).collect()
 }
 
-/// Takes one MessagePack value from the beginning of `bytes`.
-fn read<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, Error> {
+/// Decodes one MessagePack value and advances `bytes` past it.
+fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, Error> {
     let mut reader = rmp_serde::Deserializer::new(bytes);
     reader.set_max_depth(MAX_DEPTH);
     T::deserialize(&mut reader).map_err(|_| Error::Malformed)
 }
 
-/// Returns a message that is not compressed as it is.
+/// Decompresses a message. An uncompressed message is returned unchanged.
 fn decompress(message: Vec<u8>) -> Result<Vec<u8>, Error> {
     let Some(mut rest) = message.strip_prefix(&[COMPRESSED]) else {
         return Ok(message);
     };
-    let Compressed { buf } = read(&mut rest)?;
+    let Compressed { buf } = decode(&mut rest)?;
     let mut decoder = weezl::decode::Decoder::new(BitOrder::Lsb, 8);
     let (mut input, mut output) = (buf.as_slice(), Vec::new());
-    let mut part = vec![0; 1 << 16];
-    while output.len() <= MAX_ANSWER {
+    let mut chunk = vec![0; 1 << 16];
+    while output.len() <= MAX_RESPONSE_SIZE {
         if decoder.has_ended() {
             return Ok(output);
         }
-        let step = decoder.decode_bytes(input, &mut part);
+        let step = decoder.decode_bytes(input, &mut chunk);
         if !matches!(step.status, Ok(LzwStatus::Ok | LzwStatus::Done)) {
             return Err(Error::Malformed);
         }
         input = input.split_at(step.consumed_in).1;
-        output.extend_from_slice(part.split_at(step.consumed_out).0);
+        output.extend_from_slice(chunk.split_at(step.consumed_out).0);
     }
     Err(Error::TooLarge)
 }
@@ -184,16 +185,16 @@ impl Encryption {
         let key = cipher(key).ok_or(Error::UnusableKey)?;
         let length = 1 + NONCE_LEN + message.len() + key.algorithm().tag_len();
         let length = u32::try_from(length).map_err(io::Error::other)?;
-        let head = [&[ENCRYPTED][..], &length.to_be_bytes()].concat();
+        let header = [&[ENCRYPTED][..], &length.to_be_bytes()].concat();
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new()
             .fill(&mut nonce)
             .and_then(|()| {
                 let nonce = Nonce::assume_unique_for_key(nonce);
-                key.seal_in_place_append_tag(nonce, Aad::from(&head), &mut message)
+                key.seal_in_place_append_tag(nonce, Aad::from(&header), &mut message)
             })
             .map_err(|_| io::Error::other("could not encrypt the message"))?;
-        Ok([&head[..], &[ENCRYPTION_VERSION], &nonce, &message].concat())
+        Ok([&header[..], &[ENCRYPTION_VERSION], &nonce, &message].concat())
     }
 
     fn open(&self, message: Vec<u8>) -> Result<Vec<u8>, Error> {
@@ -203,14 +204,15 @@ impl Encryption {
             }
             return Err(Error::KeyDiffers);
         }
-        let Some((head, [ENCRYPTION_VERSION, rest @ ..])) = message.split_at_checked(HEAD_LEN)
+        let Some((header, [ENCRYPTION_VERSION, rest @ ..])) =
+            message.split_at_checked(ENCRYPTED_HEADER_LEN)
         else {
             return Err(Error::Malformed);
         };
         let (nonce, sealed) = rest.split_first_chunk().ok_or(Error::Malformed)?;
         for key in self.keys.iter().filter_map(|key| cipher(key)) {
             let nonce = Nonce::assume_unique_for_key(*nonce);
-            if let Ok(plain) = key.open_in_place(nonce, Aad::from(head), &mut sealed.to_vec()) {
+            if let Ok(plain) = key.open_in_place(nonce, Aad::from(header), &mut sealed.to_vec()) {
                 return Ok(plain.to_vec());
             }
         }
@@ -218,7 +220,8 @@ impl Encryption {
     }
 }
 
-/// Consul also accepts keys of 24 bytes, for which ring has no algorithm.
+/// Returns the cipher for a key of 16 or 32 bytes. Consul also accepts 24-byte keys, but ring does
+/// not implement AES-192.
 fn cipher(key: &[u8]) -> Option<LessSafeKey> {
     [&AES_128_GCM, &AES_256_GCM]
         .into_iter()
@@ -227,7 +230,7 @@ fn cipher(key: &[u8]) -> Option<LessSafeKey> {
 }
 
 impl Member {
-    /// The address of the member's gossip. Go may write an IPv4 address as one of IPv6.
+    /// The member's gossip address. IPv4-mapped IPv6 addresses, which Go may send, become IPv4.
     pub fn address(&self) -> Option<SocketAddr> {
         let ip = <[u8; 4]>::try_from(self.addr.as_slice())
             .map(IpAddr::from)
@@ -237,16 +240,16 @@ impl Member {
     }
 
     pub fn node_id(&self) -> Option<String> {
-        let Tags { id } = read(&mut self.meta.strip_prefix(&[TAGS])?).ok()?;
+        let Tags { id } = decode(&mut self.meta.strip_prefix(&[TAGS_MAGIC])?).ok()?;
         Some(id)
     }
 
-    /// Whether Consul counts the member as alive, as it does until a suspicion is confirmed.
+    /// Whether Consul considers the member alive, which includes suspected members.
     pub fn is_present(&self) -> bool {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
-    /// Returns the member as Consul's API lists it, without its tags.
+    /// Converts the member to its HTTP API representation, without tags.
     pub fn listed(&self) -> Option<crate::Member> {
         Some(crate::Member {
             name: self.name.clone(),
@@ -261,20 +264,20 @@ impl Member {
         })
     }
 
-    /// Returns the news that turn this entry into that of a member that has left.
+    /// Returns the updates that mark this member as `left`.
     pub fn leave(&self) -> Vec<Self> {
-        let news = |state, incarnation| Self {
+        let update = |state, incarnation| Self {
             state,
             incarnation,
             ..self.clone()
         };
         match self.state {
-            // With the same incarnation, the news are void if the member has denied its failure.
-            State::Alive | State::Suspect => vec![news(State::Left, self.incarnation)],
-            // A dead member cannot leave, so it must be alive for a moment. For Consul, that is a
-            // join at the member's address.
+            // Keeping the incarnation voids the update if the member has since refuted its failure.
+            State::Alive | State::Suspect => vec![update(State::Left, self.incarnation)],
+            // memberlist has no transition from dead to left, so revive the member first. Consul
+            // handles that as a join from the member's address.
             State::Dead => [State::Alive, State::Left]
-                .map(|state| news(state, self.incarnation.saturating_add(1)))
+                .map(|state| update(state, self.incarnation.saturating_add(1)))
                 .into(),
             State::Left => Vec::new(),
         }

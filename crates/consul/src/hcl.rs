@@ -1,37 +1,37 @@
-//! Reads HCL version 1, the language of Consul's configuration
-//! (<https://github.com/hashicorp/hcl/tree/hcl1>), into JSON.
+//! Parses HCL version 1 (<https://github.com/hashicorp/hcl/tree/hcl1>), Consul's config language,
+//! into JSON values.
 //!
-//! This reader is written by hand, since all Rust crates for HCL read only version 2. It reads
-//! every text that Consul accepts. It also reads some texts that Consul refuses, such as one
-//! without commas in a list. Then Consul itself reports the mistake.
+//! The existing Rust crates only support HCL 2, hence this parser. It accepts everything that
+//! Consul accepts, and also some invalid input, such as a list without commas, which is left for
+//! Consul to report.
 
 use serde_json::{Map, Value, json};
 use std::str::Chars;
 
-/// How deep objects, lists and labels can nest. Without a limit, a text could exhaust the stack.
-/// Consul's configuration needs five levels.
+/// The maximum nesting depth of objects, lists and labels, which prevents a stack overflow.
+/// Consul's config needs five levels.
 const MAX_DEPTH: usize = 64;
 
-/// Reads a text, which may be JSON too, and skips the outermost settings that are not `needed`. An
-/// error names the line, but quotes nothing, since the text may hold secrets.
+/// Parses HCL or JSON, skipping the top-level keys for which `needed` returns false. Errors include
+/// the line number but never quote the input, which may contain secrets.
 pub fn read(content: &[u8], needed: fn(&str) -> bool) -> Result<Map<String, Value>, String> {
-    let text = std::str::from_utf8(content).map_err(|_| "the text is not UTF-8")?;
+    let text = std::str::from_utf8(content).map_err(|_| "invalid UTF-8")?;
     let text = &text.replace("\r\n", "\n");
-    let mut reader = Reader {
+    let mut parser = Parser {
         rest: text.trim_start(),
         is_json: false,
         depth: 0,
         needed,
     };
-    reader.is_json = reader.take("{");
-    reader.object().map_err(|what| {
-        let line = 1 + text.matches('\n').count() - reader.rest.matches('\n').count();
-        format!("line {line}: {what}")
+    parser.is_json = parser.eat("{");
+    parser.object().map_err(|message| {
+        let line = 1 + text.matches('\n').count() - parser.rest.matches('\n').count();
+        format!("line {line}: {message}")
     })
 }
 
-/// Adds a setting as Consul does: ignores `null` and the key's case, merges objects, appends to
-/// lists, and replaces anything else.
+/// Merges a value into `map` as Consul does: `null` is ignored, keys are case-insensitive, objects
+/// are merged, lists are appended, and anything else is replaced.
 pub fn put(map: &mut Map<String, Value>, key: &str, value: Value) {
     if value.is_null() {
         return;
@@ -50,54 +50,52 @@ pub fn put(map: &mut Map<String, Value>, key: &str, value: Value) {
     }
 }
 
-/// Reads a text from its beginning to its end. Each error is a fixed sentence, and [`read`] adds
-/// the line number.
-struct Reader<'a> {
+/// A recursive descent parser. Errors are static strings, to which [`read`] adds the line number.
+struct Parser<'a> {
     rest: &'a str,
     is_json: bool,
     depth: usize,
     needed: fn(&str) -> bool,
 }
 
-type Read<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
-impl<'a> Reader<'a> {
-    /// If the rest of the text begins with `text`, skips that and returns true.
-    fn take(&mut self, text: &str) -> bool {
+impl<'a> Parser<'a> {
+    /// Consumes `text` if the remaining input starts with it, and returns whether it did.
+    fn eat(&mut self, text: &str) -> bool {
         let rest = self.rest.strip_prefix(text);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
-    /// Skips and returns the next `length` bytes.
-    fn cut(&mut self, length: usize) -> &'a str {
+    /// Consumes and returns the next `length` bytes.
+    fn advance(&mut self, length: usize) -> &'a str {
         let (text, rest) = self.rest.split_at(length);
         self.rest = rest;
         text
     }
 
-    /// Skips white space, commas and comments.
-    fn blank(&mut self) -> Read<()> {
+    /// Skips whitespace, commas and comments.
+    fn skip_trivia(&mut self) -> ParseResult<()> {
         loop {
             self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n', ',']);
-            if self.take("#") || self.take("//") {
-                self.cut(self.rest.find('\n').unwrap_or(self.rest.len()));
-            } else if self.take("/*") {
-                let length = self.rest.find("*/").ok_or("a comment does not end")?;
-                self.cut(length + 2);
+            if self.eat("#") || self.eat("//") {
+                self.advance(self.rest.find('\n').unwrap_or(self.rest.len()));
+            } else if self.eat("/*") {
+                let length = self.rest.find("*/").ok_or("unterminated comment")?;
+                self.advance(length + 2);
             } else {
                 return Ok(());
             }
         }
     }
 
-    /// Reads the items of an object after its `{`. The outermost object may end with the text
-    /// instead of a `}`.
-    fn object(&mut self) -> Read<Map<String, Value>> {
+    /// Parses the items of an object after its `{`. The top-level object needs no closing `}`.
+    fn object(&mut self) -> ParseResult<Map<String, Value>> {
         let mut map = Map::new();
         loop {
-            self.blank()?;
-            if self.take("}") || self.depth == 0 && self.rest.is_empty() {
+            self.skip_trivia()?;
+            if self.eat("}") || self.depth == 0 && self.rest.is_empty() {
                 return Ok(map);
             }
             let key = self.key()?;
@@ -109,35 +107,35 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads `= value`, `{ … }` or `"label" { … }`.
-    fn after_key(&mut self) -> Read<Value> {
-        self.blank()?;
-        if self.take("=") || self.take(":") || self.rest.starts_with('{') {
+    /// Parses `= value`, `{ … }` or `"label" { … }`.
+    fn after_key(&mut self) -> ParseResult<Value> {
+        self.skip_trivia()?;
+        if self.eat("=") || self.eat(":") || self.rest.starts_with('{') {
             return self.value();
         }
         let label = self.key()?;
         Ok(json!({ label: self.nested(Self::after_key)? }))
     }
 
-    /// Skips what [`Self::after_key`] would read. Checks only the syntax, and converts no value.
-    fn skip_after_key(&mut self) -> Read<()> {
+    /// Skips what [`Self::after_key`] would parse, without converting or validating values.
+    fn skip_after_key(&mut self) -> ParseResult<()> {
         let mut depth = 0;
         let mut has_value = false;
         loop {
-            self.blank()?;
-            if self.take("=") || self.take(":") {
+            self.skip_trivia()?;
+            if self.eat("=") || self.eat(":") {
                 has_value = true;
                 continue;
-            } else if self.take("{") || self.take("[") {
+            } else if self.eat("{") || self.eat("[") {
                 (depth, has_value) = (depth + 1, true);
-            } else if depth > 0 && (self.take("}") || self.take("]")) {
+            } else if depth > 0 && (self.eat("}") || self.eat("]")) {
                 depth -= 1;
-            } else if self.take("<<") {
+            } else if self.eat("<<") {
                 self.heredoc()?;
             } else if self.rest.starts_with('"') {
                 self.string()?;
             } else if self.word().is_empty() {
-                return Err("a value is expected");
+                return Err("expected a value");
             }
             if depth == 0 && has_value {
                 return Ok(());
@@ -145,23 +143,23 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn key(&mut self) -> Read<String> {
+    fn key(&mut self) -> ParseResult<String> {
         if self.rest.starts_with('"') {
             return unescape(self.string()?);
         }
         match self.word() {
-            "" => Err("a key is expected"),
+            "" => Err("expected a key"),
             word => Ok(word.to_owned()),
         }
     }
 
-    fn value(&mut self) -> Read<Value> {
-        self.blank()?;
-        if self.take("{") {
+    fn value(&mut self) -> ParseResult<Value> {
+        self.skip_trivia()?;
+        if self.eat("{") {
             self.nested(Self::object).map(Value::Object)
-        } else if self.take("[") {
+        } else if self.eat("[") {
             self.nested(Self::list).map(Value::Array)
-        } else if self.take("<<") {
+        } else if self.eat("<<") {
             self.heredoc().map(Value::from)
         } else if self.rest.starts_with('"') {
             unescape(self.string()?).map(Value::from)
@@ -170,14 +168,14 @@ impl<'a> Reader<'a> {
                 "true" => Ok(true.into()),
                 "false" => Ok(false.into()),
                 "null" => Ok(Value::Null),
-                word => number(word).ok_or("a value is expected, and a text needs quotes"),
+                word => number(word).ok_or("expected a value (strings must be quoted)"),
             }
         }
     }
 
-    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.depth >= MAX_DEPTH {
-            return Err("the text is nested too deeply");
+            return Err("nesting is too deep");
         }
         self.depth += 1;
         let result = read(self);
@@ -185,34 +183,34 @@ impl<'a> Reader<'a> {
         result
     }
 
-    fn list(&mut self) -> Read<Vec<Value>> {
+    fn list(&mut self) -> ParseResult<Vec<Value>> {
         let mut list = Vec::new();
         loop {
-            self.blank()?;
-            if self.take("]") {
+            self.skip_trivia()?;
+            if self.eat("]") {
                 return Ok(list);
             }
             list.push(self.value()?);
         }
     }
 
-    /// Skips and returns a name, a number, `true` or `false`.
+    /// Consumes an identifier, a number, `true` or `false`.
     fn word(&mut self) -> &'a str {
         let end = self
             .rest
             .find(|next: char| !next.is_alphanumeric() && !"_-.+".contains(next));
-        self.cut(end.unwrap_or(self.rest.len()))
+        self.advance(end.unwrap_or(self.rest.len()))
     }
 
-    /// Skips a quoted string, and returns the text between the quotes. Between `${` and its `}`,
-    /// quotes have no meaning, and line breaks are allowed, but not in JSON.
-    fn string(&mut self) -> Read<&'a str> {
+    /// Consumes a quoted string, and returns its raw contents. In HCL, but not in JSON, a `${…}`
+    /// interpolation may contain quotes and newlines.
+    fn string(&mut self) -> ParseResult<&'a str> {
         let mut braces = 0;
         let mut chars = self.rest.char_indices().skip(1);
         while let Some((at, next)) = chars.next() {
             match next {
                 '"' if braces == 0 => {
-                    return Ok(self.cut(at + 1).get(1..at).unwrap_or_default());
+                    return Ok(self.advance(at + 1).get(1..at).unwrap_or_default());
                 }
                 '\n' if braces == 0 => break,
                 '\\' => _ = chars.next(),
@@ -222,29 +220,29 @@ impl<'a> Reader<'a> {
                 _ => {}
             }
         }
-        Err("a string does not end")
+        Err("unterminated string")
     }
 
-    /// Reads the lines after `<<NAME`, up to a line with that name. Keeps the indentation even
-    /// after `<<-`, since convene needs no such text.
-    fn heredoc(&mut self) -> Read<&'a str> {
-        const OPEN: &str = "a heredoc does not end";
-        let (name, lines) = self.rest.split_once('\n').ok_or(OPEN)?;
+    /// Parses the lines after `<<NAME`, up to the line with that name. Indentation is kept even for
+    /// `<<-`, because no value that convene uses depends on it.
+    fn heredoc(&mut self) -> ParseResult<&'a str> {
+        const UNTERMINATED: &str = "unterminated heredoc";
+        let (name, lines) = self.rest.split_once('\n').ok_or(UNTERMINATED)?;
         let name = name.trim_start_matches('-').trim_end();
         let text = lines
             .split_inclusive('\n')
             .take_while(|line| line.trim_start().trim_end_matches(['\r', '\n']) != name);
         let (text, end) = lines.split_at(text.map(str::len).sum());
         if end.is_empty() {
-            return Err(OPEN);
+            return Err(UNTERMINATED);
         }
         self.rest = end.split_once('\n').map_or("", |(_, rest)| rest);
         Ok(text)
     }
 }
 
-/// Reads a number as Go does: `0x1f` is hexadecimal, `017` octal, and `.5`, `5.` and `1e3` are
-/// valid too.
+/// Parses a Go number literal: `0x1f` is hexadecimal, `017` is octal, and `.5`, `5.` and `1e3` are
+/// floats.
 fn number(word: &str) -> Option<Value> {
     let (sign, digits) = word
         .strip_prefix('-')
@@ -253,21 +251,20 @@ fn number(word: &str) -> Option<Value> {
         .strip_prefix("0x")
         .or_else(|| digits.strip_prefix("0X"));
     let is_octal = digits.len() > 1 && digits.starts_with('0');
-    let whole = match hexadecimal {
+    let integer = match hexadecimal {
         Some(digits) => i64::from_str_radix(digits, 16),
         None => i64::from_str_radix(digits, if is_octal { 8 } else { 10 }),
     };
     let is_number = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
-    match whole {
+    match integer {
         _ if !is_number => None,
-        Ok(whole) => Some((sign * whole).into()),
+        Ok(integer) => Some((sign * integer).into()),
         Err(_) => word.parse::<f64>().ok().map(Value::from),
     }
 }
 
-/// Replaces the escapes of a string, which are those of Go. Between `${` and its `}`, a backslash
-/// has no meaning.
-fn unescape(text: &str) -> Read<String> {
+/// Resolves Go escape sequences in a string. Backslashes inside `${…}` are literal.
+fn unescape(text: &str) -> ParseResult<String> {
     if !text.contains('\\') {
         return Ok(text.to_owned());
     }
@@ -275,7 +272,7 @@ fn unescape(text: &str) -> Read<String> {
     let mut chars = text.chars();
     while let Some(next) = chars.next() {
         if next == '\\' && braces == 0 {
-            bytes.extend(escape(&mut chars).ok_or("a string has an unknown escape")?);
+            bytes.extend(escape(&mut chars).ok_or("invalid escape sequence in string")?);
         } else {
             match next {
                 '{' if braces > 0 || last == '$' => braces += 1,
@@ -289,8 +286,8 @@ fn unescape(text: &str) -> Read<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Reads an escape after its backslash. `\x` and three octal digits stand for a byte, `\u` and `\U`
-/// for a character.
+/// Parses an escape sequence after its backslash. `\x` and three octal digits encode a byte, `\u`
+/// and `\U` a Unicode character.
 fn escape(chars: &mut Chars) -> Option<Vec<u8>> {
     const NAMES: &str = "abfnrtv\\\"";
     const BYTES: &[u8] = b"\x07\x08\x0c\n\r\t\x0b\\\"";
@@ -320,121 +317,121 @@ mod tests {
 
     use super::*;
 
-    const NO_VALUE: &str = "a value is expected, and a text needs quotes";
+    const NO_VALUE: &str = "expected a value (strings must be quoted)";
 
     fn all(_: &str) -> bool {
         true
     }
 
     #[track_caller]
-    fn reads(text: &str, wanted: Value) {
+    fn assert_parses(text: &str, expected: Value) {
         assert_eq!(
             read(text.as_bytes(), all).map(Value::Object),
-            Ok(wanted),
+            Ok(expected),
             "{text}"
         );
     }
 
     #[track_caller]
-    fn refuses(text: &str, line: usize, what: &str) {
+    fn assert_error(text: &str, line: usize, message: &str) {
         assert_eq!(
             read(text.as_bytes(), all),
-            Err(format!("line {line}: {what}")),
+            Err(format!("line {line}: {message}")),
             "{text}"
         );
     }
 
     #[test]
-    fn comments_of_all_three_kinds_are_skipped() {
-        reads(
+    fn skips_all_comment_styles() {
+        assert_parses(
             "# a\nserver = true // b\n/* c\n } */ ports { /* d */ http = 1 # e\n}",
             json!({"server": true, "ports": {"http": 1}}),
         );
-        reads("# the end", json!({}));
+        assert_parses("# the end", json!({}));
     }
 
     #[test]
-    fn an_object_may_come_with_or_without_an_equals_sign_and_with_quoted_keys() {
-        let wanted = json!({"ports": {"http": 8500, "https": -1}});
-        reads("ports { http = 8500, https = -1 }", wanted.clone());
-        reads(
+    fn objects_allow_optional_equals_sign_and_quoted_keys() {
+        let expected = json!({"ports": {"http": 8500, "https": -1}});
+        assert_parses("ports { http = 8500, https = -1 }", expected.clone());
+        assert_parses(
             "ports = {\n  \"http\" = 8500\n  https = -1,\n}",
-            wanted.clone(),
+            expected.clone(),
         );
-        reads(
+        assert_parses(
             "\"ports\" {\n  http = 8500\n}\nports { https = -1 }",
-            wanted,
+            expected,
         );
     }
 
     #[test]
     fn labels_become_nested_objects() {
-        reads(
+        assert_parses(
             r#"service "web" "v1" { port = 80 }"#,
             json!({"service": {"web": {"v1": {"port": 80}}}}),
         );
     }
 
     #[test]
-    fn lists_take_trailing_commas_comments_and_nesting() {
-        reads(
+    fn lists_allow_trailing_commas_comments_and_nesting() {
+        assert_parses(
             "a = [1, \"b\", # c\n [true,], {d = 2},\n]",
             json!({"a": [1, "b", [true], {"d": 2}]}),
         );
-        reads("a = []", json!({"a": []}));
+        assert_parses("a = []", json!({"a": []}));
     }
 
     #[test]
-    fn a_key_said_twice_keeps_the_last_scalar_and_appends_lists() {
-        reads(
+    fn duplicate_keys_replace_scalars_and_append_lists() {
+        assert_parses(
             "a = 1\na = 2\nb = [1]\nb = [2]",
             json!({"a": 2, "b": [1, 2]}),
         );
     }
 
     #[test]
-    fn numbers_are_those_of_go() {
-        reads(
+    fn parses_go_number_literals() {
+        assert_parses(
             "a = -3\nb = 1.5\nc = 2e3\nd = 1E-2\ne = 0",
             json!({"a": -3, "b": 1.5, "c": 2000.0, "d": 0.01, "e": 0}),
         );
-        reads(
+        assert_parses(
             "a = 0x1F\nb = -0X1f\nc = 010\nd = .5\ne = 5.\nf = 09.5",
             json!({"a": 31, "b": -31, "c": 8, "d": 0.5, "e": 5.0, "f": 9.5}),
         );
         for number in ["1x", "-", "inf", "nan", "0x", "+1"] {
-            refuses(&format!("a = {number}"), 1, NO_VALUE);
+            assert_error(&format!("a = {number}"), 1, NO_VALUE);
         }
     }
 
     #[test]
-    fn strings_know_escapes_and_leave_interpolations_alone() {
-        reads(r#"a = "x\ty\"z\\ \u00e9""#, json!({"a": "x\ty\"z\\ é"}));
-        reads("a = \"x\ty\"", json!({"a": "x\ty"}));
-        reads(
+    fn unescapes_strings_except_in_interpolations() {
+        assert_parses(r#"a = "x\ty\"z\\ \u00e9""#, json!({"a": "x\ty\"z\\ é"}));
+        assert_parses("a = \"x\ty\"", json!({"a": "x\ty"}));
+        assert_parses(
             r#"a = "${ f("x", "{}") } and ${y}""#,
             json!({"a": r#"${ f("x", "{}") } and ${y}"#}),
         );
-        reads(
+        assert_parses(
             r#"a = "{{ GetInterfaceIP \"eth0\" }}""#,
             json!({"a": "{{ GetInterfaceIP \"eth0\" }}"}),
         );
-        refuses("a = \"x\nb = 1", 1, "a string does not end");
-        reads(
+        assert_error("a = \"x\nb = 1", 1, "unterminated string");
+        assert_parses(
             r#"a = "\x41\102\U00000043\xc3\xa9\a" b = "${"\x41"}\x41""#,
             json!({"a": "ABCé\u{7}", "b": r#"${"\x41"}A"#}),
         );
-        for wrong in [r"\x4", r"\q", r"\400", r"\ud800", r"\/"] {
-            refuses(
-                &format!("a = \"{wrong}\""),
+        for invalid in [r"\x4", r"\q", r"\400", r"\ud800", r"\/"] {
+            assert_error(
+                &format!("a = \"{invalid}\""),
                 1,
-                "a string has an unknown escape",
+                "invalid escape sequence in string",
             );
         }
     }
 
     #[test]
-    fn nothing_in_a_setting_that_is_not_needed_can_be_wrong() {
+    fn skipped_values_are_not_validated() {
         for skipped in [
             "= 0b1",
             "= yes",
@@ -452,63 +449,63 @@ mod tests {
     }
 
     #[test]
-    fn heredocs_end_with_their_name() {
-        reads(
+    fn parses_heredocs() {
+        assert_parses(
             "a = <<EOF\n x\n\ny\nEOF\nb = 1",
             json!({"a": " x\n\ny\n", "b": 1}),
         );
-        reads("a = <<-EOF\n  x\n  EOF", json!({"a": "  x\n"}));
-        reads("a = [<<A\nA\n, <<B\nb\nB\n]", json!({"a": ["", "b\n"]}));
-        refuses("a = <<EOF\nx\n", 1, "a heredoc does not end");
+        assert_parses("a = <<-EOF\n  x\n  EOF", json!({"a": "  x\n"}));
+        assert_parses("a = [<<A\nA\n, <<B\nb\nB\n]", json!({"a": ["", "b\n"]}));
+        assert_error("a = <<EOF\nx\n", 1, "unterminated heredoc");
     }
 
     #[test]
-    fn windows_line_ends_change_nothing() {
-        reads(
+    fn accepts_crlf_line_endings() {
+        assert_parses(
             "a = <<EOF\r\nx\r\nEOF\r\nb = 1\r\n",
             json!({"a": "x\n", "b": 1}),
         );
     }
 
     #[test]
-    fn a_text_that_starts_with_a_brace_is_json_that_forgives_a_comma() {
-        reads(r#" {"a": {"b": [1]}}"#, json!({"a": {"b": [1]}}));
-        reads(
+    fn parses_json_with_trailing_commas() {
+        assert_parses(r#" {"a": {"b": [1]}}"#, json!({"a": {"b": [1]}}));
+        assert_parses(
             r#"{"a": {"b": [1, 2,],}, "c": true,}"#,
             json!({"a": {"b": [1, 2]}, "c": true}),
         );
-        reads(r#"{"a": null} the rest"#, json!({}));
+        assert_parses(r#"{"a": null} the rest"#, json!({}));
     }
 
     #[test]
-    fn only_utf_8_is_read() {
+    fn rejects_invalid_utf8_and_bom() {
         assert!(read(b"a = 1\nb = \"\xfc\"", all).is_err());
-        refuses("\u{feff}a = 1", 1, "a key is expected");
+        assert_error("\u{feff}a = 1", 1, "expected a key");
     }
 
     #[test]
-    fn a_failure_names_its_line_and_quotes_nothing() {
-        refuses("encrypt = \"k\"\nserver [", 2, "a key is expected");
-        refuses("server = yes", 1, NO_VALUE);
-        refuses("a {\nb = 1\n", 3, "a key is expected");
-        refuses("a = [1", 1, NO_VALUE);
-        refuses("= 1", 1, "a key is expected");
-        refuses("a = ", 1, NO_VALUE);
-        refuses("/* x", 1, "a comment does not end");
+    fn errors_include_line_number_but_no_input() {
+        assert_error("encrypt = \"k\"\nserver [", 2, "expected a key");
+        assert_error("server = yes", 1, NO_VALUE);
+        assert_error("a {\nb = 1\n", 3, "expected a key");
+        assert_error("a = [1", 1, NO_VALUE);
+        assert_error("= 1", 1, "expected a key");
+        assert_error("a = ", 1, NO_VALUE);
+        assert_error("/* x", 1, "unterminated comment");
     }
 
     #[test]
-    fn a_very_deep_text_is_refused_instead_of_exhausting_the_stack() {
-        refuses(
+    fn rejects_deep_nesting_without_stack_overflow() {
+        assert_error(
             &format!("a = {}", "[".repeat(100_000)),
             1,
-            "the text is nested too deeply",
+            "nesting is too deep",
         );
-        refuses(&"a {".repeat(100_000), 1, "the text is nested too deeply");
-        refuses(
+        assert_error(&"a {".repeat(100_000), 1, "nesting is too deep");
+        assert_error(
             &format!("a{}", " b".repeat(100_000)),
             1,
-            "the text is nested too deeply",
+            "nesting is too deep",
         );
         let labels = |count: usize| format!("a{} {{}}", " b".repeat(count));
         assert!(read(labels(10).as_bytes(), all).is_ok());
@@ -519,7 +516,7 @@ mod tests {
             any::<bool>().prop_map(Value::from),
             any::<i64>().prop_map(Value::from),
             "\\PC{0,12}".prop_map(Value::from),
-            // Only quarters, since serde_json does not read every fraction back exactly.
+            // Only multiples of 0.25, because serde_json does not round-trip every float.
             any::<i32>().prop_map(|quarters| Value::from(f64::from(quarters) / 4.0)),
         ];
         let tree = leaf.prop_recursive(4, 32, 5, |inner| {
@@ -534,15 +531,15 @@ mod tests {
             .prop_map(|map| Value::Object(map.into_iter().collect()))
     }
 
-    /// Writes a tree as HCL, every object as a block.
-    fn written(value: &Value, top: bool) -> String {
+    /// Serializes a value as HCL, with objects as blocks.
+    fn to_hcl(value: &Value, top: bool) -> String {
         match value {
             Value::Object(map) => {
                 let items: String = map
                     .iter()
                     .map(|(key, value)| {
                         let sign = if value.is_object() { "" } else { "=" };
-                        format!("{} {sign} {}\n", quoted(key), written(value, false))
+                        format!("{} {sign} {}\n", quoted(key), to_hcl(value, false))
                     })
                     .collect();
                 if top { items } else { format!("{{\n{items}}}") }
@@ -551,7 +548,7 @@ mod tests {
                 format!(
                     "[{}]",
                     list.iter()
-                        .map(|value| written(value, false) + ", ")
+                        .map(|value| to_hcl(value, false) + ", ")
                         .collect::<String>()
                 )
             }
@@ -575,17 +572,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn invariant_a_written_tree_is_read_back(tree in trees()) {
-            prop_assert_eq!(read(written(&tree, true).as_bytes(), all).map(Value::Object), Ok(tree));
+        fn invariant_values_round_trip(tree in trees()) {
+            prop_assert_eq!(read(to_hcl(&tree, true).as_bytes(), all).map(Value::Object), Ok(tree));
         }
 
         #[test]
-        fn invariant_any_text_is_read_or_refused(text in any::<Vec<u8>>()) {
+        fn invariant_arbitrary_input_never_panics(text in any::<Vec<u8>>()) {
             let _ = read(&text, all);
         }
 
         #[test]
-        fn invariant_any_order_of_tokens_is_read_or_refused_with_a_line_of_the_text(
+        fn invariant_error_line_is_within_input(
             tokens in prop::collection::vec(prop::sample::select(vec![
                 "a", " ", "=", "{", "}", "[", "]", ",", "\"", "\\", "$", "${", "<<", "<<-", "EOF", "\n", "\r\n", "0x", "1", "-", ".", "e",
                 ":", "#", "//", "/*", "*/", "true", "é", "\u{0}", "\u{feff}",

@@ -1,14 +1,12 @@
-//! What convene knows of Consul: its HTTP API, RPC and gossip, its flags and files, and its quorum.
+//! Consul's HTTP API, RPC and gossip protocols, command line, file formats and quorum rules.
 //!
-//! [`AgentClient`] makes the few calls to the HTTP API that convene needs, with typed answers.
-//! Every call has a deadline. The token is sent to this server's own agent, and to other servers
-//! only over verified TLS.
+//! [`AgentClient`] is a typed client for the HTTP endpoints that convene needs. Every request has a
+//! timeout. The ACL token is sent to the local agent, and to peers only over verified TLS.
 
 pub mod access;
 pub mod acl;
 pub mod agent_command;
 pub mod agent_config;
-mod answers;
 pub mod api;
 mod certificates;
 mod client;
@@ -18,6 +16,7 @@ mod hcl;
 pub mod log;
 pub mod quorum;
 pub mod raft_files;
+mod responses;
 pub mod rpc;
 mod server_tls;
 mod services;
@@ -27,8 +26,8 @@ pub mod survivors;
 mod transport;
 
 pub use access::AgentClient;
-pub use answers::{AgentSelf, Member, RaftPeer, RaftServer};
-pub use answers::{CaRoots, RaftConfiguration};
+pub use responses::{AgentSelf, Member, RaftPeer, RaftServer};
+pub use responses::{CaRoots, RaftConfiguration};
 pub use services::{Health, Registered, Service};
 
 use convene_report::{Failure, Reason};
@@ -43,41 +42,42 @@ use std::path::PathBuf;
 use std::time::Duration;
 use uuid::fmt::Hyphenated;
 
-/// The timeout of a call that the agent answers from memory.
+/// The timeout for requests that the agent serves from memory.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of a join. It is longer than Serf's own TCP timeout of 10 s.
+/// The timeout for a join, which must exceed Serf's 10 s TCP timeout.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Why a call failed. `url` is the address that was called.
+/// A failed HTTP or RPC request to Consul. `url` is the request's target.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{url} refused the connection")]
     Refused { url: String },
-    #[error("the agent of {} has not opened port {port}, or convene cannot see at which address", .data_dir.display())]
+    #[error("the agent using {} is not listening on port {port}, or its address is unknown", .data_dir.display())]
     NotOpen { data_dir: PathBuf, port: u16 },
-    /// The connection was accepted, but closed without an answer, as a service mesh's sidecar does.
-    #[error("{url} accepted the connection and closed it without an answer")]
+    /// The connection was accepted and then closed without a response, as a service mesh sidecar
+    /// does when the agent is down.
+    #[error("{url} accepted the connection and closed it without a response")]
     Closed { url: String },
-    #[error("{url} did not answer within {} ms", .waited.as_millis())]
+    #[error("{url} did not respond within {} ms", .waited.as_millis())]
     Timeout { url: String, waited: Duration },
-    /// The request failed in any other way, for example since the host cannot be reached.
+    /// Any other transport error, such as an unreachable host.
     #[error("request to {url} failed: {reason}")]
     Unreachable { url: String, reason: String },
-    /// The agent answered with an error. `message` is the first line of the answer.
-    #[error("{url} answered {status}: {message}")]
+    /// An HTTP error response. `message` is the body, truncated and collapsed to one line.
+    #[error("{url} returned {status}: {message}")]
     Status {
         url: String,
         status: u16,
         message: String,
     },
-    /// A server answered a call by RPC with an error.
-    #[error("{url} answered: {message}")]
+    /// An RPC error response.
+    #[error("{url} returned an error: {message}")]
     Call { url: String, message: String },
     #[error("unexpected response from {url}: {reason}")]
     Unexpected { url: String, reason: String },
     #[error("could not read {}: {reason}", .path.display())]
     File { path: PathBuf, reason: String },
-    #[error("could not prepare TLS: {reason}")]
+    #[error("could not set up TLS: {reason}")]
     Tls { reason: String },
 }
 
@@ -88,7 +88,7 @@ impl From<Error> for Failure {
 }
 
 impl Error {
-    /// Whether the call was refused since the token is missing, unknown, or lacks a permission.
+    /// Whether the request was denied because the token is missing, invalid, or lacks a permission.
     pub fn is_denied(&self) -> bool {
         match self {
             Self::Status { status, .. } => matches!(status, 401 | 403),
@@ -99,47 +99,48 @@ impl Error {
         }
     }
 
-    /// Whether Consul does not know the token. It may have been deleted, or not be created yet.
+    /// Whether the token does not exist, because it was deleted or has not been created yet.
     pub fn is_unknown_token(&self) -> bool {
         matches!(self, Self::Status { message, .. } | Self::Call { message, .. } if message.contains("ACL not found"))
     }
 
-    /// Whether TLS failed since one side refused the certificate of the other.
+    /// Whether the TLS handshake failed because either side rejected the other's certificate.
     pub fn is_about_certificate(&self) -> bool {
         matches!(self, Self::Unreachable { reason, .. }
             if reason.contains("peer certificate") || reason.contains("received fatal alert"))
     }
 
-    /// Whether gossip failed since the two agents have different encryption keys.
+    /// Whether a join failed because the two agents' gossip keys differ, or only one has a key.
     pub fn is_about_encryption(&self) -> bool {
         matches!(self, Self::Status { message, .. } if log::is_about_gossip_key(message))
     }
 
-    /// Whether a join failed since only one of the two agents has a gossip key.
+    /// Whether a join failed because only one of the two agents has a gossip key.
     pub fn is_about_missing_key(&self) -> bool {
         matches!(self, Self::Status { message, .. } if Logged::GossipKeyMissing.is_in(message))
     }
 
-    /// Whether a join failed since the agent's gossip has ended, for example after another agent
-    /// used its name. Only a restart of the agent helps.
+    /// Whether a join failed because the agent's Serf instance has shut down, for example after a
+    /// node name conflict. Only restarting the agent fixes this.
     pub fn is_about_ended_gossip(&self) -> bool {
         matches!(self, Self::Status { message, .. } if message.contains("can't Join after Leave or Shutdown"))
     }
 
-    /// Whether the servers have closed a client's connections. They do that if all of them lost
-    /// their data, and with it the authority that signed the client's certificate. A client without
-    /// a network reports a timeout or a refused connection instead.
+    /// Whether the servers closed a client agent's RPC connection. This happens after all servers
+    /// have lost their data, including the CA that signed the client's certificate. A network
+    /// outage causes a timeout or a refused connection instead.
     pub fn is_about_closed_connection(&self) -> bool {
         const CLOSED: [&str; 3] = ["EOF", "broken pipe", "connection reset by peer"];
         matches!(self, Self::Status { message, .. }
             if message.starts_with("rpc error") && CLOSED.iter().any(|end| message.ends_with(end)))
     }
 
+    /// Whether nothing is listening on the target port.
     pub fn is_refused(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::NotOpen { .. })
     }
 
-    /// Whether there was no HTTP response, although the connection was not refused.
+    /// Whether the request got no response, for any reason other than a refused connection.
     pub fn is_silent(&self) -> bool {
         matches!(
             self,
@@ -149,53 +150,54 @@ impl Error {
 }
 
 impl AgentClient {
-    /// The leader's address. `None` if the agent knows no leader. Needs no token.
+    /// Returns the leader's address, or `None` if the agent reports no leader. Requires no token.
     pub async fn leader(&self) -> Result<Option<SocketAddr>, Error> {
-        self.leader_within(TIMEOUT).await
+        self.leader_with_timeout(TIMEOUT).await
     }
 
-    /// As [`Self::leader`], but waits until a client gives up its servers, which takes 7 s.
+    /// Like [`Self::leader`], with a timeout that outlasts the 7 s for which a client agent retries
+    /// its servers.
     pub async fn leader_patiently(&self) -> Result<Option<SocketAddr>, Error> {
-        self.leader_within(JOIN_TIMEOUT).await
+        self.leader_with_timeout(JOIN_TIMEOUT).await
     }
 
-    async fn leader_within(&self, within: Duration) -> Result<Option<SocketAddr>, Error> {
-        let leader: String = self.get("/v1/status/leader", within).await?;
+    async fn leader_with_timeout(&self, timeout: Duration) -> Result<Option<SocketAddr>, Error> {
+        let leader: String = self.get("/v1/status/leader", timeout).await?;
         if leader.is_empty() {
             Ok(None)
         } else {
-            self.address(&leader).map(Some)
+            self.parse_address(&leader).map(Some)
         }
     }
 
-    /// Makes a request that this server must pass on to the leader. Needs no token.
+    /// Sends a request that the local server must forward to the leader. Requires no token.
     pub async fn reach_leader(&self) -> Result<(), Error> {
-        // Any node will do. Consul itself tries for 7 s.
-        let answer = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
-        answer.await.map(drop)
+        // The node need not exist. The long timeout outlasts Consul's own 7 s of retries.
+        let response = self.call(Method::GET, "/v1/health/node/convene?leader", JOIN_TIMEOUT);
+        response.await.map(drop)
     }
 
-    /// Whether the leader says that its ACLs are off, as while a rollout turns them on.
+    /// Whether the leader reports that ACLs are disabled, as during a rollout that enables them.
     pub async fn leader_lacks_acls(&self) -> bool {
-        let answer = self.call(Method::GET, "/v1/acl/token/self", TIMEOUT).await;
-        matches!(answer, Err(Error::Status { message, .. }) if message.contains("ACL support disabled"))
+        let response = self.call(Method::GET, "/v1/acl/token/self", TIMEOUT).await;
+        matches!(response, Err(Error::Status { message, .. }) if message.contains("ACL support disabled"))
     }
 
-    /// The addresses of all servers in this agent's copy of the Raft configuration, even of those
-    /// without a vote. The latest change in the copy may not be committed yet. Empty if the agent
-    /// was never part of a cluster. Needs neither a token nor a leader.
+    /// Returns the addresses of all servers, including non-voters, in the agent's local copy of the
+    /// Raft configuration, whose latest change may be uncommitted. Empty if the agent has never
+    /// been part of a cluster. Requires neither a token nor a leader.
     pub async fn raft_peers(&self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Vec<String> = self.get("/v1/status/peers", TIMEOUT).await?;
-        peers.iter().map(|peer| self.address(peer)).collect()
+        peers.iter().map(|peer| self.parse_address(peer)).collect()
     }
 
-    /// Returns the answer of a path as it is.
+    /// Sends a GET request to `path`, and returns the untyped JSON response.
     pub async fn json(&self, path: &str) -> Result<serde_json::Value, Error> {
         self.get(path, TIMEOUT).await
     }
 
-    fn address(&self, text: &str) -> Result<SocketAddr, Error> {
-        let reason = |_| "not a server's address".to_owned();
+    fn parse_address(&self, text: &str) -> Result<SocketAddr, Error> {
+        let reason = |_| "invalid server address".to_owned();
         text.parse()
             .map_err(reason)
             .map_err(|reason| Error::Unexpected {
@@ -204,8 +206,7 @@ impl AgentClient {
             })
     }
 
-    /// Whether the HTTP API responds at all, with any status. The agent can respond even without a
-    /// leader.
+    /// Succeeds if the HTTP API responds with any status, which it does even without a leader.
     pub async fn answers(&self) -> Result<(), Error> {
         match self.call(Method::GET, "/", TIMEOUT).await {
             Ok(_) | Err(Error::Status { .. }) => Ok(()),
@@ -213,38 +214,38 @@ impl AgentClient {
         }
     }
 
-    /// What the agent says about itself. Needs `agent:read`.
+    /// Returns the agent's config and runtime stats. Requires `agent:read`.
     pub async fn describe(&self) -> Result<AgentSelf, Error> {
         self.get("/v1/agent/self", TIMEOUT).await
     }
 
-    /// The servers in the gossip pool. Empty if the token lacks `node:read`.
+    /// Returns the servers in the LAN gossip pool. Empty if the token lacks `node:read`.
     pub async fn servers(&self) -> Result<Vec<Member>, Error> {
         self.get("/v1/agent/members?filter=Tags.role==consul", TIMEOUT)
             .await
     }
 
-    /// The servers in the gossip pool between datacenters. Empty if that pool is off, or if the
-    /// token lacks `node:read`.
+    /// Returns the members of the WAN gossip pool. Empty if that pool is disabled or the token
+    /// lacks `node:read`.
     pub async fn wan_members(&self) -> Result<Vec<Member>, Error> {
         let members: Option<Vec<Member>> = self.get("/v1/agent/members?wan=1", TIMEOUT).await?;
         Ok(members.unwrap_or_default())
     }
 
-    /// Whether the servers list a node as alive. Only their leader answers. `None` if the token
-    /// lacks `node:read`.
+    /// Whether the leader's catalog lists `node`, the local agent's name, as alive. `None` if the
+    /// token lacks `node:read`.
     pub async fn lists_as_alive(&self, node: &str) -> Result<Option<bool>, Error> {
         if let Some(health) = self.serf_health(node).await? {
             return Ok(Some(health == Health::Passing));
         }
-        // Without the right, the answer is as empty as for a missing node. But every agent lists
-        // itself as a member.
+        // An empty response means either a missing node or a missing permission. Every agent lists
+        // itself as a member, so the member list distinguishes the two.
         let members: Vec<Member> = self.get("/v1/agent/members", TIMEOUT).await?;
         let may_read = members.iter().any(|member| member.name == node);
         Ok(may_read.then_some(false))
     }
 
-    /// The leader's Raft configuration. Needs `operator:read`.
+    /// Returns the leader's Raft configuration. Requires `operator:read`.
     pub async fn raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
         Ok(self
             .get::<RaftConfiguration>("/v1/operator/raft/configuration", TIMEOUT)
@@ -252,7 +253,7 @@ impl AgentClient {
             .servers)
     }
 
-    /// This server's own copy of the Raft configuration. Needs no leader.
+    /// Returns the local server's copy of the Raft configuration. Works without a leader.
     pub async fn stale_raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
         Ok(self
             .get::<RaftConfiguration>("/v1/operator/raft/configuration?stale", TIMEOUT)
@@ -260,9 +261,11 @@ impl AgentClient {
             .servers)
     }
 
-    /// Transfers leadership to the server with this node ID. Call this only if this server is the
-    /// leader. Otherwise, the call would be forwarded, and another server would lose its
-    /// leadership. Needs `operator:write`, and Consul 1.15.
+    /// Transfers leadership to the server with node ID `id`. Requires `operator:write` and Consul
+    /// 1.15 or later.
+    ///
+    /// Only call this on the leader. A follower forwards the request, which would make another
+    /// server step down.
     pub async fn transfer_leadership(&self, id: &str) -> Result<(), Error> {
         self.call(
             Method::POST,
@@ -273,7 +276,7 @@ impl AgentClient {
         .map(drop)
     }
 
-    /// Joins the cluster of the server at `address`. Needs `agent:write`.
+    /// Joins the cluster through the agent at `address`. Requires `agent:write`.
     pub async fn join(&self, address: &str) -> Result<(), Error> {
         self.call(
             Method::PUT,
@@ -284,16 +287,16 @@ impl AgentClient {
         .map(drop)
     }
 
-    /// Leaves the cluster. Returns when the agent has left. Needs `agent:write`.
-    pub async fn leave(&self, within: Duration) -> Result<(), Error> {
-        self.call(Method::PUT, "/v1/agent/leave", within)
+    /// Leaves the cluster, and returns once the leave is complete. Requires `agent:write`.
+    pub async fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        self.call(Method::PUT, "/v1/agent/leave", timeout)
             .await
             .map(drop)
     }
 
-    /// Marks a failed node as left. If the node was a server, the leader then removes it from the
-    /// Raft peers too. This has no effect on a node that is alive, since the node itself corrects
-    /// its status by gossip. Needs `operator:write`.
+    /// Marks a failed node as `left`. If it is a server, the leader then also removes it from the
+    /// Raft configuration. A live node is unaffected, because it refutes the message. Requires
+    /// `operator:write`.
     pub async fn force_leave(&self, node: &str) -> Result<(), Error> {
         self.call(
             Method::PUT,
@@ -304,61 +307,68 @@ impl AgentClient {
         .map(drop)
     }
 
-    /// Removes a Raft peer that gossip does not know, by its node ID. Needs `operator:write`.
+    /// Removes a Raft peer by node ID, for peers that are not gossip members. Requires
+    /// `operator:write`.
     pub async fn remove_raft_peer(&self, id: &str) -> Result<(), Error> {
         let path = format!("/v1/operator/raft/peer?id={}", percent_encoded(id));
         self.call(Method::DELETE, &path, TIMEOUT).await.map(drop)
     }
 
-    /// Disables autopilot's `CleanupDeadServers`, so that servers keep their votes while they are
-    /// away. An existing cluster needs this call, since Consul reads the setting from its
-    /// configuration only when a cluster forms. Returns false if the setting was already disabled.
-    /// Needs `operator:write`.
+    /// Disables autopilot's `CleanupDeadServers`, so that servers remain voters while they are
+    /// down. Returns false if it was already disabled. Requires `operator:write`.
+    ///
+    /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
+    /// updated through the API.
     pub async fn keep_dead_servers(&self) -> Result<bool, Error> {
         const PATH: &str = "/v1/operator/autopilot/configuration";
-        // Send the whole configuration back, since Consul resets missing fields to their defaults.
+        // Send back the whole config, because Consul resets omitted fields to their defaults.
         let mut configuration: Map<String, Value> = self.get(PATH, TIMEOUT).await?;
         if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(false))
             == Some(Value::Bool(false))
         {
             return Ok(false);
         }
-        let read = configuration
+        let modify_index = configuration
             .get("ModifyIndex")
             .and_then(Value::as_u64)
             .unwrap_or_default();
         let body = Value::Object(configuration).to_string();
-        self.send(Method::PUT, &format!("{PATH}?cas={read}"), body, TIMEOUT)
-            .await
-            .map(|_| true)
+        self.send(
+            Method::PUT,
+            &format!("{PATH}?cas={modify_index}"),
+            body,
+            TIMEOUT,
+        )
+        .await
+        .map(|_| true)
     }
 
-    /// A snapshot of this server's state, for `consul snapshot restore`. Needs `acl:write`, but no
-    /// leader. The body may not fit into memory.
-    pub async fn snapshot(&self, within: Duration) -> Result<reqwest::Response, Error> {
+    /// Requests a snapshot of the local server's state, for `consul snapshot restore`. Requires
+    /// `acl:write`, but no leader. Stream the body, because it may not fit in memory.
+    pub async fn snapshot(&self, timeout: Duration) -> Result<reqwest::Response, Error> {
         self.api()?
-            .open(Method::GET, "/v1/snapshot?stale", Vec::new(), within)
+            .open(Method::GET, "/v1/snapshot?stale", Vec::new(), timeout)
             .await
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Error> {
-        let body = self.call(Method::GET, path, within).await?;
+    async fn get<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Error> {
+        let body = self.call(Method::GET, path, timeout).await?;
         api::parse(&format!("{}{path}", self.local), &body)
     }
 
-    async fn call(&self, method: Method, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
-        self.send(method, path, String::new(), within).await
+    async fn call(&self, method: Method, path: &str, timeout: Duration) -> Result<Vec<u8>, Error> {
+        self.send(method, path, String::new(), timeout).await
     }
 }
 
-/// An environment variable. An empty one is treated as not set.
+/// Returns the value of an environment variable, treating a blank value as unset.
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())
 }
 
-/// Returns `None` instead of the error for a missing file.
+/// Maps a `NotFound` error to `Ok(None)`.
 pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -366,13 +376,13 @@ pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Makes a text a part of a path or of a query.
+/// Percent-encodes `text` for use as a URL path segment or query value.
 pub fn percent_encoded(text: &str) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
     utf8_percent_encode(text, ENCODED)
 }
 
-/// Whether Consul accepts a text as a UUID.
+/// Whether `text` is a UUID in the hyphenated format that Consul requires.
 pub fn is_uuid(text: &str) -> bool {
     text.parse::<Hyphenated>().is_ok()
 }
@@ -382,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_that_refuse_a_certificate_close_the_connection() {
+    fn distinguishes_closed_connection_from_network_errors() {
         for (message, expected) in [
             ("rpc error making call: EOF", true),
             (

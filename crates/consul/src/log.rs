@@ -1,52 +1,54 @@
-//! What Consul's own texts mean. Consul has no error codes, so this is the one place that reads the
-//! sentences of its log.
+//! Classifies Consul's log lines. Consul has no error codes, so all matching on its log messages is
+//! kept in this module.
 
-/// A kind of line in an agent's log.
+/// A kind of message in an agent's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Logged {
-    /// The server works, so what it logged before is over.
+    /// The agent synced its node info, so earlier errors have been resolved.
     Synced,
-    /// An agent starts. What the same container logged before is about an earlier agent.
+    /// An agent is starting. Earlier lines in the same container belong to a previous process.
     Started,
     Error,
     JoinFailed,
-    /// Both agents have a gossip key, but not the same one.
+    /// Both agents have a gossip key, but the keys differ.
     GossipKeyDiffers,
     /// Only one of two agents has a gossip key.
     GossipKeyMissing,
     WrongDatacenter,
     SameNodeId,
-    /// ACLs have refused a request.
+    /// A request was denied by ACLs.
     Denied,
-    /// Consul does not know the agent's own token.
+    /// The agent's own ACL token does not exist.
     TokenUnknown,
-    /// Another server's certificate was refused, or this server's by another one.
+    /// This server rejected a peer's certificate, or a peer rejected this server's.
     CertificateRejected,
-    /// A candidate could not connect to another server.
+    /// A candidate could not connect to a peer to request its vote.
     VoteNotDelivered,
-    /// A server cannot pass a request on, since its table of servers lacks the leader.
+    /// The server cannot forward a request, because the leader is missing from its server lookup
+    /// table.
     LeaderNotTracked,
     NoSpace,
-    /// The Raft log could not begin its next file. It then refuses all writes until the agent
-    /// restarts, also when there is space again (raft-wal 0.4.1).
+    /// The WAL failed to rotate to a new segment. It then rejects all writes until the agent
+    /// restarts, even after disk space is freed (raft-wal 0.4.1).
     LogSealed,
-    /// The agent may not open a file.
+    /// The agent lacks permission to open a file.
     FileForbidden,
-    /// The agent does not start, since `server_metadata.json` is too old or damaged.
+    /// Startup failed because `server_metadata.json` is too old or corrupt.
     OffTooLong,
-    /// The agent does not start, since it cannot use `raft/peers.json`.
+    /// Startup failed because recovery from `raft/peers.json` failed.
     BadPeersJson,
-    /// The agent crashes at a part of a split write, since it has a `peers.json`. Or convene does
-    /// not start the agent for that reason.
+    /// The agent crashed on a chunked log entry while recovering from `peers.json`, or convene
+    /// refused to start it to avoid that crash.
     SplitWrite,
-    /// The agent does not start, since the file `node-id` is damaged.
+    /// Startup failed because the `node-id` file is corrupt.
     BadNodeId,
-    /// The agent does not start, since it refuses a flag or a file of its configuration.
+    /// Startup failed because of an invalid flag or config file.
     BadSetting,
 }
 
 impl Logged {
-    /// A line is of this kind if it has all phrases of one of these lists (1.7.3 to 2.0).
+    /// The patterns for this kind of message, valid for Consul 1.7.3 to 2.0. A line matches if it
+    /// contains every phrase of any one list.
     const fn phrases(self) -> &'static [&'static [&'static str]] {
         match self {
             Self::Synced => &[&["synced node info"]],
@@ -62,19 +64,19 @@ impl Logged {
             Self::SameNodeId => &[&["has conflicting node id"]],
             Self::Denied => &[&["403 (", "permission denied"], &["403 (", "acl not found"]],
             Self::TokenUnknown => &[&["failed to sync remote state", "acl not found"]],
-            // Applications and Consul's check for updates use other certificates.
+            // A bare `x509` would also match errors from applications and Consul's update check.
             Self::CertificateRejected => &[
                 &["x509: ", "error getting server health"],
                 &["x509: ", "agent.server.raft"],
                 &["remote error: tls: ", "agent.server.raft"],
             ],
-            // A kernel accepts connections under any load, so only a failed dial says something.
+            // The kernel accepts connections under any load, so only a failed dial is conclusive.
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
             Self::LogSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
-            // Go writes the errors of the system in this way. A refusal by ACLs continues with a
-            // colon and the token, and has no path.
+            // This is Go's format for OS errors. An ACL denial has no path, and continues with a
+            // colon and the token.
             Self::FileForbidden => &[&[" /", ": permission denied"]],
             Self::OffTooLong => &[
                 &["refusing to rejoin cluster"],
@@ -96,12 +98,13 @@ impl Logged {
         }
     }
 
-    /// Whether this is the first line of a crash of Go's runtime.
+    /// Whether `line` is the first line of a Go panic or fatal runtime error.
     pub fn is_panic(line: &str) -> bool {
         line.starts_with("panic: ") || line.starts_with("fatal error: ")
     }
 
-    /// Whether a line is of this kind. Consul 2 writes some messages in another case.
+    /// Whether `line` is this kind of message. Ignores case, which Consul 2 changed in some
+    /// messages.
     pub fn is_in(self, line: &str) -> bool {
         let line = line.to_lowercase();
         self.phrases()
@@ -110,17 +113,17 @@ impl Logged {
     }
 }
 
-/// Whether two agents cannot read each other's gossip in this line, with whatever keys.
+/// Whether `line` reports a mismatched or missing gossip key.
 pub fn is_about_gossip_key(line: &str) -> bool {
     Logged::GossipKeyDiffers.is_in(line) || Logged::GossipKeyMissing.is_in(line)
 }
 
-/// Returns the name of the node that gossip refuses in this line.
+/// Extracts the node name from a line that reports a rejected gossip member.
 pub fn refused_member(line: &str) -> Option<&str> {
     line.split_once("ember '")?.1.split('\'').next()
 }
 
-/// Returns the address of the agent whose gossip message the line is about.
+/// Extracts the sender's IP address from a line about a gossip message.
 pub fn sender(line: &str) -> Option<std::net::IpAddr> {
     let address = line.split_once("from=")?.1.split([' ', '"']).next()?;
     address
@@ -130,24 +133,24 @@ pub fn sender(line: &str) -> Option<std::net::IpAddr> {
         .ok()
 }
 
-/// Hides what may be a secret in a line. Consul logs an unknown flag whole, such as `-encrypt KEY`.
+/// Redacts possible secrets in `line`. Consul logs an unknown flag in full, such as `-encrypt KEY`.
 pub fn without_secrets(line: &str) -> String {
-    const NAMES: [&str; 4] = ["encrypt", "token", "secret", "password"];
-    let mut follows_name = false;
-    let mut shown = Vec::new();
+    const KEYWORDS: [&str; 4] = ["encrypt", "token", "secret", "password"];
+    let mut follows_keyword = false;
+    let mut redacted = Vec::new();
     for word in line.split(' ') {
         let lower = word.to_ascii_lowercase();
-        let name = NAMES.iter().filter_map(|name| lower.find(name)).min();
+        let name = KEYWORDS.iter().filter_map(|name| lower.find(name)).min();
         let value = name.and_then(|name| Some(name + lower.get(name..)?.find('=')? + 1));
-        shown.push(match value.and_then(|value| word.get(..value)) {
-            // Gossip keys and tokens have at least 24 characters, and words have fewer.
-            _ if follows_name && word.len() >= 24 => "(secret)".to_owned(),
+        redacted.push(match value.and_then(|value| word.get(..value)) {
+            // Gossip keys and tokens have at least 24 characters, and ordinary words have fewer.
+            _ if follows_keyword && word.len() >= 24 => "(secret)".to_owned(),
             Some(before) => format!("{before}(secret)"),
             None => word.to_owned(),
         });
-        follows_name = name.is_some() && value.is_none();
+        follows_keyword = name.is_some() && value.is_none();
     }
-    shown.join(" ")
+    redacted.join(" ")
 }
 
 #[cfg(test)]
@@ -155,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_shows_no_key_and_no_token() {
+    fn redacts_keys_and_tokens() {
         let key = "b2xkIGtleSBvbGQga2V5IG9sZCBrZXkgb2xkIGtleSE=";
         let token = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
         for line in [
@@ -165,16 +168,16 @@ mod tests {
             format!("provider=aws secret_access_key={token}"),
             format!("invalid \"initial_management_token\": \"{token}\""),
         ] {
-            let shown = without_secrets(&line);
-            assert!(!shown.contains(&key[..20]), "{shown}");
-            assert!(!shown.contains(&token[..20]), "{shown}");
+            let redacted = without_secrets(&line);
+            assert!(!redacted.contains(&key[..20]), "{redacted}");
+            assert!(!redacted.contains(&token[..20]), "{redacted}");
         }
         let harmless = format!("target=\"{{Voter {token} 10.0.0.1:8300}}\" error=\"token lacks\"");
         assert_eq!(without_secrets(&harmless), harmless);
     }
 
     #[test]
-    fn no_gossip_key_is_not_another_key() {
+    fn distinguishes_missing_from_mismatched_gossip_key() {
         for (line, is_missing) in [
             ("No installed keys could decrypt the message", false),
             (
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_by_acls_is_not_about_a_file() {
+    fn distinguishes_acl_denial_from_file_permission_error() {
         let file = "==> failed to setup node ID: open /consul/data/node-id: permission denied";
         let acl = "agent.http: Request error: url=/v1/kv/a error=\"rpc error: Permission denied\"";
         assert!(Logged::FileForbidden.is_in(file) && !Logged::BadNodeId.is_in(file));

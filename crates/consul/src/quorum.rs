@@ -1,22 +1,22 @@
-//! How many servers a cluster needs.
+//! Quorum arithmetic.
 
-/// Whether `some` of the `voters` can elect a leader and commit a write.
-pub const fn is_majority(some: usize, voters: usize) -> bool {
-    some >= needed(voters)
+/// Whether `count` out of `voters` is a quorum, which can elect a leader and commit writes.
+pub const fn is_majority(count: usize, voters: usize) -> bool {
+    count >= needed(voters)
 }
 
-/// Returns how many of the `voters` must answer.
+/// Returns the quorum size for this number of voters.
 pub const fn needed(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns how many servers form a new cluster: the user's number, but at least a majority of the
-/// StatefulSet's replicas. Otherwise two groups of servers could each form a cluster. The user's
-/// number is higher than the replicas if other StatefulSets have some of the servers.
-pub fn bootstrap_expect(user: Option<u32>, replicas: Option<u32>) -> Option<u32> {
-    match (user, replicas) {
-        (Some(user), Some(replicas)) => Some(user.max(replicas / 2 + 1)),
-        (user, replicas) => user.or(replicas),
+/// Returns the effective `bootstrap_expect`: the configured value, raised to a majority of the
+/// StatefulSet's replicas so that two groups of servers cannot each bootstrap a cluster. The
+/// configured value may exceed `replicas` if the servers span several StatefulSets.
+pub fn bootstrap_expect(configured: Option<u32>, replicas: Option<u32>) -> Option<u32> {
+    match (configured, replicas) {
+        (Some(configured), Some(replicas)) => Some(configured.max(replicas / 2 + 1)),
+        (configured, replicas) => configured.or(replicas),
     }
 }
 
@@ -25,8 +25,8 @@ mod tests {
     use super::bootstrap_expect;
 
     #[test]
-    fn two_groups_of_servers_never_form_a_cluster_each() {
-        for (user, replicas, expected) in [
+    fn bootstrap_expect_prevents_split_brain() {
+        for (configured, replicas, expected) in [
             (None, Some(3), Some(3)),
             (Some(3), None, Some(3)),
             (None, None, None),
@@ -39,13 +39,13 @@ mod tests {
             (Some(2), Some(3), Some(2)),
             (Some(1), Some(2), Some(2)),
             (Some(1), Some(1), Some(1)),
-            // Three StatefulSets have one server each, such as one for each zone.
+            // Three StatefulSets with one server each, for example one per zone.
             (Some(3), Some(1), Some(3)),
         ] {
             assert_eq!(
-                bootstrap_expect(user, replicas),
+                bootstrap_expect(configured, replicas),
                 expected,
-                "{user:?} {replicas:?}"
+                "{configured:?} {replicas:?}"
             );
         }
     }

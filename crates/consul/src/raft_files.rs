@@ -1,9 +1,10 @@
-//! Reads from Raft's own files to which cluster a volume belongs. The agent may not run, or may
-//! have run without convene, which then knows nothing of the volume.
+//! Reads the Raft files on a volume to determine which cluster it belongs to. This works while the
+//! agent is stopped, and for volumes that were only ever used without convene.
 //!
-//! Raft writes its configuration into its log as MessagePack, and into each snapshot as JSON. The
-//! cluster's ID is in the settings of Connect, which are in the log or in a snapshot (1.22.6). Only
-//! entries of these types count: a key's value can have any bytes, also those of another log.
+//! Raft stores its configuration in the log as MessagePack, and in each snapshot as JSON. The
+//! cluster ID is part of the Connect CA config, which is in the log or in a snapshot (Consul
+//! 1.22.6). Entries are decoded by type instead of searched for byte patterns, because a KV value
+//! can contain anything, including another cluster's log.
 
 mod files;
 mod log;
@@ -13,25 +14,25 @@ pub use files::{Extent, Files};
 pub use replay::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 
 use crate::RaftPeer;
-use log::Entry;
+use log::LogEntry;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-/// Raft's types of entries: a command for Consul, and a new configuration.
+/// Raft log entry types: a command for Consul's state machine, and a configuration change.
 const COMMAND: u64 = 0;
 const CONFIGURATION: u64 = 5;
-/// The first byte of a command that changes the certificate authority of Connect.
+/// The type byte of a Connect CA command.
 const CA_COMMAND: u8 = 13;
-/// The first byte of the record in a snapshot that has the settings of that authority.
+/// The type byte of the snapshot record that holds the Connect CA config.
 const CA_RECORD: u8 = 15;
 
-/// What Raft's files say of a server's cluster.
+/// The cluster membership recorded in a server's Raft files.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RaftFiles {
-    /// The newest Raft configuration. Empty if the server was never part of a cluster.
+    /// The latest Raft configuration. Empty if the server has never been part of a cluster.
     pub peers: Vec<RaftPeer>,
     pub cluster_id: Option<String>,
 }
@@ -45,17 +46,17 @@ struct Configuration {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct StoredPeer {
-    /// 0 if the server votes.
+    /// 0 for a voter.
     suffrage: u8,
     #[serde(rename = "ID")]
     id: String,
     address: String,
 }
 
-/// What `meta.json` says of a snapshot.
+/// The contents of a snapshot's `meta.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Snapshot {
+struct SnapshotMeta {
     term: u64,
     index: u64,
     #[serde(default)]
@@ -66,32 +67,32 @@ struct Snapshot {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct CaCommand {
-    config: Option<CaSettings>,
+    config: Option<CaConfig>,
 }
 
 #[derive(Deserialize)]
-struct CaSettings {
+struct CaConfig {
     #[serde(rename = "ClusterID")]
     cluster_id: String,
 }
 
-/// The entries of a log that matter here, by their indexes.
+/// The Raft configurations and cluster IDs found in a log, by log index.
 #[derive(Default)]
-struct Found {
+struct MembershipEntries {
     configurations: BTreeMap<u64, Configuration>,
     cluster_ids: BTreeMap<u64, String>,
 }
 
 impl RaftFiles {
-    /// Reads the files below a data directory.
+    /// Reads the Raft files in `data_dir`.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let files = Files::below(data_dir)?;
         let snapshot = files.newest_snapshot();
-        let covered = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
-        let mut found = Found::default();
+        let snapshot_index = snapshot.as_ref().map_or(0, |(_, meta)| meta.index);
+        let mut found = MembershipEntries::default();
         files.read_log(&mut |entry| {
-            if entry.index > covered {
-                found.note(&entry);
+            if entry.index > snapshot_index {
+                found.record(&entry);
             }
         })?;
         let mut cluster_id = found.cluster_ids.into_values().next_back();
@@ -108,9 +109,10 @@ impl RaftFiles {
     }
 }
 
-impl Found {
-    /// An entry replaces those at and after its index, as when a new leader has cut the log.
-    fn note(&mut self, entry: &Entry) {
+impl MembershipEntries {
+    /// Records `entry`. It supersedes all entries at or after its index, because a new leader may
+    /// have truncated the log.
+    fn record(&mut self, entry: &LogEntry) {
         self.configurations.split_off(&entry.index);
         self.cluster_ids.split_off(&entry.index);
         match (entry.kind, entry.data) {
@@ -120,10 +122,12 @@ impl Found {
                 }
             }
             (COMMAND, [CA_COMMAND, data @ ..]) => {
-                if let Ok(CaCommand { config: Some(it) }) = rmp_serde::from_slice(data)
-                    && !it.cluster_id.is_empty()
+                if let Ok(CaCommand {
+                    config: Some(config),
+                }) = rmp_serde::from_slice(data)
+                    && !config.cluster_id.is_empty()
                 {
-                    self.cluster_ids.insert(entry.index, it.cluster_id);
+                    self.cluster_ids.insert(entry.index, config.cluster_id);
                 }
             }
             _ => {}
@@ -146,7 +150,8 @@ impl Configuration {
     }
 }
 
-/// Reads a snapshot's data: a header, and then records, each a byte for its type and one value.
+/// Finds the cluster ID in a snapshot's `state.bin`, which consists of a header followed by
+/// records. Each record is a type byte and one MessagePack value.
 fn cluster_id_in(state: &Extent) -> Option<String> {
     let mut file = BufReader::new(state.open().ok()?);
     let mut kind = [0];
@@ -154,8 +159,8 @@ fn cluster_id_in(state: &Extent) -> Option<String> {
         rmp_serde::from_read::<_, IgnoredAny>(&mut file).ok()?;
         file.read_exact(&mut kind).ok()?;
     }
-    let settings: CaSettings = rmp_serde::from_read(file).ok()?;
-    Some(settings.cluster_id).filter(|id| !id.is_empty())
+    let config: CaConfig = rmp_serde::from_read(file).ok()?;
+    Some(config.cluster_id).filter(|id| !id.is_empty())
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! Calls other servers by Consul's own RPC at their server port. Servers can always reach each
-//! other there, since Raft uses the same port. The HTTP API may be closed to other servers.
+//! A client for Consul's internal RPC protocol on the server RPC port. Raft uses the same port, so
+//! servers can always reach each other there, whereas the HTTP API may not be exposed to peers.
 //!
-//! The first byte of a connection names the protocol. A call consists of two MessagePack values: a
-//! header and the arguments. The answer consists of a header and the result (1.22.6). Most calls
-//! need no token.
+//! The first byte of a connection selects the protocol. A request is two MessagePack values, a
+//! header and the arguments, and a response is a header and the result (Consul 1.22.6). Most
+//! methods require no token.
 
 use crate::access::{AgentClient, Secret, Tls};
-use crate::certificates::{Certificates, LastWorking};
-use crate::server_tls::{Verifier, client_config, tls_config, tls_error};
+use crate::certificates::{CertificateCache, Certificates};
+use crate::server_tls::{PeerVerifier, client_config, tls_config, tls_error};
 use crate::{CaRoots, Error, RaftConfiguration, RaftServer, client};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -23,62 +23,61 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// The first byte of a connection for RPC calls.
-const CALLS: u8 = 0;
-/// The first byte of a connection that then continues with TLS.
-const TLS: u8 = 3;
-/// The timeout of one connection attempt. If a packet is lost, a second attempt with a new socket
-/// is faster than waiting.
+/// The protocol byte that selects RPC.
+const PROTOCOL_RPC: u8 = 0;
+/// The protocol byte that upgrades the connection to TLS.
+const PROTOCOL_TLS: u8 = 3;
+/// The timeout for one connection attempt. If a packet is lost, retrying on a new socket is faster
+/// than waiting for the retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
-/// How long a handshake or an answer may take. Servers answer these calls from memory.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an answer may take through a tunnel, which may first have to start a `kubectl`.
+/// The timeout for a TLS handshake or a response. Servers handle these requests from memory.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The response timeout through a tunnel, which may have to spawn `kubectl` first.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(8);
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
-/// The term and index of the last entry in a Raft log. Of two logs, the one with the higher end is
-/// newer.
+/// The term and index of the last entry in a Raft log. The log with the greater pair is more up to
+/// date.
 pub type LogEnd = (u64, u64);
-/// The indexes of the last changes of a key and of a health check in a server's data. They are
-/// lower on a server that still applies its log.
+/// The indexes of the last KV change and the last health check change in a server's state store.
+/// They lag while the server is still applying its log.
 pub type DataEnd = [u64; 2];
-/// A key and a node that do not exist. For them, Consul returns the index of the last change of any
-/// key or health check.
-const NOTHING: &str = "convene/nothing";
+/// A KV key and node name that does not exist. Querying it returns the index of the last change to
+/// any KV entry or health check.
+const NONEXISTENT_NAME: &str = "convene/nothing";
 
-static CERTIFICATES: LastWorking = LastWorking::new(None);
+static CERTIFICATES: CertificateCache = CertificateCache::new(None);
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A connection to another server.
+/// An RPC connection to a Consul server.
 pub struct Connection {
     address: SocketAddr,
     datacenter: String,
     stream: Box<dyn Stream>,
-    /// Bytes that were read, but do not complete an answer yet.
+    /// Received bytes that have not been decoded yet.
     buffer: Vec<u8>,
-    /// The token. `None` unless the server has proved by its certificate that it is one of Consul's
-    /// servers.
+    /// The ACL token. `None` unless the peer's certificate proves that it is a Consul server.
     token: Option<Secret>,
-    calls: u64,
+    seq: u64,
     timeout: Duration,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Call<'a> {
+struct RequestHeader<'a> {
     service_method: &'a str,
     seq: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct AnswerHeader {
+struct ResponseHeader {
     error: String,
 }
 
-/// The arguments of all calls. Each call ignores the arguments that it does not need.
+/// The union of the arguments of all methods. Each method ignores the fields it does not use.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Arguments {
@@ -93,37 +92,38 @@ struct Arguments {
     service_name: String,
 }
 
-/// What a server says about its Raft. The default says nothing.
+/// The response to `Status.RaftStats`. The default value means that nothing is known.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RaftStats {
     last_term: u64,
     last_index: u64,
-    /// A duration as Go prints it, such as `12.5ms` or `1m3s`. Or `never`, or `0` on the leader.
+    /// A Go duration such as `12.5ms` or `1m3s`, or `never`. `0` on the leader.
     last_contact: String,
 }
 
 impl RaftStats {
+    /// The term and index of the last log entry. `None` if the log is empty.
     pub fn log_end(&self) -> Option<LogEnd> {
         known_end((self.last_term, self.last_index))
     }
 
-    /// Whether the server has heard no other one since its start. Until then, even a stale read
-    /// waits for a leader (`canServeReadRequest` in 1.22.6).
+    /// Whether the server has had no contact with a peer since it started. Until it does, even
+    /// stale reads block waiting for a leader (`canServeReadRequest` in Consul 1.22.6).
     pub fn has_had_no_contact(&self) -> bool {
         self.last_contact == "never"
     }
 
-    /// Whether the server is a follower that has heard a leader, or has voted, within a second.
+    /// Whether the server is a follower that heard from a leader or voted within the last second.
     pub fn has_fresh_contact(&self) -> bool {
-        // Go uses these units only below a second.
+        // Go only uses these units for durations under a second.
         ["ms", "µs", "ns"]
             .iter()
             .any(|unit| self.last_contact.ends_with(unit))
     }
 }
 
-/// The part of an answer that all queries have in common.
+/// The metadata common to all query responses.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct QueryMeta {
@@ -133,7 +133,7 @@ struct QueryMeta {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct HealthChecks {
-    /// The checks. `None` if there are none, since Go writes an empty list as nil.
+    /// `None` if there are no checks, because Go encodes an empty slice as nil.
     health_checks: Option<Vec<HealthCheck>>,
 }
 
@@ -160,18 +160,19 @@ struct ServiceNode {
     node: String,
 }
 
-/// A server that was just recovered has a snapshot and an empty log, and reports the index 0.
+/// Returns `end` unless its index is 0. A freshly recovered server has a snapshot and an empty log,
+/// so index 0 does not mean that it has no data.
 pub fn known_end(end: LogEnd) -> Option<LogEnd> {
     (end.1 > 0).then_some(end)
 }
 
-/// Connects to a server, and tries a second time if there is no answer. Then the error is
-/// [`ErrorKind::TimedOut`].
+/// Opens a TCP connection, retrying once on timeout. Returns [`ErrorKind::TimedOut`] if both
+/// attempts time out.
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
     connect_within(address, CONNECT_TIMEOUT).await
 }
 
-/// Works like [`connect`], with a `limit` for each of the two attempts.
+/// Like [`connect`], with `limit` as the timeout for each attempt.
 pub async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpStream, ErrorKind> {
     for _ in 0..2 {
         match timeout(limit, TcpStream::connect(address)).await {
@@ -184,64 +185,64 @@ pub async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpS
 }
 
 impl Connection {
-    /// Connects to the server port at `address`, over TLS if this agent's configuration says so.
-    pub async fn connect(access: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
-        let mut this = match &access.servers_tls {
+    /// Connects to the server RPC port at `address`, using TLS if the local agent does.
+    pub async fn connect(agent: &AgentClient, address: SocketAddr) -> Result<Self, Error> {
+        let mut connection = match &agent.servers_tls {
             Some(tls) => {
-                let open = |files| Self::open_with_tls(access, address, tls, files);
+                let open = |files| Self::open_with_tls(agent, address, tls, files);
                 let opened = CERTIFICATES.call(tls, Certificates::read(tls), open).await;
-                // No file is needed to see that nothing listens.
+                // A connection error takes precedence over an unreadable TLS file.
                 if let Err(Error::File { .. }) = opened {
-                    Self::open(address, ANSWER_TIMEOUT).await?;
+                    Self::open(address, RESPONSE_TIMEOUT).await?;
                 }
                 opened?
             }
             None => {
-                let mut this = Self::open(address, ANSWER_TIMEOUT).await?;
-                this.write(&[CALLS]).await?;
-                this
+                let mut connection = Self::open(address, RESPONSE_TIMEOUT).await?;
+                connection.write(&[PROTOCOL_RPC]).await?;
+                connection
             }
         };
-        this.datacenter = access.datacenter().to_owned();
-        Ok(this)
+        connection.datacenter = agent.datacenter().to_owned();
+        Ok(connection)
     }
 
     async fn open_with_tls(
-        access: &AgentClient,
+        agent: &AgentClient,
         address: SocketAddr,
         tls: &Tls,
         certificates: Certificates,
     ) -> Result<Self, Error> {
-        let mut this = Self::open(address, ANSWER_TIMEOUT)
+        let mut connection = Self::open(address, RESPONSE_TIMEOUT)
             .await?
-            .start_tls(tls_config(tls, &certificates)?, &access.servers_name)
+            .start_tls(tls_config(tls, &certificates)?, &agent.servers_name)
             .await?;
-        this.write(&[CALLS]).await?;
-        // With TLS 1.3, only the first answer shows whether the server accepts a new certificate.
-        if CERTIFICATES.other_than(Some(&certificates)).is_some() {
-            this.leader().await?;
+        connection.write(&[PROTOCOL_RPC]).await?;
+        // In TLS 1.3, a rejected client certificate only surfaces on the first read.
+        if CERTIFICATES.fallback(Some(&certificates)).is_some() {
+            connection.leader().await?;
         }
-        if let Some(token) = access.token.as_ref().filter(|_| !tls.unverified) {
-            // Most calls need no token, so an unreadable file must not prevent them.
-            this.token = client::token_text(token).ok().flatten();
+        if let Some(token) = agent.token.as_ref().filter(|_| !tls.unverified) {
+            // Most methods require no token, so an unreadable token file is not fatal.
+            connection.token = client::load_token(token).ok().flatten();
         }
-        Ok(this)
+        Ok(connection)
     }
 
-    /// Connects to a local port that leads to a server's port. With `identity`, a certificate and
-    /// its key, the connection uses TLS. It carries no token, so any certificate is accepted: also
-    /// one that has expired.
+    /// Connects to a local port that is forwarded to a server's RPC port. Uses TLS if `identity`, a
+    /// PEM client certificate and key, is given. No token is sent, so any server certificate is
+    /// accepted, even an expired one.
     pub async fn through_tunnel(
         address: SocketAddr,
         identity: Option<&Secret>,
     ) -> Result<Self, Error> {
-        let mut this = Self::open(address, TUNNEL_TIMEOUT).await?;
+        let mut connection = Self::open(address, TUNNEL_TIMEOUT).await?;
         if let Some(identity) = identity {
-            let config = client_config(Verifier::Nothing, Some(identity.0.as_bytes()))?;
-            this = this.start_tls(config, "consul").await?;
+            let config = client_config(PeerVerifier::Disabled, Some(identity.0.as_bytes()))?;
+            connection = connection.start_tls(config, "consul").await?;
         }
-        this.write(&[CALLS]).await?;
-        Ok(this)
+        connection.write(&[PROTOCOL_RPC]).await?;
+        Ok(connection)
     }
 
     async fn open(address: SocketAddr, timeout: Duration) -> Result<Self, Error> {
@@ -263,13 +264,13 @@ impl Connection {
             stream: Box::new(stream),
             buffer: Vec::new(),
             token: None,
-            calls: 0,
+            seq: 0,
             timeout,
         })
     }
 
     async fn start_tls(mut self, config: ClientConfig, name: &str) -> Result<Self, Error> {
-        self.write(&[TLS]).await?;
+        self.write(&[PROTOCOL_TLS]).await?;
         let url = self.address.to_string();
         let name = ServerName::try_from(name.to_owned()).map_err(tls_error)?;
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, self.stream);
@@ -277,11 +278,11 @@ impl Connection {
             let waited = self.timeout;
             return Err(Error::Timeout { url, waited });
         };
-        self.stream = Box::new(stream.map_err(|error| failed(url, &error))?);
+        self.stream = Box::new(stream.map_err(|error| io_error(url, &error))?);
         Ok(self)
     }
 
-    /// The leader's address; `None` if the server knows no leader.
+    /// Returns the leader's address, or `None` if the server reports no leader.
     pub async fn leader(&mut self) -> Result<Option<SocketAddr>, Error> {
         let leader: String = self.call("Status.Leader", &Arguments::default()).await?;
         if leader.is_empty() {
@@ -291,8 +292,7 @@ impl Connection {
         }
     }
 
-    /// Returns the Raft peers of the server at the other end, like
-    /// [`super::AgentClient::raft_peers`].
+    /// Returns the server's Raft peers, like [`super::AgentClient::raft_peers`].
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Option<Vec<String>> = self.call("Status.Peers", &Arguments::default()).await?;
         peers
@@ -311,32 +311,34 @@ impl Connection {
         self.call("Status.RaftStats", &Arguments::default()).await
     }
 
-    /// Makes a read that passes the same loop of the leader's Raft as a write. Needs no token.
+    /// Performs a consistent read, which goes through the leader's main Raft loop just as a write
+    /// does. Requires no token.
     pub async fn read_consistently(&mut self) -> Result<(), Error> {
         let arguments = Arguments {
             require_consistent: true,
-            node: NOTHING.to_owned(),
-            ..self.authorized()
+            node: NONEXISTENT_NAME.to_owned(),
+            ..self.base_arguments()
         };
         self.call::<QueryMeta>("Health.NodeChecks", &arguments)
             .await
             .map(drop)
     }
 
-    /// Where the server's own data ends. Needs no token, unless `enable_key_list_policy` is set.
+    /// Returns the latest indexes in the server's local state store. Requires no token unless
+    /// `enable_key_list_policy` is set.
     pub async fn data_end(&mut self) -> Result<DataEnd, Error> {
         let arguments = Arguments {
             allow_stale: true,
-            node: NOTHING.to_owned(),
-            key: NOTHING.to_owned(),
-            ..self.authorized()
+            node: NONEXISTENT_NAME.to_owned(),
+            key: NONEXISTENT_NAME.to_owned(),
+            ..self.base_arguments()
         };
         let keys: QueryMeta = self.call("KVS.List", &arguments).await?;
         let checks: QueryMeta = self.call("Health.NodeChecks", &arguments).await?;
         Ok([keys.index, checks.index])
     }
 
-    /// The server's datacenter. The server returns all datacenters, the nearest first, so its own
+    /// Returns the server's datacenter. Consul sorts datacenters by distance, so the server's own
     /// comes first.
     pub async fn datacenter(&mut self) -> Result<Option<String>, Error> {
         let all: Vec<String> = self
@@ -345,8 +347,8 @@ impl Connection {
         Ok(all.into_iter().next())
     }
 
-    /// The ID of the server's cluster. Fails if Connect is off, and can hang if the server has seen
-    /// no leader since it started. Do not use the connection after a failure.
+    /// Returns the cluster ID. Fails if Connect is disabled, and may time out if the server has had
+    /// no leader since it started. Discard the connection after an error.
     pub async fn cluster_id(&mut self) -> Result<String, Error> {
         let arguments = Arguments {
             datacenter: self.datacenter.clone(),
@@ -354,15 +356,15 @@ impl Connection {
             ..Arguments::default()
         };
         let CaRoots { trust_domain } = self.call("ConnectCA.Roots", &arguments).await?;
-        // The ID is the first part of this domain.
+        // The cluster ID is the first label of the trust domain.
         Ok(trust_domain.split('.').take(1).collect())
     }
 
-    /// The server's copy of the Raft configuration. Needs `operator:read`.
+    /// Returns the server's local copy of the Raft configuration. Requires `operator:read`.
     pub async fn raft_configuration(&mut self) -> Result<Vec<RaftServer>, Error> {
         let arguments = Arguments {
             allow_stale: true,
-            ..self.authorized()
+            ..self.base_arguments()
         };
         Ok(self
             .call::<RaftConfiguration>("Operator.RaftGetConfiguration", &arguments)
@@ -370,36 +372,36 @@ impl Connection {
             .servers)
     }
 
-    /// The names of the servers in this server's copy of the catalog, by their node IDs. Empty
-    /// without `node:read` and `service:read`.
+    /// Returns the server names by node ID, from the server's local copy of the catalog. Empty if
+    /// the token lacks `node:read` or `service:read`.
     pub async fn server_names(&mut self) -> Result<BTreeMap<String, String>, Error> {
         let arguments = Arguments {
             allow_stale: true,
             service_name: "consul".to_owned(),
-            ..self.authorized()
+            ..self.base_arguments()
         };
         let found: ServiceNodes = self.call("Catalog.ServiceNodes", &arguments).await?;
         let servers = found.service_nodes.into_iter().flatten();
         Ok(servers.map(|server| (server.id, server.node)).collect())
     }
 
-    /// Removes a Raft peer by its node ID. Needs `operator:write`.
+    /// Removes a Raft peer by node ID. Requires `operator:write`.
     pub async fn remove_raft_peer(&mut self, id: &str) -> Result<(), Error> {
         let arguments = Arguments {
             id: id.to_owned(),
-            ..self.authorized()
+            ..self.base_arguments()
         };
         self.call::<serde::de::IgnoredAny>("Operator.RaftRemovePeerByID", &arguments)
             .await
             .map(drop)
     }
 
-    /// Whether a node is alive in gossip, according to the catalog. Needs `node:read`; without it,
-    /// the answer is always false.
+    /// Whether the catalog reports `node` as alive in gossip. Always false if the token lacks
+    /// `node:read`.
     pub async fn is_alive(&mut self, node: &str) -> Result<bool, Error> {
         let arguments = Arguments {
             node: node.to_owned(),
-            ..self.authorized()
+            ..self.base_arguments()
         };
         let checks: HealthChecks = self.call("Health.NodeChecks", &arguments).await?;
         Ok(checks
@@ -409,7 +411,7 @@ impl Connection {
             .any(|check| check.id == "serfHealth" && check.status == "passing"))
     }
 
-    fn authorized(&self) -> Arguments {
+    fn base_arguments(&self) -> Arguments {
         let token = self
             .token
             .as_ref()
@@ -424,7 +426,7 @@ impl Connection {
 
     fn parse(&self, text: &str) -> Result<SocketAddr, Error> {
         text.parse()
-            .map_err(|_| self.unexpected("not a server's address"))
+            .map_err(|_| self.unexpected("invalid server address"))
     }
 
     fn unexpected(&self, reason: impl ToString) -> Error {
@@ -439,33 +441,33 @@ impl Connection {
         method: &str,
         arguments: &Arguments,
     ) -> Result<T, Error> {
-        self.calls += 1;
-        let header = rmp_serde::to_vec_named(&Call {
+        self.seq += 1;
+        let header = rmp_serde::to_vec_named(&RequestHeader {
             service_method: method,
-            seq: self.calls,
+            seq: self.seq,
         });
         let arguments = rmp_serde::to_vec_named(arguments);
-        let call = header
+        let request = header
             .and_then(|header| Ok([header, arguments?].concat()))
             .map_err(|error| self.unexpected(error))?;
-        self.write(&call).await?;
+        self.write(&request).await?;
         let waited = self.timeout;
-        let answer = async {
-            let AnswerHeader { error } = self.read().await?;
-            // A failed call has a result too, which must be read and ignored.
+        let response = async {
+            let ResponseHeader { error } = self.read().await?;
+            // An error response still has a result, which must be consumed.
             if error.is_empty() {
                 self.read().await.map(Ok)
             } else {
                 self.read().await.map(|serde::de::IgnoredAny| Err(error))
             }
         };
-        let answer = timeout(waited, answer).await;
+        let response = timeout(waited, response).await;
         let url = self.address.to_string();
-        let answer = answer.map_err(|_| Error::Timeout {
+        let response = response.map_err(|_| Error::Timeout {
             url: url.clone(),
             waited,
         })??;
-        answer.map_err(|message| Error::Call { url, message })
+        response.map_err(|message| Error::Call { url, message })
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
@@ -475,7 +477,7 @@ impl Connection {
         };
         written
             .await
-            .map_err(|error| failed(self.address.to_string(), &error))
+            .map_err(|error| io_error(self.address.to_string(), &error))
     }
 
     /// Reads one MessagePack value.
@@ -491,7 +493,7 @@ impl Connection {
                 }
                 Err(InvalidDataRead(error) | InvalidMarkerRead(error))
                     if error.kind() == ErrorKind::UnexpectedEof
-                        && self.buffer.len() < MAX_ANSWER => {}
+                        && self.buffer.len() < MAX_RESPONSE_SIZE => {}
                 Err(error) => return Err(self.unexpected(error)),
             }
             match self.stream.read_buf(&mut self.buffer).await {
@@ -501,13 +503,13 @@ impl Connection {
                     });
                 }
                 Ok(_) => {}
-                Err(error) => return Err(failed(self.address.to_string(), &error)),
+                Err(error) => return Err(io_error(self.address.to_string(), &error)),
             }
         }
     }
 }
 
-fn failed(url: String, error: &std::io::Error) -> Error {
+fn io_error(url: String, error: &std::io::Error) -> Error {
     match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof => {
             Error::Closed { url }

@@ -1,4 +1,4 @@
-//! TLS for calls at a server's port.
+//! TLS client config for connections to the server RPC port.
 
 use crate::Error;
 use crate::access::Tls;
@@ -13,38 +13,38 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// What is verified of a server's certificate.
+/// How much of a server's certificate is verified.
 #[derive(Debug)]
-pub(super) enum Verifier {
-    AuthorityAndName(Arc<WebPkiServerVerifier>),
-    Authority(Arc<WebPkiServerVerifier>),
-    Nothing,
+pub(super) enum PeerVerifier {
+    CaAndHostname(Arc<WebPkiServerVerifier>),
+    CaOnly(Arc<WebPkiServerVerifier>),
+    Disabled,
 }
 
-/// Verifies other servers as Consul does: always the certificate authority, but the name only with
-/// `verify_server_hostname`.
+/// Builds a config that verifies peers as Consul does: always against the CA, and by hostname only
+/// if `verify_server_hostname` is set.
 pub(super) fn tls_config(tls: &Tls, certificates: &Certificates) -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&certificates.authorities) {
+    for certificate in CertificateDer::pem_slice_iter(&certificates.ca_bundle) {
         roots
             .add(certificate.map_err(tls_error)?)
             .map_err(tls_error)?;
     }
     let provider = Arc::new(convene_network::tls::provider());
-    let authority = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+    let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(tls_error)?;
     let verifier = if tls.unverified {
-        Verifier::Authority(authority)
+        PeerVerifier::CaOnly(webpki)
     } else {
-        Verifier::AuthorityAndName(authority)
+        PeerVerifier::CaAndHostname(webpki)
     };
     client_config(verifier, certificates.identity.as_deref())
 }
 
-/// `identity` has a certificate and its key, in the format PEM.
+/// Builds a config with the given verifier. `identity` is a PEM client certificate and key.
 pub(super) fn client_config(
-    verifier: Verifier,
+    verifier: PeerVerifier,
     identity: Option<&[u8]>,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(convene_network::tls::provider()))
@@ -72,7 +72,7 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     convene_network::tls::provider().signature_verification_algorithms
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -81,13 +81,13 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let (Self::AuthorityAndName(authority) | Self::Authority(authority)) = self else {
+        let (Self::CaAndHostname(webpki) | Self::CaOnly(webpki)) = self else {
             return Ok(ServerCertVerified::assertion());
         };
-        match authority.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+        match webpki.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if matches!(self, Self::Authority(_)) => Ok(ServerCertVerified::assertion()),
+            )) if matches!(self, Self::CaOnly(_)) => Ok(ServerCertVerified::assertion()),
             verified => verified,
         }
     }

@@ -1,4 +1,5 @@
-//! The services of an agent: <https://developer.hashicorp.com/consul/api-docs/agent/service>.
+//! Service registration with an agent
+//! (<https://developer.hashicorp.com/consul/api-docs/agent/service>).
 
 use crate::access::Secret;
 use crate::{AgentClient, Error, client, percent_encoded};
@@ -9,22 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How long the agent may take for a call that writes to disk or queries a server.
+/// The timeout for requests that make the agent write to disk or query a server.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The check by which the servers tell whether a node's agent is alive.
+/// The ID of the built-in check that reflects whether a node's agent is alive in gossip.
 const SERF_HEALTH: &str = "serfHealth";
 
+/// A service to register, with its TTL check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// The service's ID, which is unique on the agent. The service's check has the same ID.
+    /// The service ID, which is unique per agent. Also used as the check ID.
     pub id: String,
     pub name: String,
     pub address: IpAddr,
-    /// The service's port. 0 if it has none.
+    /// The service's port, or 0 if it has none.
     pub port: u16,
     pub tags: Vec<String>,
     pub meta: BTreeMap<String, String>,
-    /// How long the service's check keeps its status without an update. Then the check fails.
+    /// How long the check may go without an update before it becomes critical.
     pub ttl: Duration,
     pub health: Health,
 }
@@ -34,35 +36,35 @@ pub struct Service {
 #[serde(rename_all = "lowercase")]
 pub enum Health {
     Passing,
-    /// Clients find the service, unless they ask only for services that are passing.
+    /// The service remains discoverable, except by queries that filter for passing services.
     Warning,
     Critical,
 }
 
-/// A check in the servers' catalog.
+/// A health check in the catalog.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Check {
+struct CatalogCheck {
     #[serde(rename = "CheckID")]
     id: String,
     name: String,
-    /// The ID of the service that is checked. Empty for a check of the node itself.
+    /// The ID of the checked service. Empty for a node-level check.
     #[serde(rename = "ServiceID")]
     service_id: String,
     status: Health,
 }
 
-/// This node in the leader's catalog.
+/// The health of the local node and its services, according to the leader's catalog.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// The IDs of the services whose own check passes.
+    /// The IDs of the services whose TTL check is passing.
     pub passing: BTreeSet<String>,
-    /// The names of the node's own checks that are critical. With such a check, Consul's clients
-    /// find none of the node's services.
+    /// The names of critical node-level checks. Any of them hides all of the node's services from
+    /// discovery.
     pub failed_node_checks: Vec<String>,
 }
 
-/// A service as the agent has it.
+/// A service as currently registered with the agent.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Registered {
@@ -75,8 +77,7 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// Whether the agent has the service with these settings. Any program can register a service
-    /// again with others.
+    /// Whether this registration matches `service`. Any API client can overwrite a registration.
     pub fn is(&self, service: &Service) -> bool {
         self.name == service.name
             && self.address == service.address.to_string()
@@ -87,20 +88,20 @@ impl Registered {
 }
 
 impl AgentClient {
-    /// The agent's services by their IDs, without those that the token cannot read.
+    /// Returns the agent's services by ID, omitting those that the token cannot read.
     pub async fn services(&self) -> Result<BTreeMap<String, Registered>, Error> {
         self.get("/v1/agent/services", TIMEOUT).await
     }
 
-    /// The token's text, by which a caller notices a new token in the file.
+    /// Loads the current ACL token, so that callers can detect when it is rotated.
     pub fn token_text(&self) -> Result<Option<Secret>, Error> {
-        let text = self.token.as_ref().map(client::token_text).transpose()?;
+        let text = self.token.as_ref().map(client::load_token).transpose()?;
         Ok(text.flatten())
     }
 
-    /// Registers a service with its check. If the service exists, its check keeps the status. The
-    /// agent keeps the token of this call, and writes the service and its check to the catalog with
-    /// it. Needs `service:write`.
+    /// Registers a service and its check. Re-registering preserves the check's status. The agent
+    /// stores this request's token, and uses it to sync the service and check to the catalog.
+    /// Requires `service:write`.
     pub async fn register(&self, service: &Service) -> Result<(), Error> {
         let check = json!({
             "CheckID": service.id,
@@ -117,7 +118,7 @@ impl AgentClient {
             "Meta": service.meta,
             "Check": check,
         });
-        // This call keeps the service's other checks, such as the one that maintenance mode adds.
+        // This preserves the service's other checks, such as the one added by maintenance mode.
         self.send(
             Method::PUT,
             "/v1/agent/service/register",
@@ -128,8 +129,8 @@ impl AgentClient {
         .map(drop)
     }
 
-    /// Sets the status of a service's check, or confirms it. Fails with 404 if the agent does not
-    /// have the check. Needs `service:write`.
+    /// Sets the status of a service's check, and resets its TTL. Fails with 404 if the check does
+    /// not exist. Requires `service:write`.
     pub async fn update_health(&self, id: &str, health: Health) -> Result<(), Error> {
         let path = format!("/v1/agent/check/update/{}", percent_encoded(id));
         self.send(
@@ -142,35 +143,35 @@ impl AgentClient {
         .map(drop)
     }
 
-    /// Removes a service. Needs `service:write`.
+    /// Deregisters a service. Requires `service:write`.
     pub async fn deregister(&self, id: &str) -> Result<(), Error> {
         let path = format!("/v1/agent/service/deregister/{}", percent_encoded(id));
         self.call(Method::PUT, &path, TIMEOUT).await.map(drop)
     }
 
-    /// Whether the servers see a node's agent alive. `None` if they do not know the node, or if the
-    /// token lacks `node:read`.
+    /// Returns the status of a node's `serfHealth` check. `None` if the node is not in the catalog
+    /// or the token lacks `node:read`.
     pub(super) async fn serf_health(&self, node: &str) -> Result<Option<Health>, Error> {
         let node = percent_encoded(node);
         let path = format!("/v1/health/node/{node}?filter=CheckID=={SERF_HEALTH}");
-        let checks: Vec<Check> = self.get(&path, TIMEOUT).await?;
+        let checks: Vec<CatalogCheck> = self.get(&path, TIMEOUT).await?;
         let mut checks = checks.into_iter();
         Ok(checks
             .find(|check| check.id == SERF_HEALTH)
             .map(|check| check.status))
     }
 
-    /// What the leader's catalog says about this node and its services. Needs `agent:read`,
-    /// `node:read` and `service:read`.
+    /// Returns the health of the local node and its services from the leader's catalog. Requires
+    /// `agent:read`, `node:read` and `service:read`.
     pub async fn catalog(&self) -> Result<Catalog, Error> {
         let node = self.describe().await?.config.node_name;
         let path = format!("/v1/health/node/{}", percent_encoded(&node));
-        Ok(Catalog::of(self.get(&path, TIMEOUT).await?))
+        Ok(Catalog::from_checks(self.get(&path, TIMEOUT).await?))
     }
 }
 
 impl Catalog {
-    fn of(checks: Vec<Check>) -> Self {
+    fn from_checks(checks: Vec<CatalogCheck>) -> Self {
         let mut catalog = Self::default();
         for check in checks {
             if check.service_id.is_empty() && check.status == Health::Critical {
@@ -188,14 +189,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_critical_check_of_the_node_hides_its_services() {
+    fn only_critical_node_checks_are_reported_as_failed() {
         for (status, failed) in [("passing", 0), ("warning", 0), ("critical", 1)] {
             let checks = json!([
                 {"CheckID": "disk", "Name": "Disk", "ServiceID": "", "Status": status},
                 {"CheckID": "web", "Name": "any", "ServiceID": "web", "Status": "passing"},
                 {"CheckID": "api", "Name": "any", "ServiceID": "api", "Status": "warning"},
             ]);
-            let catalog = Catalog::of(serde_json::from_value(checks).unwrap());
+            let catalog = Catalog::from_checks(serde_json::from_value(checks).unwrap());
             assert_eq!(catalog.failed_node_checks.len(), failed, "{status}");
             assert_eq!(catalog.passing, BTreeSet::from(["web".to_owned()]));
         }

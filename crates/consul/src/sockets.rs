@@ -1,29 +1,29 @@
-//! Where an agent listens, according to the kernel. Only Consul can evaluate an address that is a
-//! go-sockaddr template, but each open port is listed in `/proc/net`.
+//! Finds an agent's listen address through `/proc`. The configured address may be a go-sockaddr
+//! template, which only Consul can evaluate.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-/// The state of a socket that listens, in `/proc/net/tcp`.
+/// The code of the `LISTEN` state in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// The addresses at which a port is open. Several agents on one machine can use the same port at
+/// The addresses that listen on one port. Several agents on a host can use the same port on
 /// different addresses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listeners {
-    /// The address that the agent of a data directory uses.
+    /// The address of the agent that uses the given data directory.
     pub own: Option<IpAddr>,
-    /// The addresses of processes that convene cannot see: they run in other containers, or as
-    /// another user.
+    /// The addresses whose owner could not be identified, because it runs in another container or
+    /// as another user.
     pub unknown: Vec<IpAddr>,
 }
 
-/// Returns the names of the sockets that listen at an address. After a restart, a process has
-/// others. Returns nothing if the kernel does not list them.
+/// Returns the identifiers (`socket:[INODE]`) of the sockets that listen on `address`. They change
+/// when the process restarts. Empty if `/proc/net` is unavailable.
 pub fn names_at(address: SocketAddr) -> Vec<String> {
-    // A socket for all IPv4 addresses can also be one for all IPv6 addresses.
+    // The IPv6 wildcard address may also accept IPv4 connections, so match either wildcard.
     listeners(address.port())
         .into_iter()
         .filter(|(_, ip)| ip.is_unspecified() || *ip == address.ip())
@@ -31,13 +31,13 @@ pub fn names_at(address: SocketAddr) -> Vec<String> {
         .collect()
 }
 
-/// Returns all sockets that listen on a port: the name of each among its process's files, and its
-/// address.
+/// Returns the address of each socket that listens on `port`, keyed by its link target in
+/// `/proc/PID/fd`.
 fn listeners(port: u16) -> BTreeMap<String, IpAddr> {
     let mut open = BTreeMap::new();
     for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(file).unwrap_or_default();
-        open.extend(text.lines().filter_map(|line| listener(line, port)));
+        open.extend(text.lines().filter_map(|line| parse_listener(line, port)));
     }
     open
 }
@@ -48,7 +48,7 @@ impl Listeners {
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         for process in processes.map(|process| process.path()) {
-            // Do not look at the files of all processes on a machine.
+            // Avoid scanning the file descriptors of every process on the host.
             let command = fs::read(process.join("cmdline")).unwrap_or_default();
             if !command
                 .split(|byte| *byte == 0)
@@ -61,7 +61,7 @@ impl Listeners {
             let files: Vec<_> = files.collect();
             let sockets = files.iter().filter_map(|file| open.remove(file.to_str()?));
             let sockets: Vec<IpAddr> = sockets.collect();
-            // An agent always has files of its data directory open.
+            // An agent always has files open in its data directory.
             if files.iter().any(|file| file.starts_with(&data_dir))
                 && let Some(own) = sockets.first()
             {
@@ -77,7 +77,7 @@ impl Listeners {
         }
     }
 
-    /// The agent's address, if there is no doubt.
+    /// The agent's address, if it is unambiguous.
     pub fn only(&self) -> Option<IpAddr> {
         match self.unknown.as_slice() {
             [only] => Some(*only),
@@ -86,13 +86,13 @@ impl Listeners {
     }
 }
 
-/// Reads a line of `/proc/net/tcp` or `/proc/net/tcp6`. Returns the socket's name among a process's
-/// files, and its address, if it listens on `port`.
-fn listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
+/// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6`. If the socket listens on `port`, returns
+/// its link target in `/proc/PID/fd` and its address.
+fn parse_listener(line: &str, port: u16) -> Option<(String, IpAddr)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
-    let (ip, its_port) = fields.get(1)?.split_once(':')?;
-    let listens = *fields.get(3)? == LISTEN && u16::from_str_radix(its_port, 16) == Ok(port);
-    // The kernel prints each 32 bits of an address as one number of this machine.
+    let (ip, local_port) = fields.get(1)?.split_once(':')?;
+    let listens = *fields.get(3)? == LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
+    // The kernel prints an address as 32-bit words in host byte order.
     let part = |number: usize| {
         let digits = ip.get(8 * number..8 * number + 8)?;
         Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
@@ -114,7 +114,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn an_open_port_is_listed_with_its_address() {
+    fn finds_address_of_listening_socket() {
         for ip in ["127.0.0.1", "::1"] {
             let Ok(socket) = TcpListener::bind((ip, 0)) else {
                 continue;
@@ -124,7 +124,7 @@ mod tests {
             assert_eq!(names_at(address).len(), 1);
             let directory = tempfile::tempdir().unwrap();
             let _file = File::create(directory.path().join("raft.db")).unwrap();
-            // This process is no agent, so nobody knows whose port this is.
+            // The test process is not an agent, so the socket's owner is unknown.
             let found = Listeners::find(port, directory.path());
             let ip: IpAddr = ip.parse().unwrap();
             assert_eq!((found.own, found.only()), (None, Some(ip)));

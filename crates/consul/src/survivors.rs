@@ -1,43 +1,45 @@
-//! What is left after an outage: whose data is lost, whose is of the same cluster, and whose is the
-//! newest. `convene recover` and `convene rescue` share these rules, so they choose alike.
+//! Rules for recovering from an outage: which servers have lost their data, which belong to the
+//! same cluster, and which has the newest log. `convene recover` and `convene rescue` share them so
+//! that both choose the same server.
 
 use crate::rpc::LogEnd;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// The size of a file of the Raft log, in bytes. Consul reserves a whole one at once (1.22.6).
+/// The size of a WAL segment in bytes. Consul preallocates each segment (Consul 1.22.6).
 pub const SEGMENT: u64 = 64 << 20;
-/// The file in the data directory in which gossip remembers its members.
+/// Serf's snapshot of known members, relative to the data directory.
 pub const MEMBERS_FILE: &str = "serf/local.snapshot";
-/// The file that marks a snapshot which was made of a copy of the log, for a recovery. Such a
-/// snapshot can have entries that were never committed, so it must go if the recovery is cancelled.
+/// The name of the file that flags a snapshot as built from a copy of the log for a recovery. Such
+/// a snapshot may contain uncommitted entries, so it must be deleted if the recovery is cancelled.
 pub const SNAPSHOT_MARK: &str = "for-recovery";
 
-/// The directory in which a container sees its cgroup.
+/// The mount point of a container's cgroup.
 pub const CGROUP: &str = "/sys/fs/cgroup";
-/// The files there with the limit of memory and with its use, in versions 2 and 1 of cgroups.
+/// The files in [`CGROUP`] that hold the memory limit and usage, for cgroup v2 and v1.
 pub const MEMORY_FILES: [&str; 4] = [
     "memory.max",
     "memory.stat",
     "memory/memory.limit_in_bytes",
     "memory/memory.stat",
 ];
-/// The memory that the programs for a copy of the log need without any data, in bytes.
-const MEMORY_OF_AGENTS: u64 = 64 << 20;
-/// How many bytes of memory they need for each byte of data.
+/// The baseline memory of the temporary agents that recover a copy of the log, in bytes.
+const BASE_MEMORY: u64 = 64 << 20;
+/// The memory that those agents need per byte of data.
 const MEMORY_PER_BYTE: u64 = 6;
 
-/// The memory of a container that has a limit, in bytes.
+/// A container's memory limit and usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
     pub limit: u64,
-    /// Without the pages of files, which the kernel can take back.
+    /// Excludes the page cache, which the kernel can reclaim.
     pub used: u64,
 }
 
 impl Memory {
-    /// Reads those [`MEMORY_FILES`] that exist, one after the other. `None` without a known limit.
+    /// Parses the concatenated contents of the existing [`MEMORY_FILES`]. Returns `None` if the
+    /// container has no limit or the contents are invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let used = text.lines().find_map(|line| {
             line.strip_prefix("anon ")
@@ -49,43 +51,45 @@ impl Memory {
         })
     }
 
-    /// Whether further agents can recover a copy of `size` bytes of data. The running agent shows
-    /// what small objects cost, but only if it has applied its log.
+    /// Whether there is enough memory for temporary agents to recover a copy of `size` bytes of
+    /// data. Current usage is a second estimate: it captures the overhead of many small objects,
+    /// but only once the running agent has applied its log.
     pub fn holds_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
-        self.limit.saturating_sub(self.used) >= data.saturating_add(MEMORY_OF_AGENTS)
+        self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)
     }
 }
 
-/// The names that gossip has seen, each with its addresses.
+/// The members in a Serf snapshot: each node name with every address that it has had.
 pub type Remembered = BTreeMap<String, Vec<IpAddr>>;
 
-/// What is known of the volume that had a server's data.
+/// The state of the volume that held a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldVolume {
     /// The volume was deleted, and no agent has used its replacement.
     Deleted,
-    /// The server has the volume mounted, so the volume has no data that the server does not show.
+    /// The volume is mounted, so the data that the server reports is all there is.
     Mounted,
-    /// The volume may have data that the server does not show, for example since it is not mounted.
+    /// The volume may hold more data than the server reports, for example if it is not mounted.
     Unknown,
 }
 
-/// Whether a server's data is permanently lost. `is_named` means that a person says so.
-pub fn is_lost(volume: OldVolume, is_empty: bool, is_named: bool) -> bool {
-    is_named || volume == OldVolume::Deleted || volume == OldVolume::Mounted && is_empty
+/// Whether a server's data is permanently lost. `is_declared_lost` means that the operator has
+/// explicitly listed the server as lost.
+pub fn is_lost(volume: OldVolume, is_empty: bool, is_declared_lost: bool) -> bool {
+    is_declared_lost || volume == OldVolume::Deleted || volume == OldVolume::Mounted && is_empty
 }
 
-/// What shows to which cluster a server's data belongs.
+/// The evidence of which cluster a server's data belongs to.
 pub struct Membership<'a> {
-    /// Clusters without Connect have no ID.
+    /// `None` if Connect is disabled, because only the Connect CA has a cluster ID.
     pub cluster_id: Option<&'a str>,
-    /// The node IDs in the server's Raft configuration. Empty if they are unknown.
+    /// The node IDs in the server's Raft configuration. Empty if unknown.
     pub node_ids: BTreeSet<&'a str>,
 }
 
 impl Membership<'_> {
-    /// Whether both have data of the same cluster. `None` if that is unknown.
+    /// Whether both servers' data belongs to the same cluster. `None` if unknown.
     pub fn is_same(&self, other: &Self) -> Option<bool> {
         if let Some((own, others)) = self.cluster_id.zip(other.cluster_id) {
             return Some(own == others);
@@ -95,12 +99,12 @@ impl Membership<'_> {
     }
 }
 
-/// Returns the server with the newest log: the highest term, then the highest index. Of equal logs,
-/// the lowest node ID counts, so that two people do not recover two servers. Returns `None` if a
-/// log is unknown, unless there is only one server.
+/// Returns the server with the most up-to-date log: highest term, then highest index. Ties go to
+/// the lowest node ID, so that two operators never recover different servers. Returns `None` if
+/// there are several servers and any log is unknown.
 ///
-/// All servers must have data of the same cluster. `log` returns the end of a server's log, and its
-/// node ID.
+/// All servers must belong to the same cluster. `log` returns a server's last log position and node
+/// ID.
 pub fn newest<T: Copy, Id: Ord>(
     servers: &[T],
     log: impl Fn(T) -> (Option<LogEnd>, Id),
@@ -114,7 +118,7 @@ pub fn newest<T: Copy, Id: Ord>(
     })
 }
 
-/// Reads the lines of [`MEMBERS_FILE`].
+/// Parses the contents of [`MEMBERS_FILE`].
 pub fn remembered(text: &str) -> Remembered {
     let mut members = Remembered::new();
     for line in text.lines() {
@@ -128,8 +132,9 @@ pub fn remembered(text: &str) -> Remembered {
     members
 }
 
-/// Returns the name of the server that a Raft peer is or was. `nodes` has node IDs, each with its
-/// name. If none has the peer's ID, its address counts, unless several servers had that address.
+/// Resolves a Raft peer to a node name. Looks up `id` in `nodes`, which are pairs of node ID and
+/// name. Falls back to looking up `address` in the Serf snapshots, unless several nodes have had
+/// that address.
 pub fn name_of_peer<'a>(
     id: Option<&str>,
     address: IpAddr,
@@ -150,26 +155,26 @@ pub fn name_of_peer<'a>(
     Some(name)
 }
 
-/// Returns how many free bytes a server may need to start with `peers.json`. It writes a snapshot
-/// of all data, which is at most as large as the log and one snapshot, and then begins a new log.
-/// `raft` is the size of that directory, with the `snapshots` in it.
+/// Returns the free space, in bytes, that a `peers.json` recovery may need. Consul writes a full
+/// snapshot, which is no larger than the log plus one snapshot, and then starts a new log. `raft`
+/// is the size of the `raft` directory, including the `snapshots`.
 pub fn space_for_recovery(raft: u64, snapshots: &[u64]) -> u64 {
     let log = raft.saturating_sub(snapshots.iter().sum());
     log + snapshots.iter().max().unwrap_or(&0) + SEGMENT
 }
 
-/// Whether `free` bytes are enough for a copy of the directory `raft`, and then for a recovery.
+/// Whether `free` bytes are enough to copy the `raft` directory and then recover the copy.
 pub fn has_room_for_copy(free: u64, raft: u64, snapshots: &[u64]) -> bool {
     free >= raft + space_for_recovery(raft, snapshots)
 }
 
-/// Whether this version of Consul drops entries when it applies its log for a `peers.json`. An
-/// unknown version may.
+/// Whether this Consul version drops log entries during a `peers.json` recovery. True for an
+/// unknown version.
 ///
-/// Since 1.22, an entry that needs a virtual IP asks the agent's own HTTP API for the IP family.
-/// That API is not up yet. Raft ignores the error, and deletes the log. So intentions, proxies and
-/// most configuration entries since the last snapshot are gone, unless something else answers at
-/// the agent's `CONSUL_HTTP_ADDR`.
+/// Since 1.22, applying an entry that needs a virtual IP queries the agent's own HTTP API for the
+/// IP family, but the API is not up yet during recovery. Raft ignores the error and deletes the
+/// log. Intentions, proxies and most config entries written since the last snapshot are then lost,
+/// unless another process responds at the agent's `CONSUL_HTTP_ADDR`.
 pub fn recovery_drops_entries(version: Option<&str>) -> bool {
     let minor = version.and_then(|version| version.strip_prefix("1.")?.split('.').next());
     let minor = minor.and_then(|minor| minor.parse::<u32>().ok());
@@ -179,7 +184,7 @@ pub fn recovery_drops_entries(version: Option<&str>) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_copy_needs_memory_beside_the_running_agent() {
+    fn copy_needs_memory_in_addition_to_running_agent() {
         for (text, size, expected) in [
             (
                 "209715200\nanon 30000000\nfile 170000000",
@@ -214,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_named_by_its_id_or_else_by_an_address_that_one_server_had() {
+    fn resolves_peer_name_by_id_then_unique_address() {
         let remembered = super::remembered(
             "alive: a 10.0.0.1:8301\nalive: a 10.0.0.2:8301\nalive: b 10.0.0.2:8301\nclock: 7",
         );
@@ -232,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_term_counts_first_then_the_index_then_the_lowest_id() {
+    fn newest_orders_by_term_then_index_then_lowest_id() {
         for (logs, expected) in [
             (vec![(Some((2, 9)), "a"), (Some((3, 1)), "b")], Some("b")),
             (vec![(Some((2, 9)), "b"), (Some((2, 8)), "a")], Some("b")),

@@ -1,8 +1,9 @@
-//! How a call of [`AgentClient`] reaches the agent: its address, its certificate and its client.
+//! The transport of [`AgentClient`]: selects the address, certificate and HTTP client for each
+//! request.
 
 use crate::access::{Endpoint, HTTP_PORT};
 use crate::api::Api;
-use crate::certificates::{Certificates, LastWorking};
+use crate::certificates::{CertificateCache, Certificates};
 use crate::sockets::Listeners;
 use crate::{AgentClient, Error, client};
 use convene_network::dns::Host;
@@ -11,21 +12,22 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Consul limits the connections from each address, and all programs of a Pod share 127.0.0.1.
-/// convene calls from this address only after a failure: `allow_write_http_from` may forbid it.
-const SECOND_SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 85));
+/// An alternative loopback source address. Consul limits connections per source address, and all
+/// processes in a Pod share 127.0.0.1. Only used for retries, because `allow_write_http_from` may
+/// not include it.
+const FALLBACK_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 85));
 
-/// Most agents demand no certificate, so a call without one may work.
-static CERTIFICATES: LastWorking = LastWorking::new(Some(Certificates {
-    authorities: Vec::new(),
+/// Starts with an empty fallback, because most agents do not require a client certificate.
+static CERTIFICATES: CertificateCache = CertificateCache::new(Some(Certificates {
+    ca_bundle: Vec::new(),
     identity: None,
 }));
 
-struct Request<'a> {
+struct HttpRequest<'a> {
     method: Method,
     path: &'a str,
     body: String,
-    within: Duration,
+    timeout: Duration,
 }
 
 impl AgentClient {
@@ -34,13 +36,13 @@ impl AgentClient {
         method: Method,
         path: &str,
         body: String,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, Error> {
-        let request = Request {
+        let request = HttpRequest {
             method,
             path,
             body,
-            within,
+            timeout,
         };
         let send = |certificates| Box::pin(self.send_with(certificates, &request));
         match self.local {
@@ -55,35 +57,35 @@ impl AgentClient {
     async fn send_with(
         &self,
         certificates: Certificates,
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
     ) -> Result<Vec<u8>, Error> {
         let identity = certificates.identity.as_deref();
-        let answer = self.send_by(self.client(identity)?, request).await;
-        let has_second_source = !self.is_remote && matches!(self.local, Endpoint::Tcp { .. });
-        if !has_second_source || !answer.as_ref().is_err_and(may_be_connection_limit) {
-            return answer;
+        let result = self.send_via(self.client(identity)?, request).await;
+        let can_change_source = !self.is_remote && matches!(self.local, Endpoint::Tcp { .. });
+        if !can_change_source || !result.as_ref().is_err_and(may_be_connection_limit) {
+            return result;
         }
-        let second = client::build(client::local(identity)?.local_address(SECOND_SOURCE))?;
-        match self.send_by(second, request).await {
-            again @ (Ok(_) | Err(Error::Status { .. })) => again,
-            Err(_) => answer,
+        let fallback = client::build(client::local(identity)?.local_address(FALLBACK_SOURCE_IP))?;
+        match self.send_via(fallback, request).await {
+            retried @ (Ok(_) | Err(Error::Status { .. })) => retried,
+            Err(_) => result,
         }
     }
 
-    async fn send_by(&self, client: Client, request: &Request<'_>) -> Result<Vec<u8>, Error> {
+    async fn send_via(&self, client: Client, request: &HttpRequest<'_>) -> Result<Vec<u8>, Error> {
         let body = request.body.clone().into();
-        self.api_by(client)?
-            .send(request.method.clone(), request.path, body, request.within)
+        self.api_with(client)?
+            .send(request.method.clone(), request.path, body, request.timeout)
             .await
     }
 
-    /// Returns the way for a call that must not be repeated.
+    /// Returns a client without retries or fallbacks, for requests that must be sent only once.
     pub(super) fn api(&self) -> Result<Api, Error> {
         let files = Certificates::read_identity(&self.tls).unwrap_or_default();
-        self.api_by(self.client(files.identity.as_deref())?)
+        self.api_with(self.client(files.identity.as_deref())?)
     }
 
-    fn api_by(&self, client: Client) -> Result<Api, Error> {
+    fn api_with(&self, client: Client) -> Result<Api, Error> {
         Ok(Api {
             token: self.token.clone(),
             basic_auth: self.basic_auth.clone(),
@@ -111,7 +113,7 @@ impl AgentClient {
         })
     }
 
-    /// All calls without TLS share one client.
+    /// Returns the HTTP client for this endpoint. All plain HTTP requests over TCP share one.
     fn client(&self, identity: Option<&[u8]>) -> Result<Client, Error> {
         static PLAIN: OnceLock<Client> = OnceLock::new();
         match &self.local {
@@ -129,7 +131,8 @@ impl AgentClient {
     }
 }
 
-/// Consul closes a connection beyond its limit without reading it, so its 429 can get lost.
+/// Whether `error` may be due to Consul's per-address connection limit. Consul closes excess
+/// connections without reading from them, so its 429 response can be lost.
 fn may_be_connection_limit(error: &Error) -> bool {
     match error {
         Error::Status {

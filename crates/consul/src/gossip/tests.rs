@@ -5,13 +5,13 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, RngSeed};
 
-/// Returns the member `name` among those that `exchange` finds in an agent's answer.
-fn answered(
-    answer: impl AsyncRead + Unpin,
+/// Runs `exchange` against a canned response, and returns the member called `name`.
+fn find_member(
+    response: impl AsyncRead + Unpin,
     encryption: &Encryption,
     name: &str,
 ) -> Result<Option<Member>, Error> {
-    let stream = tokio::io::join(answer, tokio::io::sink());
+    let stream = tokio::io::join(response, tokio::io::sink());
     let members = exchange(stream, encryption, &[]).now_or_never().unwrap()?;
     Ok(members.into_iter().find(|member| member.name == name))
 }
@@ -48,9 +48,13 @@ fn members() -> impl Strategy<Value = Vec<Member>> {
     vec(one, 0..12)
 }
 
-/// Returns an answer with these members, and the encryption that opens it.
-fn answer(members: &[Member], is_compressed: bool, has_key: bool) -> (Vec<u8>, Encryption) {
-    let mut message = write_members(members).unwrap();
+/// Returns a response that lists `members`, and the encryption config that decrypts it.
+fn encode_response(
+    members: &[Member],
+    is_compressed: bool,
+    has_key: bool,
+) -> (Vec<u8>, Encryption) {
+    let mut message = encode_members(members).unwrap();
     if is_compressed {
         message = compress(&message);
     }
@@ -66,35 +70,35 @@ proptest! {
     })]
 
     #[test]
-    fn invariant_a_listed_member_is_found(
+    fn invariant_listed_member_is_found(
         members in members(), name in "[a-c]", is_compressed: bool, has_key: bool,
     ) {
-        let (answer, encryption) = answer(&members, is_compressed, has_key);
-        let found = answered(&answer[..], &encryption, &name).unwrap();
+        let (response, encryption) = encode_response(&members, is_compressed, has_key);
+        let found = find_member(&response[..], &encryption, &name).unwrap();
         prop_assert_eq!(found.as_ref(), members.iter().find(|member| member.name == name));
     }
 
     #[test]
-    fn invariant_a_part_of_an_answer_never_says_that_a_member_is_missing(
+    fn invariant_truncated_response_is_an_error(
         members in members(), end: Index, is_compressed: bool, has_key: bool,
     ) {
-        let (mut answer, encryption) = answer(&members, is_compressed, has_key);
-        answer.truncate(end.index(answer.len()));
-        prop_assert!(answered(&answer[..], &encryption, "missing").is_err());
+        let (mut response, encryption) = encode_response(&members, is_compressed, has_key);
+        response.truncate(end.index(response.len()));
+        prop_assert!(find_member(&response[..], &encryption, "missing").is_err());
     }
 
     #[test]
-    fn invariant_a_damaged_answer_is_read_or_refused_and_with_a_key_always_refused(
+    fn invariant_corrupt_response_never_panics_and_is_rejected_if_encrypted(
         members in members(), damage in vec((any::<Index>(), any::<u8>()), 1..6),
         is_compressed: bool, has_key: bool,
     ) {
-        let (whole, encryption) = answer(&members, is_compressed, has_key);
-        let mut answer = whole.clone();
+        let (intact, encryption) = encode_response(&members, is_compressed, has_key);
+        let mut response = intact.clone();
         for (at, byte) in damage {
-            *at.get_mut(&mut answer) = byte;
+            *at.get_mut(&mut response) = byte;
         }
-        let found = answered(&answer[..], &encryption, "a");
-        prop_assert!(!has_key || answer == whole || found.is_err());
+        let found = find_member(&response[..], &encryption, "a");
+        prop_assert!(!has_key || response == intact || found.is_err());
         if let Ok(Some(member)) = found {
             let _ = (member.address(), member.node_id(), member.leave());
         }
@@ -102,7 +106,7 @@ proptest! {
 }
 
 #[test]
-fn the_last_of_5000_members_is_found() {
+fn finds_last_of_5000_members() {
     let mut random = fastrand::Rng::with_seed(1);
     let members: Vec<_> = (0..5000)
         .map(|number| {
@@ -110,23 +114,23 @@ fn the_last_of_5000_members_is_found() {
             member(format!("node-{number}"), tags, 1, 0)
         })
         .collect();
-    let (answer, encryption) = answer(&members, true, true);
-    let found = answered(&answer[..], &encryption, "node-4999").unwrap();
+    let (response, encryption) = encode_response(&members, true, true);
+    let found = find_member(&response[..], &encryption, "node-4999").unwrap();
     assert_eq!(found.as_ref(), members.last());
 }
 
 #[test]
-fn an_answer_beyond_the_limit_is_refused() {
+fn rejects_oversized_response() {
     let plain = Encryption::default();
-    let endless = answered(tokio::io::repeat(PUSH_PULL), &plain, "a");
+    let endless = find_member(tokio::io::repeat(PUSH_PULL), &plain, "a");
     assert!(matches!(endless, Err(Error::TooLarge)), "{endless:?}");
-    let small = compress(&vec![0; MAX_ANSWER + 1]);
-    let grown = answered(&small[..], &plain, "a");
-    assert!(matches!(grown, Err(Error::TooLarge)), "{grown:?}");
+    let small = compress(&vec![0; MAX_RESPONSE_SIZE + 1]);
+    let inflated = find_member(&small[..], &plain, "a");
+    assert!(matches!(inflated, Err(Error::TooLarge)), "{inflated:?}");
 }
 
 #[test]
-fn numbers_in_an_answer_reserve_neither_memory_nor_stack() {
+fn huge_lengths_and_deep_nesting_are_malformed() {
     let header = |nodes| {
         let header = Header {
             nodes,
@@ -146,54 +150,56 @@ fn numbers_in_an_answer_reserve_neither_memory_nor_stack() {
             [&header(1)[..], b"\x81\xa4Addr\xdd\xff\xff\xff\xff"].concat(),
         ),
         (
-            "lists in lists",
+            "deeply nested lists",
             [&b"\x81\xa1x"[..], &[0x91; 100_000]].concat(),
         ),
     ] {
-        let answer = [vec![PUSH_PULL], values].concat();
-        let found = answered(&answer[..], &Encryption::default(), "a");
+        let response = [vec![PUSH_PULL], values].concat();
+        let found = find_member(&response[..], &Encryption::default(), "a");
         assert!(matches!(found, Err(Error::Malformed)), "{case}: {found:?}");
     }
 }
 
 #[test]
-fn an_answer_counts_if_the_agent_would_accept_it() {
+fn applies_agent_encryption_policy_to_responses() {
     let (old, new): (&[u8], &[u8]) = (&[1; 16], &[2; 32]);
-    for (case, theirs, own, accepts_plain, counts) in [
+    for (case, remote, local, accepts_plain, is_accepted) in [
         (
-            "a key that is being changed",
+            "key rotation in progress",
             &[new, old][..],
             &[old, new][..],
             false,
             true,
         ),
         ("a short key", &[old], &[old], false, true),
-        ("another key", &[new], &[old], true, false),
-        ("no key here", &[new], &[], false, false),
-        ("no key there", &[], &[new], false, false),
-        ("encryption is being turned on", &[], &[new], true, true),
+        ("different key", &[new], &[old], true, false),
+        ("no local key", &[new], &[], false, false),
+        ("no remote key", &[], &[new], false, false),
+        ("encryption is being enabled", &[], &[new], true, true),
     ] {
-        let answer = with_keys(theirs).seal(write_members(&[]).unwrap()).unwrap();
-        let own = Encryption {
+        let response = with_keys(remote)
+            .seal(encode_members(&[]).unwrap())
+            .unwrap();
+        let local = Encryption {
             accepts_plain,
-            ..with_keys(own)
+            ..with_keys(local)
         };
-        match answered(&answer[..], &own, "a") {
-            Ok(None) => assert!(counts, "{case}"),
-            Err(Error::KeyDiffers) => assert!(!counts, "{case}"),
+        match find_member(&response[..], &local, "a") {
+            Ok(None) => assert!(is_accepted, "{case}"),
+            Err(Error::KeyDiffers) => assert!(!is_accepted, "{case}"),
             other => unreachable!("{case}: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_key_that_cannot_be_used_sends_nothing_in_plain_text() {
+fn unsupported_key_does_not_fall_back_to_plaintext() {
     let sealed = with_keys(&[&[1; 24]]).seal(vec![PUSH_PULL]);
     assert!(matches!(sealed, Err(Error::UnusableKey)));
 }
 
 #[test]
-fn an_address_has_4_or_16_bytes() {
+fn decodes_ipv4_and_ipv6_addresses() {
     let ip = |text: &str| {
         text.parse::<std::net::Ipv6Addr>()
             .unwrap()

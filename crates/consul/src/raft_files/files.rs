@@ -1,17 +1,17 @@
-//! The files of a directory `raft`, on a volume or within an archive.
+//! Locates the files of a `raft` directory, either on a volume or inside an archive.
 
-use super::{Snapshot, log};
+use super::{SnapshotMeta, log};
 use crate::if_exists;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Take};
 use std::path::{Path, PathBuf};
 
-/// Each file by its path below the data directory, such as `raft/raft.db`.
+/// The Raft files, keyed by their path relative to the data directory, such as `raft/raft.db`.
 #[derive(Debug, Default)]
 pub struct Files(pub BTreeMap<PathBuf, Extent>);
 
-/// Where the bytes of a file are.
+/// A byte range on disk: either a whole file, or one entry of an archive.
 #[derive(Debug)]
 pub struct Extent {
     pub file: PathBuf,
@@ -20,6 +20,7 @@ pub struct Extent {
 }
 
 impl Files {
+    /// Lists the Raft files in `data_dir`.
     pub fn below(data_dir: &Path) -> io::Result<Self> {
         let mut files = BTreeMap::new();
         let mut directories = vec![PathBuf::from("raft")];
@@ -28,7 +29,7 @@ impl Files {
             for entry in entries.into_iter().flatten() {
                 let name = directory.join(entry?.file_name());
                 let file = data_dir.join(&name);
-                // A running agent deletes old files.
+                // A running agent may delete files concurrently.
                 let Some(metadata) = if_exists(fs::metadata(&file))? else {
                     continue;
                 };
@@ -47,24 +48,24 @@ impl Files {
         Ok(Self(files))
     }
 
-    /// Passes on each entry of the log that Consul uses.
-    pub(super) fn read_log(&self, note: &mut impl FnMut(log::Entry)) -> io::Result<()> {
-        // Consul ignores a WAL beside `raft.db`, whatever its settings say (1.22.6).
+    /// Calls `visit` for each entry in the log store that Consul would use.
+    pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
+        // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
         if let Some(database) = self.0.get(Path::new("raft/raft.db")) {
-            log::read_database(&File::open(&database.file)?, database.start, note);
+            log::read_database(&File::open(&database.file)?, database.start, visit);
             return Ok(());
         }
-        // The names of the segments begin with the index of their first entry.
+        // Segment names start with the index of their first entry, so this iterates in log order.
         for (name, segment) in &self.0 {
             if name.starts_with("raft/wal") {
-                log::read_segment(segment.open()?, note)?;
+                log::read_segment(segment.open()?, visit)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the snapshot that Consul loads, and its directory.
-    pub(super) fn newest_snapshot(&self) -> Option<(&Path, Snapshot)> {
+    /// Returns the directory and metadata of the snapshot that Consul would load.
+    pub(super) fn newest_snapshot(&self) -> Option<(&Path, SnapshotMeta)> {
         self.0
             .iter()
             .filter(|(name, _)| name.ends_with("meta.json"))
@@ -72,9 +73,13 @@ impl Files {
                 let meta = serde_json::from_reader(BufReader::new(file.open().ok()?)).ok()?;
                 Some((name.parent()?, meta))
             })
-            // Raft has not finished these.
-            .filter(|(directory, _)| directory.extension().is_none_or(|end| end != "tmp"))
-            .max_by_key(|(_, meta): &(_, Snapshot)| (meta.term, meta.index))
+            // Skip incomplete snapshots.
+            .filter(|(directory, _)| {
+                directory
+                    .extension()
+                    .is_none_or(|extension| extension != "tmp")
+            })
+            .max_by_key(|(_, meta): &(_, SnapshotMeta)| (meta.term, meta.index))
     }
 }
 

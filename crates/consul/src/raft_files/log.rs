@@ -1,5 +1,5 @@
-//! Reads the entries of a Raft log, in both of Consul's formats: the segments in `raft/wal`
-//! (raft-wal 0.4), and the database `raft/raft.db` (bbolt). Reading ends where a file is damaged.
+//! Reads Raft log entries from both of Consul's log stores: the segments in `raft/wal` (raft-wal
+//! 0.4), and the bbolt database `raft/raft.db`. Reading stops at the first corruption.
 
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -7,35 +7,35 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 
-/// The first eight bytes of a segment, and the length of its header.
-const SEGMENT: [u8; 8] = 0x58eb_6b0d_u64.to_le_bytes();
-const SEGMENT_HEADER: usize = 32;
-/// The types of frames in a segment. A frame is padded to a multiple of its header's length.
+/// The magic number and header length of a WAL segment.
+const SEGMENT_MAGIC: [u8; 8] = 0x58eb_6b0d_u64.to_le_bytes();
+const SEGMENT_HEADER_LEN: usize = 32;
+/// WAL frame types. Frames are padded to a multiple of the frame header length.
 const ENTRY_FRAME: u8 = 1;
 const INDEX_FRAME: u8 = 2;
 const COMMIT_FRAME: u8 = 3;
-const FRAME_HEADER: usize = 8;
-/// The number with which a database's description begins.
-const DATABASE: u64 = 0xed0c_daed;
-/// The length of a page's header, of an element in it, and of a bucket's header.
-const HEADER: usize = 16;
-/// The types of pages that form a tree.
-const BRANCH: u64 = 1;
-const LEAF: u64 = 2;
-/// No entry or page is larger. A higher number is damage.
+const FRAME_HEADER_LEN: usize = 8;
+/// The magic number of a bbolt meta page.
+const BOLT_MAGIC: u64 = 0xed0c_daed;
+/// The length of a bbolt page header, page element and bucket header, which are all equal.
+const BOLT_HEADER_LEN: usize = 16;
+/// bbolt's B+tree page types.
+const BRANCH_PAGE: u64 = 1;
+const LEAF_PAGE: u64 = 2;
+/// The maximum plausible size of an entry or page. A larger size indicates corruption.
 const MAX_SIZE: usize = 256 << 20;
 
-pub struct Entry<'a> {
+pub struct LogEntry<'a> {
     pub index: u64,
     pub kind: u64,
     pub data: &'a [u8],
     pub extensions: &'a [u8],
 }
 
-/// An entry in the database.
+/// A log entry as encoded in bbolt.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Stored<'a> {
+struct BoltEntry<'a> {
     index: u64,
     #[serde(rename = "Type")]
     kind: u64,
@@ -45,33 +45,33 @@ struct Stored<'a> {
     extensions: Option<&'a [u8]>,
 }
 
-/// Passes on each entry of a segment. Ignores a file that is no segment.
-pub fn read_segment(file: impl Read, note: &mut impl FnMut(Entry)) -> io::Result<()> {
-    match read_frames(BufReader::new(file), note) {
+/// Calls `visit` for each entry of a WAL segment. Ignores files that are not segments.
+pub fn read_segment(file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Result<()> {
+    match read_frames(BufReader::new(file), visit) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         read => read,
     }
 }
 
-fn read_frames(mut file: impl Read, note: &mut impl FnMut(Entry)) -> io::Result<()> {
-    let mut header = [0; SEGMENT_HEADER];
+fn read_frames(mut file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Result<()> {
+    let mut header = [0; SEGMENT_HEADER_LEN];
     file.read_exact(&mut header)?;
-    if !header.starts_with(&SEGMENT) {
+    if !header.starts_with(&SEGMENT_MAGIC) {
         return Ok(());
     }
-    let (mut frame, mut payload) = ([0; FRAME_HEADER], Vec::new());
+    let (mut frame, mut payload) = ([0; FRAME_HEADER_LEN], Vec::new());
     loop {
         file.read_exact(&mut frame)?;
         let [kind, _, _, _, length @ ..] = frame;
         let length = u32::from_le_bytes(length) as usize;
         match kind {
-            // Its number is a checksum.
+            // A commit frame has a checksum in place of the length, and no payload.
             COMMIT_FRAME => {}
             ENTRY_FRAME | INDEX_FRAME if length <= MAX_SIZE => {
-                payload.resize(length.next_multiple_of(FRAME_HEADER), 0);
+                payload.resize(length.next_multiple_of(FRAME_HEADER_LEN), 0);
                 file.read_exact(&mut payload)?;
-                if let Some(entry) = entry(&payload).filter(|_| kind == ENTRY_FRAME) {
-                    note(entry);
+                if let Some(entry) = decode_entry(&payload).filter(|_| kind == ENTRY_FRAME) {
+                    visit(entry);
                 }
             }
             _ => return Ok(()),
@@ -79,9 +79,9 @@ fn read_frames(mut file: impl Read, note: &mut impl FnMut(Entry)) -> io::Result<
     }
 }
 
-fn entry(mut payload: &[u8]) -> Option<Entry<'_>> {
+fn decode_entry(mut payload: &[u8]) -> Option<LogEntry<'_>> {
     let [index, _term, kind] = [(); 3].map(|()| varint(&mut payload));
-    Some(Entry {
+    Some(LogEntry {
         index: index?,
         kind: kind?,
         data: field(&mut payload)?,
@@ -89,13 +89,13 @@ fn entry(mut payload: &[u8]) -> Option<Entry<'_>> {
     })
 }
 
-/// Takes a length, and then so many bytes.
+/// Consumes a length-prefixed byte string.
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(varint(bytes)?).ok()?;
     bytes.split_off(..length)
 }
 
-/// Takes a number that has seven bits in each byte, the lowest first.
+/// Consumes an unsigned LEB128 varint.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
@@ -108,8 +108,8 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Passes on each entry of the database that begins at `start`, in the order of their indexes.
-pub fn read_database(file: &File, start: u64, note: &mut impl FnMut(Entry)) {
+/// Calls `visit` for each log entry, in index order, of the bbolt database at offset `start`.
+pub fn read_database(file: &File, start: u64, visit: &mut impl FnMut(LogEntry)) {
     let Some((mut database, root)) = Database::open(file, start) else {
         return;
     };
@@ -119,9 +119,9 @@ pub fn read_database(file: &File, start: u64, note: &mut impl FnMut(Entry)) {
             logs = bucket.to_vec();
         }
     });
-    let mut visit = |_: &[u8], value: &[u8]| {
-        if let Ok(stored) = rmp_serde::from_slice::<Stored>(value) {
-            note(Entry {
+    let mut visit_pair = |_: &[u8], value: &[u8]| {
+        if let Ok(stored) = rmp_serde::from_slice::<BoltEntry>(value) {
+            visit(LogEntry {
                 index: stored.index,
                 kind: stored.kind,
                 data: stored.data.unwrap_or_default(),
@@ -129,10 +129,10 @@ pub fn read_database(file: &File, start: u64, note: &mut impl FnMut(Entry)) {
             });
         }
     };
-    // A small bucket has no page of its own, but follows its header.
-    match (number::<8>(&logs, 0), logs.get(HEADER..)) {
-        (Some(0), Some(page)) => _ = leaf(page, &mut visit),
-        (Some(root), _) => _ = database.walk(root, &mut visit),
+    // A small bucket is stored inline after its header, and has root page 0.
+    match (read_le::<8>(&logs, 0), logs.get(BOLT_HEADER_LEN..)) {
+        (Some(0), Some(page)) => _ = visit_leaf(page, &mut visit_pair),
+        (Some(root), _) => _ = database.walk(root, &mut visit_pair),
         (None, _) => {}
     }
 }
@@ -141,26 +141,27 @@ struct Database<'a> {
     file: &'a File,
     start: u64,
     page_size: usize,
-    /// In a damaged file, pages could name each other for ever.
+    /// The pages read so far, to detect cycles in a corrupt file.
     seen: BTreeSet<u64>,
 }
 
 impl<'a> Database<'a> {
-    /// Returns the database and its root page. The first two pages describe it in turn.
+    /// Returns the database and its root page ID. bbolt alternates between two meta pages, and the
+    /// one with the higher transaction ID is current.
     fn open(file: &'a File, start: u64) -> Option<(Self, u64)> {
-        // The transaction, the root page, and the size of a page.
-        let describe = |at: u64| {
+        // Returns the transaction ID, root page ID and page size.
+        let read_meta = |at: u64| {
             let mut page = [0; 80];
             file.read_exact_at(&mut page, start + at).ok()?;
-            number::<4>(&page, 16).filter(|magic| *magic == DATABASE)?;
+            read_le::<4>(&page, 16).filter(|magic| *magic == BOLT_MAGIC)?;
             Some([
-                number::<8>(&page, 64)?,
-                number::<8>(&page, 32)?,
-                number::<4>(&page, 24)?,
+                read_le::<8>(&page, 64)?,
+                read_le::<8>(&page, 32)?,
+                read_le::<4>(&page, 24)?,
             ])
         };
-        let first @ [_, _, page_size] = describe(0)?;
-        let [_, root, _] = describe(page_size).map_or(first, |second| first.max(second));
+        let first @ [_, _, page_size] = read_meta(0)?;
+        let [_, root, _] = read_meta(page_size).map_or(first, |second| first.max(second));
         let database = Self {
             file,
             start,
@@ -170,16 +171,16 @@ impl<'a> Database<'a> {
         Some((database, root))
     }
 
-    /// Visits each key and value below a page. `None` if a page is damaged.
+    /// Visits each key and value in the tree at `root`. Returns `None` if a page is corrupt.
     fn walk(&mut self, root: u64, visit: &mut impl FnMut(&[u8], &[u8])) -> Option<()> {
-        let mut waiting = vec![root];
-        while let Some(id) = waiting.pop() {
+        let mut stack = vec![root];
+        while let Some(id) = stack.pop() {
             let page = self.page(id)?;
-            match number::<2>(&page, 8)? {
-                LEAF => leaf(&page, visit)?,
-                BRANCH => {
+            match read_le::<2>(&page, 8)? {
+                LEAF_PAGE => visit_leaf(&page, visit)?,
+                BRANCH_PAGE => {
                     for element in elements(&page)?.rev() {
-                        waiting.push(number::<8>(&page, element + 8)?);
+                        stack.push(read_le::<8>(&page, element + 8)?);
                     }
                 }
                 _ => return None,
@@ -188,14 +189,14 @@ impl<'a> Database<'a> {
         Some(())
     }
 
-    /// Reads a page, with the pages into which it overflows.
+    /// Reads a page, including its overflow pages.
     fn page(&mut self, id: u64) -> Option<Vec<u8>> {
         let at = id
             .checked_mul(self.page_size as u64)?
             .checked_add(self.start)?;
-        let mut header = [0; HEADER];
+        let mut header = [0; BOLT_HEADER_LEN];
         self.file.read_exact_at(&mut header, at).ok()?;
-        let length = (size(&header, 12)? + 1).checked_mul(self.page_size)?;
+        let length = (read_size(&header, 12)? + 1).checked_mul(self.page_size)?;
         if length > MAX_SIZE || !self.seen.insert(id) {
             return None;
         }
@@ -205,28 +206,28 @@ impl<'a> Database<'a> {
     }
 }
 
-fn leaf(page: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> Option<()> {
+fn visit_leaf(page: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> Option<()> {
     for element in elements(page)? {
-        let key = element + size(page, element + 4)?;
-        let value = key + size(page, element + 8)?;
-        let end = value + size(page, element + 12)?;
+        let key = element + read_size(page, element + 4)?;
+        let value = key + read_size(page, element + 8)?;
+        let end = value + read_size(page, element + 12)?;
         visit(page.get(key..value)?, page.get(value..end)?);
     }
     Some(())
 }
 
-/// Returns where the elements of a page begin.
+/// Returns the offsets of a page's elements.
 fn elements(page: &[u8]) -> Option<impl DoubleEndedIterator<Item = usize> + use<>> {
-    let count = usize::try_from(number::<2>(page, 10)?).ok()?;
-    Some((1..=count).map(|position| position * HEADER))
+    let count = usize::try_from(read_le::<2>(page, 10)?).ok()?;
+    Some((1..=count).map(|position| position * BOLT_HEADER_LEN))
 }
 
-fn size(bytes: &[u8], at: usize) -> Option<usize> {
-    number::<4>(bytes, at)?.try_into().ok()
+fn read_size(bytes: &[u8], at: usize) -> Option<usize> {
+    read_le::<4>(bytes, at)?.try_into().ok()
 }
 
-/// Reads a number of `N` bytes, the lowest first.
-fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<u64> {
+/// Reads a little-endian integer of `N` bytes at offset `at`.
+fn read_le<const N: usize>(bytes: &[u8], at: usize) -> Option<u64> {
     let digits = bytes.get(at..)?.first_chunk::<N>()?.iter();
-    Some(digits.rfold(0, |number, byte| number << 8 | u64::from(*byte)))
+    Some(digits.rfold(0, |value, byte| value << 8 | u64::from(*byte)))
 }

@@ -1,54 +1,56 @@
-//! What Consul would do with a log if it started with `peers.json`: it loads its newest snapshot,
-//! and applies each later entry, but not in the way of an ordinary start (1.22.6).
+//! Predicts what a `peers.json` recovery would do with a server's log. Consul loads the latest
+//! snapshot and replays the later entries, but through a different code path than on a normal start
+//! (Consul 1.22.6).
 
-use super::log::Entry;
+use super::log::LogEntry;
 use super::{COMMAND, Files};
 use serde::Deserialize;
 use std::io;
 use std::path::Path;
 
-/// Why a split entry forbids a recovery, as part of a sentence.
-pub const SPLIT_CRASHES: &str = "has a value of about 512 KiB or more in its log. Consul has split \
-    that write, and would crash at each start with peers.json";
-/// The way on if no recovery is possible.
+/// Explains why a chunked log entry prevents recovery. Follows a server's name in a message.
+pub const SPLIT_CRASHES: &str = "has a value of about 512 KiB or more in its log. Consul stored \
+    it as a chunked log entry, and would crash on every start with peers.json";
+/// The advice to print when `peers.json` recovery is not possible.
 pub const ELECT_INSTEAD: &str = "An election needs no peers.json, and keeps all data: \
     docs/recovery.md#an-election-instead";
 
-/// The first byte of a command that registers a node, a check or a service.
+/// The type byte of a command that registers a node, check or service.
 const REGISTER: u8 = 0;
-/// The first bytes of the other commands that can need a virtual IP: a transaction, an intention
-/// and a configuration entry.
-const OF_MESH: [u8; 3] = [8, 12, 22];
-/// Commands from this number on are for virtual IPs, peerings or later features.
-const FIRST_UNKNOWN: u8 = 32;
-/// The bit of that byte which lets an older Consul ignore the command.
-const OPTIONAL: u8 = 0x80;
-/// How the extensions of a checkpoint begin (raft-wal 0.4). All other extensions mark a part of a
-/// split write.
-const CHECKPOINT: [u8; 8] = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
+/// The type bytes of the other commands that may need a virtual IP: transaction, intention and
+/// config entry.
+const MESH_COMMANDS: [u8; 3] = [8, 12, 22];
+/// Command types from this value up are for virtual IPs, peering or newer features.
+const FIRST_UNKNOWN_COMMAND: u8 = 32;
+/// The flag in the type byte that allows older Consul versions to ignore the command.
+const IGNORE_UNKNOWN_FLAG: u8 = 0x80;
+/// The prefix of a checkpoint's extensions field (raft-wal 0.4). Any other non-empty extensions
+/// mark a chunk of a chunked log entry.
+const CHECKPOINT_MAGIC: [u8; 8] = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
 
+/// A summary of the snapshot and log entries that a `peers.json` recovery would replay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replay {
-    /// The index at which the newest snapshot ends, or 0.
+    /// The last index included in the latest snapshot, or 0.
     pub snapshot: u64,
-    /// The index of the last part of a split write, or 0.
+    /// The index of the last chunk of a chunked log entry, or 0.
     pub last_split: u64,
-    /// The index of the last entry that a recovery [may
+    /// The index of the last entry that recovery [may
     /// drop](crate::survivors::recovery_drops_entries), or 0. `None` if no entry could be read.
     pub last_droppable: Option<u64>,
-    /// The bytes of the snapshot and of the later entries.
+    /// The total size of the snapshot and the later entries, in bytes.
     pub size: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Registration {
-    service: Option<Service>,
+    service: Option<RegistrationService>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Service {
+struct RegistrationService {
     /// Empty unless this is a proxy or a gateway.
     kind: String,
     connect: Connect,
@@ -61,7 +63,7 @@ struct Connect {
 }
 
 impl Registration {
-    fn is_of_mesh(&self) -> bool {
+    fn is_mesh_service(&self) -> bool {
         self.service
             .as_ref()
             .is_some_and(|service| !service.kind.is_empty() || service.connect.native)
@@ -69,7 +71,7 @@ impl Registration {
 }
 
 impl Replay {
-    /// Reads the files below a data directory.
+    /// Analyzes the Raft files in `data_dir`.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         Self::of(&Files::below(data_dir)?)
     }
@@ -78,11 +80,11 @@ impl Replay {
         let (snapshot, mut size) = files
             .newest_snapshot()
             .map_or((0, 0), |(_, meta)| (meta.index, meta.size));
-        let (mut split, mut droppable, mut has_entries) = (Vec::new(), Vec::new(), false);
+        let (mut chunks, mut droppable, mut has_entries) = (Vec::new(), Vec::new(), false);
         files.read_log(&mut |entry| {
             has_entries = true;
-            // An entry replaces those at and after its index, as when a new leader has cut the log.
-            for indexes in [&mut split, &mut droppable] {
+            // An entry supersedes those at or after its index: a new leader may truncate the log.
+            for indexes in [&mut chunks, &mut droppable] {
                 indexes.truncate(indexes.partition_point(|index| *index < entry.index));
             }
             if entry.index <= snapshot || !changes_data(&entry) {
@@ -90,40 +92,42 @@ impl Replay {
             }
             size = size.saturating_add(entry.data.len() as u64);
             if !entry.extensions.is_empty() {
-                split.push(entry.index);
+                chunks.push(entry.index);
             } else if may_need_virtual_ip(entry.data) {
                 droppable.push(entry.index);
             }
         })?;
         Ok(Self {
             snapshot,
-            last_split: split.pop().unwrap_or(0),
+            last_split: chunks.pop().unwrap_or(0),
             last_droppable: has_entries.then_some(droppable.pop().unwrap_or(0)),
             size,
         })
     }
 
-    /// Whether Consul would panic, since a recovery does not join the parts of a split write.
+    /// Whether Consul would panic, because recovery does not reassemble chunked log entries.
     pub fn crashes(&self) -> bool {
         self.last_split > self.snapshot
     }
 
-    /// Whether the snapshot lacks entries that Consul may drop. `None` if that is unknown.
+    /// Whether there are entries after the snapshot that recovery may drop. `None` if unknown.
     pub fn has_droppable(&self) -> Option<bool> {
         Some(self.last_droppable? > self.snapshot)
     }
 }
 
-fn changes_data(entry: &Entry) -> bool {
-    entry.kind == COMMAND && !entry.extensions.starts_with(&CHECKPOINT)
+fn changes_data(entry: &LogEntry) -> bool {
+    entry.kind == COMMAND && !entry.extensions.starts_with(&CHECKPOINT_MAGIC)
 }
 
 fn may_need_virtual_ip(command: &[u8]) -> bool {
     let Some((kind, data)) = command.split_first() else {
         return false;
     };
-    match kind & !OPTIONAL {
-        REGISTER => rmp_serde::from_slice(data).map_or(true, |it: Registration| it.is_of_mesh()),
-        kind => kind >= FIRST_UNKNOWN || OF_MESH.contains(&kind),
+    match kind & !IGNORE_UNKNOWN_FLAG {
+        REGISTER => {
+            rmp_serde::from_slice(data).map_or(true, |it: Registration| it.is_mesh_service())
+        }
+        kind => kind >= FIRST_UNKNOWN_COMMAND || MESH_COMMANDS.contains(&kind),
     }
 }

@@ -1,15 +1,15 @@
-//! Builds logs and snapshots as Consul writes them.
+//! Tests against synthetic logs and snapshots in Consul's on-disk formats.
 
 use super::*;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::fs;
 
-const KEY_COMMAND: u8 = 2;
+const KV_COMMAND: u8 = 2;
 const PAGE: usize = 4096;
 
 /// An entry's index, type and data.
-type Logged = (u8, u64, Vec<u8>);
+type TestEntry = (u8, u64, Vec<u8>);
 
 struct Bytes<'a>(&'a [u8]);
 
@@ -19,7 +19,7 @@ impl serde::Serialize for Bytes<'_> {
     }
 }
 
-fn packed(value: &Value) -> Vec<u8> {
+fn msgpack(value: &Value) -> Vec<u8> {
     rmp_serde::to_vec_named(value).unwrap()
 }
 
@@ -29,21 +29,21 @@ fn servers(id: &str) -> Value {
 
 fn key(value: &[u8]) -> Vec<u8> {
     let entry = BTreeMap::from([("ClusterID", Bytes(value)), ("Value", Bytes(value))]);
-    [vec![KEY_COMMAND], rmp_serde::to_vec(&entry).unwrap()].concat()
+    [vec![KV_COMMAND], rmp_serde::to_vec(&entry).unwrap()].concat()
 }
 
-/// The log of a cluster whose last entry writes a key.
-fn log_of(cluster: &str, value: &[u8]) -> Vec<Logged> {
-    let settings = packed(&json!({"Op": "set-config", "Config": {"ClusterID": cluster}}));
+/// Returns a cluster's log, whose last entry writes `value` to the KV store.
+fn log_of(cluster: &str, value: &[u8]) -> Vec<TestEntry> {
+    let config = msgpack(&json!({"Op": "set-config", "Config": {"ClusterID": cluster}}));
     vec![
-        (1, CONFIGURATION, packed(&servers("first"))),
-        (2, COMMAND, [vec![CA_COMMAND], settings].concat()),
-        (3, CONFIGURATION, packed(&servers(cluster))),
+        (1, CONFIGURATION, msgpack(&servers("first"))),
+        (2, COMMAND, [vec![CA_COMMAND], config].concat()),
+        (3, CONFIGURATION, msgpack(&servers(cluster))),
         (4, COMMAND, key(value)),
     ]
 }
 
-fn segment(log: &[Logged]) -> Vec<u8> {
+fn segment(log: &[TestEntry]) -> Vec<u8> {
     frames(log.iter().map(|(index, kind, data)| {
         let length = [0, 7, 14].map(|shift| (data.len() >> shift) as u8 | 0x80);
         [&[*index, 1, *kind as u8], &length[..], &[0], data].concat()
@@ -80,10 +80,10 @@ fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     page
 }
 
-fn database(log: &[Logged]) -> Vec<u8> {
-    let mut description = vec![0; 2 * PAGE];
-    description[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
-    (description[25], description[32]) = ((PAGE >> 8) as u8, 2);
+fn database(log: &[TestEntry]) -> Vec<u8> {
+    let mut meta_pages = vec![0; 2 * PAGE];
+    meta_pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
+    (meta_pages[25], meta_pages[32]) = ((PAGE >> 8) as u8, 2);
     let bucket = [3_u64.to_le_bytes(), [0; 8]].concat();
     let entries = Vec::from_iter(log.iter().map(|(index, kind, data)| {
         let data = rmp_serde::to_vec(&Bytes(data)).unwrap();
@@ -94,7 +94,7 @@ fn database(log: &[Logged]) -> Vec<u8> {
         )
     }));
     [
-        description,
+        meta_pages,
         leaf(&[(b"logs".into(), bucket)]),
         leaf(&entries),
     ]
@@ -102,13 +102,13 @@ fn database(log: &[Logged]) -> Vec<u8> {
 }
 
 fn state(cluster: &str, value: &[u8]) -> Vec<u8> {
-    let settings = packed(&json!({ "ClusterID": cluster }));
-    let header = packed(&json!({"LastIndex": 9}));
-    [header, key(value), vec![CA_RECORD], settings, key(value)].concat()
+    let config = msgpack(&json!({ "ClusterID": cluster }));
+    let header = msgpack(&json!({"LastIndex": 9}));
+    [header, key(value), vec![CA_RECORD], config, key(value)].concat()
 }
 
-/// The files of a cluster, in each form that Consul has.
-fn forms(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
+/// Returns a cluster's files in each storage layout: WAL, bbolt, and snapshot.
+fn layouts(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
     let meta = json!({"Term": 2, "Index": 9, "Configuration": servers(cluster)});
     [
         vec![("wal/1.wal", segment(&log_of(cluster, value)))],
@@ -116,7 +116,7 @@ fn forms(cluster: &str, value: &[u8]) -> [Vec<(&'static str, Vec<u8>)>; 3] {
         vec![
             ("snapshots/2-9/meta.json", meta.to_string().into()),
             ("snapshots/2-9/state.bin", state(cluster, value)),
-            // The log from before a snapshot was restored.
+            // A stale log from before the snapshot was restored.
             ("raft.db", database(&log_of("earlier", value))),
         ],
     ]
@@ -132,7 +132,7 @@ fn volume(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     directory
 }
 
-/// Returns the node IDs of the peers, and the cluster's ID.
+/// Returns the peers' node IDs and the cluster ID.
 fn read(files: &[(&str, Vec<u8>)]) -> (Vec<String>, Option<String>) {
     let found = RaftFiles::read(volume(files).path()).unwrap();
     let ids = found.peers.into_iter().map(|peer| peer.id);
@@ -152,17 +152,17 @@ proptest! {
     })]
 
     #[test]
-    fn no_value_changes_what_is_read(before in noise(), form in 0..3_usize, after in noise()) {
-        let other = forms("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
-        let copy = other[form].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
-        for files in forms("own", &[before, copy, after].concat()) {
+    fn kv_values_do_not_affect_membership(before in noise(), layout in 0..3_usize, after in noise()) {
+        let other = layouts("68af913c-e0bd-dbaf-b45e-1706f3382a60", b"");
+        let copy = other[layout].iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+        for files in layouts("own", &[before, copy, after].concat()) {
             prop_assert_eq!(read(&files), (vec!["own".to_owned()], Some("own".to_owned())));
         }
     }
 
     #[test]
-    fn a_damaged_file_is_read_without_a_crash(at in 0..300_usize, page in 0..4_usize, noise in noise()) {
-        for mut files in forms("own", b"") {
+    fn corrupt_files_do_not_panic(at in 0..300_usize, page in 0..4_usize, noise in noise()) {
+        for mut files in layouts("own", b"") {
             for (_, bytes) in &mut files {
                 let at = (page * PAGE + at) % bytes.len();
                 bytes.splice(at..bytes.len().min(at + noise.len()), noise.clone());
@@ -173,7 +173,7 @@ proptest! {
 }
 
 #[test]
-fn entries_that_a_later_segment_replaces_do_not_count() {
+fn ignores_entries_superseded_by_later_segment() {
     assert_eq!(read(&[]), (Vec::new(), None));
     let later = segment(&[(3, COMMAND, key(b""))]);
     let files = [
@@ -184,7 +184,7 @@ fn entries_that_a_later_segment_replaces_do_not_count() {
 }
 
 #[test]
-fn the_database_of_a_real_server_is_read() {
+fn reads_database_written_by_consul() {
     let volume = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-1/volume");
     let found = RaftFiles::read(&volume).unwrap();
     let id = fs::read_to_string(volume.join("node-id")).unwrap();
@@ -192,7 +192,7 @@ fn the_database_of_a_real_server_is_read() {
 }
 
 #[test]
-fn a_wal_beside_the_database_is_ignored() {
+fn database_takes_precedence_over_wal() {
     let files = [
         ("raft.db", database(&log_of("own", b""))),
         ("wal/1.wal", segment(&log_of("ignored", b""))),
@@ -201,19 +201,19 @@ fn a_wal_beside_the_database_is_ignored() {
 }
 
 #[test]
-fn only_entries_that_count_can_crash_a_recovery_or_be_dropped() {
+fn replay_only_considers_live_entries_after_snapshot() {
     let checkpoint = 0xafd1_f9d6_0392_a503_u64.to_le_bytes();
-    let register = |service: Value| [vec![0], packed(&json!({ "Service": service }))].concat();
+    let register = |service: Value| [vec![0], msgpack(&json!({ "Service": service }))].concat();
     let proxy = register(json!({"Kind": "connect-proxy"}));
     let native = register(json!({"Connect": {"Native": true}}));
-    let part = |index| (index, vec![22], &[8, 1][..]);
+    let chunk = |index| (index, vec![22], &[8, 1][..]);
     let whole = |index, data| (index, data, &[][..]);
-    // The snapshot ends at 9.
+    // The snapshot's last index is 9.
     for (log, expected) in [
         (vec![], (false, None)),
-        (vec![part(9), part(10)], (true, Some(false))),
-        (vec![whole(8, vec![22]), part(9)], (false, Some(false))),
-        (vec![part(11), whole(10, key(b""))], (false, Some(false))),
+        (vec![chunk(9), chunk(10)], (true, Some(false))),
+        (vec![whole(8, vec![22]), chunk(9)], (false, Some(false))),
+        (vec![chunk(11), whole(10, key(b""))], (false, Some(false))),
         (vec![(10, vec![169], &checkpoint[..])], (false, Some(false))),
         (vec![whole(10, vec![22])], (false, Some(true))),
         (vec![whole(10, proxy)], (false, Some(true))),

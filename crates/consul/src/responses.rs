@@ -1,4 +1,4 @@
-//! The answers of Consul's HTTP API. Each type has only the fields that convene reads.
+//! Response types of Consul's HTTP API, limited to the fields that convene uses.
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -26,17 +26,17 @@ pub struct Member {
 pub struct RaftServer {
     #[serde(rename = "ID")]
     pub id: String,
-    /// The name of any gossip member at the server's address, even of one that has left.
+    /// The name of a gossip member with this server's address, possibly one that has left.
     /// `(unknown)` if there is none.
     pub node: String,
-    /// Address and server port.
+    /// The IP address and server RPC port.
     pub address: String,
     pub leader: bool,
     pub voter: bool,
 }
 
-/// A server in an agent's own copy of the Raft configuration. The agent reports this copy even
-/// without a leader.
+/// A server in an agent's local copy of the Raft configuration, which is available even without a
+/// leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftPeer {
     pub id: String,
@@ -44,16 +44,16 @@ pub struct RaftPeer {
     pub voter: bool,
 }
 
-/// What an agent says about itself (`/v1/agent/self`).
+/// An agent's config and runtime stats (`/v1/agent/self`).
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AgentSelf {
     pub config: SelfConfig,
     #[serde(default)]
     pub debug_config: DebugConfig,
-    /// The agent as a member of the gossip pool.
+    /// The agent's own entry in the gossip pool.
     pub member: Option<Member>,
-    /// Counters by subsystem.
+    /// Runtime stats by subsystem, such as `raft`.
     #[serde(default)]
     pub stats: BTreeMap<String, BTreeMap<String, String>>,
 }
@@ -67,16 +67,16 @@ pub struct SelfConfig {
     pub server: bool,
 }
 
-/// The settings with which the agent runs, defaults included.
+/// The agent's effective config, including defaults.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DebugConfig {
-    /// `None` if this version of Consul does not tell.
+    /// `None` if this version of Consul does not report it.
     #[serde(rename = "ACLsEnabled")]
     pub acls_enabled: Option<bool>,
     pub leave_on_term: bool,
     pub skip_leave_on_int: bool,
-    /// Where the agent listens for other servers, such as `tcp://0.0.0.0:8300`.
+    /// The bind address of the server RPC port, such as `tcp://0.0.0.0:8300`.
     #[serde(rename = "RPCBindAddr")]
     pub rpc_bind_addr: String,
 }
@@ -102,7 +102,7 @@ impl Member {
         self.status == 1
     }
 
-    /// Whether the member has left, or has begun to leave.
+    /// Whether the member has left or is leaving.
     pub fn has_left(&self) -> bool {
         matches!(self.status, 2 | 3)
     }
@@ -117,14 +117,14 @@ impl RaftServer {
         self.socket().map(|address| address.ip())
     }
 
-    /// Whether the server's name is unknown, since the server is not a gossip member.
+    /// Whether Consul cannot resolve the server's name, because it is not a gossip member.
     pub fn is_nameless(&self) -> bool {
         self.node == "(unknown)"
     }
 }
 
 impl AgentSelf {
-    /// Whether the agent leaves the cluster by itself on this signal.
+    /// Whether the agent is configured to leave the cluster when it receives `signal`.
     pub fn leaves_on(&self, signal: Signal) -> bool {
         match signal {
             Signal::SIGINT => !self.debug_config.skip_leave_on_int,
@@ -134,41 +134,42 @@ impl AgentSelf {
 
     /// Whether this server is the leader.
     pub fn leads(&self) -> bool {
-        self.raft_text("state") == Some("Leader")
+        self.raft_stat("state") == Some("Leader")
     }
 
-    /// The address at which the agent listens for other servers.
+    /// The bind address of the server RPC port.
     pub fn server_socket(&self) -> Option<SocketAddr> {
         let address = &self.debug_config.rpc_bind_addr;
         address.trim_start_matches("tcp://").parse().ok()
     }
 
+    /// Returns the numeric Raft stat named `key`, such as `last_log_index`.
     pub fn raft(&self, key: &str) -> Option<u64> {
-        self.raft_text(key)?.parse().ok()
+        self.raft_stat(key)?.parse().ok()
     }
 
-    fn raft_text(&self, key: &str) -> Option<&str> {
+    fn raft_stat(&self, key: &str) -> Option<&str> {
         self.stats.get("raft")?.get(key).map(String::as_str)
     }
 
-    /// Whether the server asks for votes. It has no leader then, whatever `/v1/status/leader` says:
-    /// if a leader fails while it transfers leadership, its successor can go on naming it until an
-    /// election succeeds (1.22.6).
+    /// Whether the server is a Raft candidate. A candidate has no leader, regardless of
+    /// `/v1/status/leader`: if a leader fails during a leadership transfer, the transfer's target
+    /// may keep reporting it until an election succeeds (Consul 1.22.6).
     pub fn is_candidate(&self) -> bool {
-        self.raft_text("state") == Some("Candidate")
+        self.raft_stat("state") == Some("Candidate")
     }
 
-    /// The agent's own copy of the Raft configuration. It is among the counters, as a text that Go
-    /// prints: `[{Suffrage:Voter ID:… Address:…} …]` (1.22.6). Unlike
-    /// `/v1/operator/raft/configuration?stale`, it is there even before the agent has seen a
+    /// The agent's local copy of the Raft configuration, parsed from its stats, where it appears in
+    /// Go's default format: `[{Suffrage:Voter ID:… Address:…} …]` (Consul 1.22.6). Unlike
+    /// `/v1/operator/raft/configuration?stale`, this works before the agent's first contact with a
     /// leader.
     pub fn raft_peers(&self) -> Vec<RaftPeer> {
-        let text = self.raft_text("latest_configuration").unwrap_or_default();
+        let text = self.raft_stat("latest_configuration").unwrap_or_default();
         text.split('{').filter_map(parse_raft_peer).collect()
     }
 }
 
-/// Reads one server of a Raft configuration, such as `Suffrage:Voter ID:… Address:…}`.
+/// Parses one server of a Raft configuration, such as `Suffrage:Voter ID:… Address:…}`.
 fn parse_raft_peer(server: &str) -> Option<RaftPeer> {
     let field = |name: &str| {
         server
@@ -188,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_tells_its_raft_configuration_without_a_leader() {
+    fn parses_raft_configuration_from_stats() {
         let text = "[{Suffrage:Voter ID:a-1 Address:10.0.0.1:8300} {Suffrage:Nonvoter ID:b-2 \
             Address:[fd00::2]:8300}]";
         let agent = |text: &str| AgentSelf {
