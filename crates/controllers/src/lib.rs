@@ -1,5 +1,5 @@
-//! What runs in the cluster for ever: `sync` beside a client agent, and `secrets` beside the
-//! servers. A server needs neither of them to start or to stop.
+//! Long-running controllers: `sync` runs alongside a client agent, and `secrets` alongside the
+//! servers. Servers can start and stop without either of them.
 
 pub mod secrets;
 pub mod sync;

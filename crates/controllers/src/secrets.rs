@@ -1,11 +1,17 @@
-//! `convene secrets`: creates the secrets of a secure Consul in Kubernetes, then their policies and
-//! tokens in Consul.
+//! The `convene secrets` controller. It creates the gossip key, TLS certificates and ACL tokens as
+//! Kubernetes Secrets, and then the matching policies and tokens in Consul.
 //!
-//! Each round creates only what is missing. convene replaces nothing but its own server certificate
-//! each month, its own authority after its key was lost, its own policies after their files have
-//! changed, and the management token in the servers' Secret after somebody has replaced the token
-//! in `consul-management-acl`. What somebody else created or changed stays as it is. Each change is
-//! one call, so convene can be stopped at any time.
+//! Each reconciliation creates whatever is missing. Existing objects are only updated in four
+//! cases:
+//!
+//! - The server certificate that convene issued is renewed monthly.
+//! - The CA that convene created is replaced if its private key is lost.
+//! - A policy that convene created is updated when its file changes.
+//! - The management token in the servers' Secret is updated after the user rotates the one in
+//!   `consul-management-acl`.
+//!
+//! Anything else that the user created or modified is left alone. Each change is a single API
+//! request, so the controller can be stopped at any time.
 
 mod acls;
 #[doc(hidden)]
@@ -26,8 +32,8 @@ use convene_network::dns::{Dns, Host};
 use convene_report::log::Limit;
 use convene_report::{Failure, Reason, chain};
 use k8s_openapi::jiff::Timestamp;
-use names::Names;
-use objects::Store;
+use names::Hostnames;
+use objects::ObjectStore;
 use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -38,13 +44,14 @@ use tokens::Tokens;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// The pause before the next attempt after something did not answer.
-const RETRY: Duration = Duration::from_secs(1);
-/// How often to ask Consul for a leader before convene looks at the Secrets again.
-const ATTEMPTS: u32 = 60;
+/// The delay before retrying after a transient error.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How many times to try the management token before starting a new reconciliation.
+const MAX_TOKEN_ATTEMPTS: u32 = 60;
 
-/// Files in memory, for people who run `consul` in this container, and for the startup probe.
-const AUTHORITIES_FILE: &str = "ca.pem";
+/// Files written to an in-memory volume, for the `consul` CLI in this container and for the startup
+/// probe.
+const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "client.pem";
 const TOKEN_FILE: &str = "management-token";
 const COMPLETE_FILE: &str = "complete";
@@ -59,239 +66,257 @@ enum Error {
     Certificate(#[from] authority::Error),
     #[error(transparent)]
     File(#[from] io::Error),
-    /// Consul's configuration cannot be read.
+    /// The Consul config could not be read.
     #[error("{0}")]
-    SecretsConfig(String),
-    /// An object in Kubernetes needs a person. The text has the fix.
+    ConsulConfig(String),
+    /// A Secret or ConfigMap needs manual intervention. The message includes the fix.
     #[error("{0}")]
     Unusable(String),
 }
 
-/// What `convene secrets` needs to know.
+/// The config of the `convene secrets` controller.
 #[derive(Debug)]
 pub struct SecretsConfig {
-    /// The directory with the servers' configuration.
+    /// The directory with the servers' Consul config.
     pub config_dir: PathBuf,
-    /// More of it, which overrides the files.
+    /// Additional HCL config, which takes precedence over the files.
     pub extra_config: Option<String>,
-    /// The directory with the policies.
+    /// The directory with the ACL policy files.
     pub policies: PathBuf,
-    /// The directory for the files.
+    /// The directory to write credentials to, for the `consul` CLI.
     pub files: PathBuf,
-    /// The servers' API.
+    /// The address of the servers' HTTPS API.
     pub consul: Host,
+    /// The time between successful reconciliations.
     pub interval: Duration,
 }
 
 pub struct Secrets {
-    objects: Store,
-    settings: SecretsConfig,
-    /// What was logged last. The same text is not logged again.
-    said: String,
-    waiting: Limit,
-    /// How many days the authority had left at the last warning.
-    days_told: Option<i64>,
+    objects: ObjectStore,
+    config: SecretsConfig,
+    /// The last logged message, used to suppress duplicates.
+    last_message: String,
+    log_limit: Limit,
+    /// The days until CA expiry as of the last warning.
+    last_warned_days: Option<i64>,
 }
 
-/// What a round has found or created in Kubernetes.
+/// The credentials that a reconciliation found or created in Kubernetes.
 struct Credentials {
-    /// The servers' name in their certificate.
+    /// The hostname in the server certificate, such as `server.dc1.consul`.
     name: String,
-    authorities: String,
-    /// The servers' certificate and key, for an API that demands a certificate of its callers.
+    ca_bundle: String,
+    /// The server certificate and key, used as the client certificate if the API requires one.
     identity: consul::access::Secret,
     policies: Policies,
     tokens: Tokens,
 }
 
 impl Secrets {
-    pub fn new(kube: Kube, settings: SecretsConfig) -> Self {
+    pub fn new(kube: Kube, config: SecretsConfig) -> Self {
         Self {
-            objects: Store(kube),
-            settings,
-            said: String::new(),
-            waiting: Limit::default(),
-            days_told: None,
+            objects: ObjectStore(kube),
+            config,
+            last_message: String::new(),
+            log_limit: Limit::default(),
+            last_warned_days: None,
         }
     }
 
-    /// Repeats the rounds. Returns only if a person must look.
+    /// Runs the reconciliation loop. Only returns on an error that needs manual intervention.
     pub async fn run(mut self) -> Failure {
-        let retry = RETRY.min(self.settings.interval);
-        // The file is still there if only this container was restarted.
-        let _ = std::fs::remove_file(self.settings.files.join(COMPLETE_FILE));
+        let retry = RETRY_INTERVAL.min(self.config.interval);
+        // The file survives a container restart.
+        let _ = std::fs::remove_file(self.config.files.join(COMPLETE_FILE));
         loop {
-            let round = async {
-                let found = self.kubernetes().await?;
-                self.consul(&found, retry).await
+            let reconcile = async {
+                let credentials = self.reconcile_kubernetes().await?;
+                self.reconcile_consul(&credentials, retry).await
             };
-            match round.await {
-                Ok(true) => sleep(self.settings.interval).await,
+            match reconcile.await {
+                Ok(true) => sleep(self.config.interval).await,
                 Ok(false) => {}
-                // Somebody else has just changed an object. Read it again.
+                // An object was modified concurrently. Retry with its latest version.
                 Err(Error::Kubernetes(kubernetes::Error::Conflict { .. })) => sleep(retry).await,
                 Err(error) => {
-                    let (reason, must_end) = error.reason();
-                    if must_end {
+                    let (reason, is_fatal) = error.reason();
+                    if is_fatal {
                         return Failure::from_error(reason, &error);
                     }
-                    // `convene doctor` reads only the last minutes of the log.
-                    if self.waiting.allows() {
-                        self.said.clear();
+                    // Repeat the warning periodically, because `convene doctor` only reads the last
+                    // few minutes of the log.
+                    if self.log_limit.allows() {
+                        self.last_message.clear();
                     }
-                    self.warn(reason, chain(&error));
+                    self.warn_deduplicated(reason, chain(&error));
                     sleep(retry).await;
                 }
             }
         }
     }
 
-    /// Creates what is missing in Kubernetes. Begins with what the servers wait for.
-    async fn kubernetes(&mut self) -> Result<Credentials, Error> {
+    /// Creates the missing Secrets and ConfigMaps, starting with those that servers need to start.
+    async fn reconcile_kubernetes(&mut self) -> Result<Credentials, Error> {
         let names = self.names()?;
         let name = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
-            // New servers wait for their token, so they never start without encryption. Servers
-            // that run still need their certificate renewed.
+            // New servers wait for their token's Secret, so failing here keeps them from starting
+            // unencrypted. Existing servers still need their certificate renewed.
             if self.objects.secret(tokens::SERVERS).await?.is_none() {
                 return Err(Error::Unusable(problem));
             }
-            self.warn(Reason::SecretUnusable, problem);
+            self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
-        let authorities = certificates::ensure(&self.objects, &names).await?;
+        let ca_bundle = certificates::ensure(&self.objects, &names).await?;
         let certificate = certificates::read(&self.objects).await?;
-        if let Some(problem) = certificates::problem(&certificate, &authorities, &name) {
-            self.warn(Reason::SecretUnusable, problem);
+        if let Some(problem) = certificates::problem(&certificate, &ca_bundle, &name) {
+            self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
         let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
-        self.warn_of_end(&authorities);
-        let policies = acls::read(&self.settings.policies)?;
+        self.warn_if_ca_expiring(&ca_bundle);
+        let policies = acls::read(&self.config.policies)?;
         let tokens = tokens::ensure(&self.objects, policies.keys()).await?;
-        let valid = tokens.replaced.as_ref().unwrap_or(&tokens.management);
-        self.write(AUTHORITIES_FILE, &authorities)?;
-        self.write(IDENTITY_FILE, &identity)?;
-        self.write(TOKEN_FILE, &valid.0)?;
+        let active_token = tokens.replaced.as_ref().unwrap_or(&tokens.management);
+        self.write_file(CA_FILE, &ca_bundle)?;
+        self.write_file(IDENTITY_FILE, &identity)?;
+        self.write_file(TOKEN_FILE, &active_token.0)?;
         Ok(Credentials {
             identity: consul::access::Secret(identity),
             name,
-            authorities,
+            ca_bundle,
             policies,
             tokens,
         })
     }
 
-    /// Warns once a day if the authorities end soon. Then the servers refuse each other.
-    fn warn_of_end(&mut self, authorities: &str) {
-        let Some(end) = certificate::ends(authorities).max() else {
+    /// Warns once a day if the last trusted CA is about to expire, after which the servers would
+    /// reject each other's certificates.
+    fn warn_if_ca_expiring(&mut self, ca_bundle: &str) {
+        let Some(end) = certificate::ends(ca_bundle).max() else {
             return;
         };
-        let rest = end.duration_since(Timestamp::now());
-        let days = rest.as_hours() / 24;
-        if rest < certificate::AUTHORITY_WARNING && self.days_told.replace(days) != Some(days) {
+        let remaining = end.duration_since(Timestamp::now());
+        let days = remaining.as_hours() / 24;
+        if remaining < certificate::AUTHORITY_WARNING
+            && self.last_warned_days.replace(days) != Some(days)
+        {
             warn!(
                 reason = %Reason::AuthorityEnds, %end, days,
-                "the certificate authority ends soon"
+                "CA certificate expires soon"
             );
         }
     }
 
-    /// The names in the servers' certificate.
-    fn names(&self) -> Result<Names, Error> {
+    /// Derives the server certificate's hostnames from the Consul config.
+    fn names(&self) -> Result<Hostnames, Error> {
         let mut command = ["consul", "agent", "-data-dir=/tmp"]
             .map(OsString::from)
             .to_vec();
         let mut directory = OsString::from("-config-dir=");
-        directory.push(&self.settings.config_dir);
+        directory.push(&self.config.config_dir);
         command.push(directory);
-        if let Some(extra) = &self.settings.extra_config {
+        if let Some(extra) = &self.config.extra_config {
             command.push(format!("-hcl={extra}").into());
         }
         let agent = AgentCommand::read(command)
-            .map_err(|failure| Error::SecretsConfig(failure.to_string()))?;
+            .map_err(|failure| Error::ConsulConfig(failure.to_string()))?;
         if !agent.unclear.is_empty() {
-            return Err(Error::SecretsConfig(agent.unclear.join("; ")));
+            return Err(Error::ConsulConfig(agent.unclear.join("; ")));
         }
-        Ok(Names::new(
+        Ok(Hostnames::new(
             &agent.config,
             &self.objects.0.namespace,
             Dns::new(&[]).cluster_domain(),
         ))
     }
 
-    /// Creates what is missing in Consul. Returns false if Consul did not accept the management
-    /// token in time.
-    async fn consul(&mut self, found: &Credentials, retry: Duration) -> Result<bool, Error> {
-        let service = &self.settings.consul;
-        let acl = Acl::new(service, &found.name, &found.authorities, &found.identity).await?;
-        if !self.is_accepted(&acl, &found.tokens, retry).await? {
+    /// Creates the missing policies and tokens in Consul. Returns false if Consul did not accept
+    /// the management token in time.
+    async fn reconcile_consul(
+        &mut self,
+        credentials: &Credentials,
+        retry: Duration,
+    ) -> Result<bool, Error> {
+        let service = &self.config.consul;
+        let acl = Acl::new(
+            service,
+            &credentials.name,
+            &credentials.ca_bundle,
+            &credentials.identity,
+        )
+        .await?;
+        if !self
+            .wait_for_management_token(&acl, &credentials.tokens, retry)
+            .await?
+        {
             return Ok(false);
         }
-        if let Some(old) = &found.tokens.replaced {
-            self.finish_replacement(&acl, old, &found.tokens.management)
+        if let Some(old) = &credentials.tokens.replaced {
+            self.finish_rotation(&acl, old, &credentials.tokens.management)
                 .await?;
         }
-        acls::ensure(&acl, &found.policies, &found.tokens).await?;
-        self.write(COMPLETE_FILE, "")?;
-        self.say("Consul has all policies and tokens".to_owned());
+        acls::ensure(&acl, &credentials.policies, &credentials.tokens).await?;
+        self.write_file(COMPLETE_FILE, "")?;
+        self.info_deduplicated("Consul has all policies and tokens".to_owned());
         Ok(true)
     }
 
-    /// Waits until Consul accepts the management token. If somebody has replaced the token, first
-    /// creates the new one.
-    async fn is_accepted(
+    /// Waits until Consul accepts the management token, and returns false if it does not in time.
+    /// If the user rotated the token, uses the old one to create the new one.
+    async fn wait_for_management_token(
         &mut self,
         acl: &Acl,
         tokens: &Tokens,
         retry: Duration,
     ) -> Result<bool, Error> {
-        let mut refusal = None;
-        for _ in 0..ATTEMPTS {
+        let mut denial = None;
+        for _ in 0..MAX_TOKEN_ATTEMPTS {
             let Err(error) = acl.accepts(&tokens.management).await else {
                 return Ok(true);
             };
-            refusal = error.is_denied().then(|| error.to_string());
+            denial = error.is_denied().then(|| error.to_string());
             if error.is_about_certificate() {
-                // The next round reads the certificates again.
+                // The next reconciliation reloads the certificates.
                 return Err(error.into());
             }
-            if refusal.is_none() {
-                if self.waiting.allows() {
+            if denial.is_none() {
+                if self.log_limit.allows() {
                     let text = format!("waiting until Consul has a leader: {error}");
-                    self.warn(Reason::NoLeader, text);
+                    self.warn_deduplicated(Reason::NoLeader, text);
                 }
-                // DNS can still have named a Service that was deleted. Look for its address again.
+                // DNS may have returned the stale address of a deleted Service. Resolve it again.
                 if matches!(error, consul::Error::Timeout { .. }) {
                     return Ok(false);
                 }
             } else if let Some(old) = &tokens.replaced {
-                self.create_management(acl, old, tokens).await;
+                self.create_management_token(acl, old, tokens).await;
             }
             sleep(retry).await;
         }
-        let Some(refusal) = refusal else {
+        let Some(denial) = denial else {
             return Ok(false);
         };
-        // Consul knows neither the old nor the new token. The next leader creates the one in the
-        // servers' Secret.
+        // Consul accepts neither the old token nor the new one. Put the new one in the servers'
+        // Secret, from which the next leader creates it.
         if let Some(old) = &tokens.replaced {
-            tokens::replace_management(&self.objects, &old.0, &tokens.management.0).await?;
+            tokens::replace_management_token(&self.objects, &old.0, &tokens.management.0).await?;
         }
         if !tokens.has_initial {
             let text = format!(
-                "Consul refuses the token in the Secret {}, and your own Secret {} does not make \
-                 the servers create it. Write it into the entry token.hcl there, as \
-                 acl.tokens.initial_management, and restart the servers",
+                "Consul rejects the token in the Secret {}, and the user-provided Secret {} has no \
+                 initial management token. Set acl.tokens.initial_management to that token in its \
+                 token.hcl, and restart the servers",
                 tokens::MANAGEMENT,
                 tokens::SERVERS
             );
             warn!(reason = %Reason::SecretUnusable, "{text}");
             return Ok(false);
         }
-        self.warn(
+        self.warn_deduplicated(
             Reason::ManagementTokenUnknown,
             format!(
-                "Consul refuses the token in the Secret {}: {refusal}. If Consul does not know \
-                 the token, restart the servers, and the next leader creates it: kubectl rollout \
+                "Consul rejects the token in the Secret {}: {denial}. If the token does not \
+                 exist, restart the servers so that the next leader creates it: kubectl rollout \
                  restart statefulset consul-server",
                 tokens::MANAGEMENT
             ),
@@ -299,8 +324,8 @@ impl Secrets {
         Ok(false)
     }
 
-    /// Creates the new management token in Consul, with the old one.
-    async fn create_management(
+    /// Creates the new management token in Consul, authenticating with the old one.
+    async fn create_management_token(
         &mut self,
         acl: &Acl,
         old: &consul::access::Secret,
@@ -311,42 +336,43 @@ impl Secrets {
             .create_token(old, &tokens.management, Right::Everything, &description)
             .await;
         match created {
-            Ok(()) => self.say(format!("created the token of the {description}")),
-            // Consul does not know the old token, or not yet.
+            Ok(()) => self.info_deduplicated(format!("created the token from the {description}")),
+            // The old token does not exist in Consul, or not yet.
             Err(error) if error.is_denied() => {}
-            Err(error) => self.warn(
+            Err(error) => self.warn_deduplicated(
                 Reason::AclRefused,
-                format!("Consul has not created the new management token: {error}"),
+                format!("could not create the new management token: {error}"),
             ),
         }
     }
 
-    /// Lets everybody but the running servers use the new management token.
-    async fn finish_replacement(
+    /// Completes a management token rotation by updating the token file and the servers' Secret.
+    /// Running servers keep the old token until they restart.
+    async fn finish_rotation(
         &mut self,
         acl: &Acl,
         old: &consul::access::Secret,
         new: &consul::access::Secret,
     ) -> Result<(), Error> {
-        self.write(TOKEN_FILE, &new.0)?;
+        self.write_file(TOKEN_FILE, &new.0)?;
         let id = acl.accessor_id(old).await?;
-        let id = id.map(|id| format!(", which has the accessor ID {id}"));
-        tokens::replace_management(&self.objects, &old.0, &new.0).await?;
-        self.warn(
+        let id = id.map(|id| format!(" (accessor ID {id})"));
+        tokens::replace_management_token(&self.objects, &old.0, &new.0).await?;
+        self.warn_deduplicated(
             Reason::ManagementTokenReplaced,
             format!(
-                "Consul and the Secret consul-server-acl have the new management token. The \
-                 running servers still have the old one in memory, so restart them. Then delete \
-                 the old token{}",
+                "Consul and the Secret consul-server-acl have the new management token. Restart \
+                 the servers, which still have the old one in memory, and then delete the old \
+                 token{}",
                 id.unwrap_or_default()
             ),
         );
         Ok(())
     }
 
-    /// Writes a file that only this user can read, completely or not at all.
-    fn write(&self, name: &str, text: &str) -> io::Result<()> {
-        let path = self.settings.files.join(name);
+    /// Atomically writes a file that only the current user can read.
+    fn write_file(&self, name: &str, text: &str) -> io::Result<()> {
+        let path = self.config.files.join(name);
         let new = path.with_extension("new");
         // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
         let _ = std::fs::remove_file(&new);
@@ -356,26 +382,28 @@ impl Secrets {
         std::fs::rename(new, path)
     }
 
-    fn say(&mut self, text: String) {
-        if self.said != text {
+    /// Logs `text`, unless it repeats the previous message.
+    fn info_deduplicated(&mut self, text: String) {
+        if self.last_message != text {
             info!("{text}");
-            self.said = text;
+            self.last_message = text;
         }
     }
 
-    fn warn(&mut self, reason: Reason, text: String) {
-        if self.said != text {
+    /// Logs `text` as a warning, unless it repeats the previous message.
+    fn warn_deduplicated(&mut self, reason: Reason, text: String) {
+        if self.last_message != text {
             warn!(%reason, "{text}");
-            self.said = text;
+            self.last_message = text;
         }
     }
 }
 
 impl Error {
-    /// The reason to log, and whether only a person can help.
+    /// Returns the reason to log, and whether the error is fatal.
     fn reason(&self) -> (Reason, bool) {
         match self {
-            // Kubernetes shows a container that ends more clearly than a log.
+            // Exit on missing RBAC permissions: a crashing container is more visible than a log.
             Self::Kubernetes(error) if error.is_forbidden() => {
                 (Reason::KubernetesUnavailable, true)
             }
@@ -385,7 +413,7 @@ impl Error {
             }
             Self::Consul(error) if error.is_about_certificate() => (Reason::SecretUnusable, false),
             Self::Consul(_) => (Reason::AgentUnavailable, false),
-            Self::SecretsConfig(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
+            Self::ConsulConfig(_) | Self::File(_) => (Reason::InvalidConfiguration, true),
             Self::Certificate(_) | Self::Unusable(_) => (Reason::SecretUnusable, true),
         }
     }

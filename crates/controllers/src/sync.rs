@@ -1,14 +1,15 @@
-//! `convene sync`: registers the Pods of a node as services of the node's Consul agent.
+//! The `convene sync` controller, which registers a node's Pods as services with the node's Consul
+//! agent.
 //!
-//! Each round computes the wanted services from the Pods, reads the agent's services, and applies
-//! the difference. So a restart, a new agent or a lost event needs no special handling. convene
-//! remembers earlier rounds only to save calls.
+//! Each reconciliation computes the desired services from the Pods, lists the agent's services, and
+//! applies the difference. Restarts, a replaced agent and missed watch events therefore need no
+//! special handling. State from earlier reconciliations only serves to avoid redundant requests.
 
 pub mod annotations;
 pub mod changes;
 
 use annotations::{Annotated, closed_gates, is_synced, read};
-use changes::{Change, Refusal, Refused, Sent, changes};
+use changes::{Change, Rejection, Rejections, Sent, changes};
 use convene_consul::access::Secret;
 use convene_consul::{AgentClient, Error, Health, Registered, Service};
 use convene_kubernetes::Kube;
@@ -28,54 +29,54 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-/// How often to ask the agent for its services while no Pod changes.
-const ROUND: Duration = Duration::from_secs(5);
-/// The shortest pause before the next round after a failure, or while a Pod waits until its
-/// services are in Consul's catalog.
-const RETRY: Duration = Duration::from_millis(500);
-/// How many calls to the agent run at the same time. There are several, so that a slow call does
-/// not delay all others.
-const CALLS: usize = 16;
+/// The reconciliation interval while no Pod changes.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// The minimum delay before reconciling again after a failure, or while a Pod is waiting for its
+/// services to reach Consul's catalog.
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+/// The maximum number of concurrent requests to the agent, so that one slow request does not delay
+/// the others.
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 pub struct Sync<A> {
     kube: Kube,
-    /// The Pod in which `convene sync` runs. Its readiness gate opens when Consul's catalog has all
-    /// services of the node.
-    own: Pod,
-    /// Returns a client for the node's agent. Called in each round, since the agent may write its
-    /// settings later.
+    /// The Pod that runs `convene sync`. Its readiness gate opens once all of the node's services
+    /// are in Consul's catalog.
+    own_pod: Pod,
+    /// Returns a client for the node's agent. Called on every reconciliation, because the agent's
+    /// connection settings may be written after this process starts.
     agent: A,
     sent: Sent,
-    refused: Refused,
-    /// The token of the calls in `sent` and `refused`.
+    rejections: Rejections,
+    /// The ACL token used for the requests recorded in `sent` and `rejections`.
     token: Option<Secret>,
-    /// When a Pod last changed, or convene last had nothing left to do.
-    settled: Instant,
-    /// The messages that convene has already written as Events, by the Pod's UID.
+    /// The time of the last Pod change or complete reconciliation, from which backoff is computed.
+    last_progress: Instant,
+    /// The messages already published as Events, by Pod UID.
     published: BTreeMap<String, BTreeSet<String>>,
-    logged: BTreeMap<Reason, Limit>,
+    log_limits: BTreeMap<Reason, Limit>,
 }
 
 impl<A: Fn() -> AgentClient> Sync<A> {
-    pub fn new(kube: Kube, own: Pod, agent: A) -> Self {
+    pub fn new(kube: Kube, own_pod: Pod, agent: A) -> Self {
         Self {
             kube,
-            own,
+            own_pod,
             agent,
             sent: Sent::new(),
-            refused: Refused::new(),
+            rejections: Rejections::new(),
             token: None,
-            settled: Instant::now(),
+            last_progress: Instant::now(),
             published: BTreeMap::new(),
-            logged: BTreeMap::new(),
+            log_limits: BTreeMap::new(),
         }
     }
 
-    /// Keeps the agent's services up to date with the node's Pods. Never returns.
+    /// Keeps the agent's services in sync with the node's Pods. Never returns.
     pub async fn run(mut self) -> Infallible {
         let (pods, writer) = reflector::store();
         let node = self
-            .own
+            .own_pod
             .spec
             .as_ref()
             .and_then(|spec| spec.node_name.clone())
@@ -83,35 +84,35 @@ impl<A: Fn() -> AgentClient> Sync<A> {
         let mut events = pin!(self.kube.watch_pods(&node).reflect(writer));
         let mut next = Instant::now();
         loop {
-            // Use one round for all changes that have already arrived.
+            // Batch all pending watch events into one reconciliation.
             let mut event = tokio::select! {
                 event = events.next() => event,
                 () = sleep_until(next) => None,
             };
             while let Some(result) = event {
                 match result {
-                    Ok(_) => self.settled = Instant::now(),
-                    Err(error) => self.report(watch_reason(&error), &chain(&error)),
+                    Ok(_) => self.last_progress = Instant::now(),
+                    Err(error) => self.log_failure(watch_error_reason(&error), &chain(&error)),
                 }
                 event = events.next().now_or_never().flatten();
             }
-            // Before the first list of Pods is complete, convene would remove the services of Pods
-            // that are not in the list yet.
+            // Reconciling before the initial list is complete would deregister the services of Pods
+            // that have not been listed yet.
             let is_complete = pods.wait_until_ready().now_or_never().is_some();
-            let wait = if is_complete && !self.round(&pods.state()).await {
-                // Wait a quarter of the time that has passed without success or change.
-                (self.settled.elapsed() / 4).clamp(RETRY, ROUND)
+            let wait = if is_complete && !self.reconcile(&pods.state()).await {
+                // Back off in proportion to the time since the last success or change.
+                (self.last_progress.elapsed() / 4).clamp(MIN_BACKOFF, RESYNC_INTERVAL)
             } else {
-                self.settled = Instant::now();
-                ROUND
+                self.last_progress = Instant::now();
+                RESYNC_INTERVAL
             };
             next = Instant::now() + wait;
         }
     }
 
-    /// Reads a Pod's annotations. The Pod of `convene sync` needs none for its readiness gate.
-    fn read(&self, pod: &Pod) -> Annotated {
-        if self.is_own(pod) {
+    /// Parses a Pod's annotations. This controller's own Pod needs none to use the readiness gate.
+    fn parse_pod(&self, pod: &Pod) -> Annotated {
+        if self.is_own_pod(pod) {
             return Annotated {
                 is_ready: true,
                 ..Annotated::default()
@@ -120,12 +121,14 @@ impl<A: Fn() -> AgentClient> Sync<A> {
         read(pod)
     }
 
-    /// Updates the agent's services, and then opens the readiness gates. Returns false after a
-    /// failure, or if some Pods still wait.
-    async fn round(&mut self, pods: &[Arc<Pod>]) -> bool {
+    /// Updates the agent's services, and then opens readiness gates. Returns false if that failed
+    /// or any Pod is still waiting.
+    async fn reconcile(&mut self, pods: &[Arc<Pod>]) -> bool {
         let agent = (self.agent)();
-        let pods: Vec<(&Pod, Annotated)> =
-            pods.iter().map(|pod| (&**pod, self.read(pod))).collect();
+        let pods: Vec<(&Pod, Annotated)> = pods
+            .iter()
+            .map(|pod| (&**pod, self.parse_pod(pod)))
+            .collect();
         let applied = self.apply(&agent, &pods).await;
         let done = if applied.is_ok() {
             self.open_gates(&agent, &pods).await
@@ -137,75 +140,78 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                 .any(|(pod, _)| pod.metadata.uid.as_ref() == Some(uid))
         });
         done.unwrap_or_else(|error| {
-            let (reason, message) = (reason(&error), chain(&error));
-            // Report the failure only on Pods that wait for the agent, since it does not affect the
-            // others.
-            for (pod, _) in pods.iter().filter(waits) {
+            let (reason, message) = (agent_error_reason(&error), chain(&error));
+            // Only publish Events on waiting Pods, because the others are unaffected.
+            for (pod, _) in pods.iter().filter(is_waiting) {
                 self.publish(pod, reason, &message);
             }
-            self.report(reason, &message);
-            // The agent may have refused the services for the same reason, so send them again in
-            // the next round. Otherwise this Pod could become ready without them.
-            self.refused.clear();
+            self.log_failure(reason, &message);
+            // Earlier rejections may have had the same cause, so retry them without backoff.
+            // Otherwise this Pod could become ready while those services are missing.
+            self.rejections.clear();
             false
         })
     }
 
-    /// Makes the agent's services match those that the Pods want. A refused service becomes an
-    /// Event, and does not stop the others.
+    /// Makes the agent's services match the desired ones. A rejected service is reported as an
+    /// Event, and does not block the others.
     async fn apply(
         &mut self,
         agent: &AgentClient,
         pods: &[(&Pod, Annotated)],
     ) -> Result<(), Error> {
         let services = pods.iter().flat_map(|(_, annotated)| &annotated.services);
-        let wanted: BTreeMap<String, Service> =
-            services.map(|one| (one.id.clone(), one.clone())).collect();
-        let present = agent
+        let desired: BTreeMap<String, Service> = services
+            .map(|service| (service.id.clone(), service.clone()))
+            .collect();
+        let registered = agent
             .services()
             .await?
             .into_iter()
             .filter(|(_, service)| is_synced(&service.meta));
-        let present: BTreeMap<String, Registered> = present.collect();
-        // The agent keeps the token of each registration. Once that token is deleted, the agent can
-        // no longer write the service's status to the catalog. So register all services again.
+        let registered: BTreeMap<String, Registered> = registered.collect();
+        // The agent stores the token of each registration, and cannot sync the service to the
+        // catalog once that token is deleted. Re-register everything when the token changes.
         let token = agent.token_text()?;
         if self.token != token {
-            (self.token, self.sent, self.refused) = (token, Sent::new(), Refused::new());
+            (self.token, self.sent, self.rejections) = (token, Sent::new(), Rejections::new());
         }
-        self.refused
-            .retain(|id, _| wanted.contains_key(id) || present.contains_key(id));
+        self.rejections
+            .retain(|id, _| desired.contains_key(id) || registered.contains_key(id));
         let now = Instant::now();
-        let changes = changes(&wanted, &present, &self.sent, &self.refused, now);
-        let calls = changes
+        let changes = changes(&desired, &registered, &self.sent, &self.rejections, now);
+        let requests = changes
             .into_iter()
-            .map(|change| async move { (change, tell(agent, change).await) });
-        let mut answers = stream::iter(calls).buffer_unordered(CALLS);
+            .map(|change| async move { (change, send_change(agent, change).await) });
+        let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
         let mut failed = BTreeMap::new();
-        while let Some((change, answer)) = answers.next().await {
+        while let Some((change, response)) = responses.next().await {
             let (id, service) = change.service();
             self.sent.remove(id);
-            let first = self.refused.remove(id).map_or(now, |refusal| refusal.first);
-            match answer {
+            let first = self
+                .rejections
+                .remove(id)
+                .map_or(now, |rejection| rejection.first);
+            match response {
                 Ok(()) => self
                     .sent
                     .extend(service.map(|service| (id.to_owned(), (service.clone(), now)))),
                 Err(error @ Error::Status { .. }) => {
-                    let refusal = Refusal {
+                    let rejection = Rejection {
                         service: service.cloned(),
                         first,
                         last: now,
                     };
-                    self.refused.insert(id.to_owned(), refusal);
-                    failed.insert(id, (reason(&error), chain(&error)));
+                    self.rejections.insert(id.to_owned(), rejection);
+                    failed.insert(id, (agent_error_reason(&error), chain(&error)));
                 }
                 Err(error) => return Err(error),
             }
         }
-        drop(answers);
+        drop(responses);
         for (pod, annotated) in pods {
-            for mistake in &annotated.mistakes {
-                self.publish(pod, Reason::AnnotationInvalid, mistake);
+            for problem in &annotated.mistakes {
+                self.publish(pod, Reason::AnnotationInvalid, problem);
             }
             for (reason, message) in annotated
                 .services
@@ -215,48 +221,51 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                 self.publish(pod, reason, &message);
             }
         }
-        // The services that the agent refused to remove have no Pod.
+        // The remaining failures are deregistrations, which have no Pod to publish an Event on.
         for (reason, message) in failed.into_values() {
-            self.report(reason, &message);
+            self.log_failure(reason, &message);
         }
         Ok(())
     }
 
     /// Opens the readiness gates of Pods whose services are in Consul's catalog. Returns false if
-    /// some Pods still wait.
+    /// any Pod is still waiting.
     async fn open_gates(
         &mut self,
         agent: &AgentClient,
         pods: &[(&Pod, Annotated)],
     ) -> Result<bool, Error> {
-        let waiting: Vec<_> = pods.iter().filter(waits).collect();
+        let waiting: Vec<_> = pods.iter().filter(is_waiting).collect();
         if waiting.is_empty() {
             return Ok(true);
         }
         let catalog = agent.catalog().await?;
         let is_hidden = !catalog.failed_node_checks.is_empty();
-        let is_found = |service: &Service| {
+        let is_discoverable = |service: &Service| {
             service.health != Health::Passing || !is_hidden && catalog.passing.contains(&service.id)
         };
-        // Look only at services that the agent has accepted. Otherwise one refused service would
+        // Only consider services that the agent accepted, so that a single rejected service cannot
         // keep this Pod from becoming ready.
-        let node_is_done = self.sent.values().all(|(service, _)| is_found(service));
+        let node_is_done = self
+            .sent
+            .values()
+            .all(|(service, _)| is_discoverable(service));
         let (done, closed): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(pod, annotated)| {
-            if self.is_own(pod) {
+            if self.is_own_pod(pod) {
                 node_is_done
             } else {
-                annotated.services.iter().all(is_found)
+                annotated.services.iter().all(is_discoverable)
             }
         });
         let problem = if is_hidden {
             let message = format!(
-                "Consul's clients find no service of this node, since a check of the node is \
+                "this node's services are hidden from service discovery, because a node check is \
                  critical: {}",
                 catalog.failed_node_checks.join(", ")
             );
             Some((Reason::NodeCritical, message))
         } else if catalog.passing.is_empty() && !closed.is_empty() {
-            self.why_unlisted(agent).await?
+            self.diagnose_empty_catalog(agent).await?
         } else {
             None
         };
@@ -272,23 +281,26 @@ impl<A: Fn() -> AgentClient> Sync<A> {
         }));
         let failures: Vec<_> = opened.await.into_iter().filter_map(Result::err).collect();
         for error in &failures {
-            let message = format!("could not open a Pod's readiness gate; trying again: {error}");
-            self.report(error.reason(), &message);
+            let message = format!("could not open a Pod's readiness gate; retrying: {error}");
+            self.log_failure(error.reason(), &message);
         }
         Ok(failures.is_empty() && closed.is_empty())
     }
 
-    /// Returns why Consul's catalog shows nothing of this node, unless that is only a matter of
-    /// time.
-    async fn why_unlisted(&self, agent: &AgentClient) -> Result<Option<(Reason, String)>, Error> {
+    /// Diagnoses why the catalog has none of this node's services. Returns `None` if they are
+    /// probably just not synced yet.
+    async fn diagnose_empty_catalog(
+        &self,
+        agent: &AgentClient,
+    ) -> Result<Option<(Reason, String)>, Error> {
         let node = agent.describe().await?.config.node_name;
         Ok(match agent.lists_as_alive(&node).await? {
             None => Some((
                 Reason::ServiceRefused,
                 format!("the token of `convene sync` lacks node:read for the node {node}"),
             )),
-            // The servers need a moment to list a new node.
-            Some(false) if self.settled.elapsed() >= ROUND => Some((
+            // A new node takes a moment to appear in the catalog.
+            Some(false) if self.last_progress.elapsed() >= RESYNC_INTERVAL => Some((
                 Reason::NotAMember,
                 format!("Consul's servers do not list the node {node} as alive"),
             )),
@@ -296,12 +308,12 @@ impl<A: Fn() -> AgentClient> Sync<A> {
         })
     }
 
-    fn is_own(&self, pod: &Pod) -> bool {
-        pod.metadata.uid == self.own.metadata.uid
+    fn is_own_pod(&self, pod: &Pod) -> bool {
+        pod.metadata.uid == self.own_pod.metadata.uid
     }
 
-    /// Writes an Event about the Pod, but only once for each message. Errors of connections count
-    /// as one message, since their text can contain a local port, which always differs.
+    /// Publishes an Event on the Pod, once per distinct message. All connection errors are treated
+    /// as one message, because their text may include an ephemeral port.
     fn publish(&mut self, pod: &Pod, reason: Reason, message: &str) {
         let key = match reason {
             Reason::AgentUnavailable => reason.to_string(),
@@ -318,26 +330,26 @@ impl<A: Fn() -> AgentClient> Sync<A> {
                 Events::on(&self.kube.in_namespace(&namespace), pod),
                 message.to_owned(),
             );
-            // Write the Event in the background, so that the next round does not wait for it.
+            // Publish in the background, so that reconciliation is not delayed.
             tokio::spawn(async move { events.publish(EventType::Warning, reason, &message).await });
         }
     }
 
-    /// Logs a failure at once, and then every 10 s while the failure lasts.
-    fn report(&mut self, reason: Reason, message: &str) {
-        if self.logged.entry(reason).or_default().allows() {
+    /// Logs a failure, at most once every 10 s per reason.
+    fn log_failure(&mut self, reason: Reason, message: &str) {
+        if self.log_limits.entry(reason).or_default().allows() {
             warn!(%reason, "{message}");
         }
     }
 }
 
-/// Whether a Pod is not Ready only because it waits for Consul.
-fn waits((pod, annotated): &&(&Pod, Annotated)) -> bool {
+/// Whether the Pod would be Ready if not for its Consul readiness gate.
+fn is_waiting((pod, annotated): &&(&Pod, Annotated)) -> bool {
     annotated.is_ready && !closed_gates(pod).is_empty()
 }
 
 /// The reason to report for a failed watch.
-fn watch_reason(error: &watcher::Error) -> Reason {
+fn watch_error_reason(error: &watcher::Error) -> Reason {
     use kube::Error::Api;
     use watcher::Error::{InitialListFailed, WatchStartFailed};
     match error {
@@ -349,9 +361,9 @@ fn watch_reason(error: &watcher::Error) -> Reason {
 }
 
 /// The reason to report for a failed call to the agent.
-fn reason(error: &Error) -> Reason {
+fn agent_error_reason(error: &Error) -> Reason {
     match error {
-        // The agent does not accept the service or the token.
+        // The agent rejected the service definition or the token.
         Error::Status {
             status: 400 | 401 | 403,
             ..
@@ -360,13 +372,13 @@ fn reason(error: &Error) -> Reason {
     }
 }
 
-async fn tell(agent: &AgentClient, change: Change<'_>) -> Result<(), Error> {
+/// Sends one change to the agent.
+async fn send_change(agent: &AgentClient, change: Change<'_>) -> Result<(), Error> {
     match change {
         Change::Register(service) => {
             agent.register(service).await?;
             info!(service = service.id, "registered");
-            // Update the status separately: if the agent already had this service, registering it
-            // again does not change the status.
+            // Re-registering an existing service does not change its status, so set it explicitly.
             agent.update_health(&service.id, service.health).await
         }
         Change::Update(service) => agent.update_health(&service.id, service.health).await,

@@ -1,7 +1,7 @@
-//! Policies and tokens in Consul: convene creates those that are missing, and updates its own
-//! policies after their files have changed.
+//! Reconciles ACL policies and tokens in Consul. Creates missing ones, and updates the policies
+//! that convene manages when their files change.
 
-use super::tokens::{Tokens, secret_of};
+use super::tokens::{Tokens, secret_name};
 use convene_consul::acl::{Acl, Policy, Right};
 use convene_consul::{Error, is_uuid};
 use convene_report::Reason;
@@ -11,14 +11,15 @@ use std::path::Path;
 use std::{fs, io};
 use tracing::{info, warn};
 
-/// The rules of each policy, by the name of its file without `.hcl`.
+/// Policy rules, keyed by file name without the `.hcl` extension.
 pub type Policies = BTreeMap<String, String>;
 
+/// Loads all `.hcl` files in `directory`.
 pub fn read(directory: &Path) -> io::Result<Policies> {
     let mut policies = Policies::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == "hcl")
+        if path.extension().is_some_and(|extension| extension == "hcl")
             && let Some(name) = path.file_stem().and_then(|name| name.to_str())
         {
             policies.insert(name.to_owned(), fs::read_to_string(&path)?);
@@ -27,7 +28,7 @@ pub fn read(directory: &Path) -> io::Result<Policies> {
     Ok(policies)
 }
 
-/// Makes sure that Consul has all policies and tokens.
+/// Ensures that every policy and its token exist in Consul.
 pub async fn ensure(acl: &Acl, policies: &Policies, tokens: &Tokens) -> Result<(), Error> {
     for (name, rules) in policies {
         ensure_policy(acl, tokens, name, rules).await?;
@@ -38,9 +39,9 @@ pub async fn ensure(acl: &Acl, policies: &Policies, tokens: &Tokens) -> Result<(
 
 async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> Result<(), Error> {
     let name = format!("consul-{file}");
-    let old = acl.policy(&tokens.management, &name).await?;
-    let is_new = old.is_none();
-    let Some(id) = to_write(file, old, rules) else {
+    let existing = acl.policy(&tokens.management, &name).await?;
+    let is_new = existing.is_none();
+    let Some(id) = id_to_write(file, existing, rules) else {
         return Ok(());
     };
     let policy = Policy {
@@ -50,23 +51,23 @@ async fn ensure_policy(acl: &Acl, tokens: &Tokens, file: &str, rules: &str) -> R
         name,
     };
     acl.write_policy(&tokens.management, &policy).await?;
-    let done = if is_new { "created" } else { "updated" };
-    info!("{done} the policy {}", policy.name);
+    let action = if is_new { "created" } else { "updated" };
+    info!("{action} the policy {}", policy.name);
     Ok(())
 }
 
-/// Returns the ID of the policy to update, or an empty one if there is no policy yet. `None` if the
-/// policy has the file's rules, or if somebody has changed it in Consul.
-fn to_write(file: &str, old: Option<Policy>, rules: &str) -> Option<String> {
-    let Some(old) = old else {
+/// Returns the ID under which to write the policy, which is empty for a new one. Returns `None` if
+/// the policy is up to date, or was edited in Consul and must not be overwritten.
+fn id_to_write(file: &str, existing: Option<Policy>, rules: &str) -> Option<String> {
+    let Some(existing) = existing else {
         return Some(String::new());
     };
-    let is_unchanged = old.description == description(file, &old.rules);
-    (old.rules != rules && is_unchanged).then_some(old.id)
+    let is_unedited = existing.description == description(file, &existing.rules);
+    (existing.rules != rules && is_unedited).then_some(existing.id)
 }
 
-/// The description says from which file the rules are. Its checksum shows whether somebody has
-/// changed them in Consul.
+/// Returns a policy's description: its source file, and a checksum of the rules that reveals manual
+/// edits. [`id_to_write`] compares against stored descriptions, so the format must not change.
 fn description(file: &str, rules: &str) -> String {
     let hash = digest(&SHA256, rules.as_bytes());
     let hash: String = hash
@@ -78,8 +79,8 @@ fn description(file: &str, rules: &str) -> String {
 }
 
 async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Error> {
-    let secret = secret_of(file);
-    // Somebody's own Secret may have no token. Consul would choose one, and nobody would know it.
+    let secret = secret_name(file);
+    // A user-provided Secret may have no token. Consul would generate one that no agent could use.
     let Some(token) = tokens.agents.get(file).into_iter().flatten().next() else {
         return Ok(());
     };
@@ -89,8 +90,8 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
     if !is_uuid(&token.0) {
         warn!(
             reason = %Reason::SecretUnusable,
-            "Consul does not know the token in the Secret {secret}, and would refuse to create \
-             it, since it is no UUID"
+            "the token in the Secret {secret} does not exist in Consul, and cannot be created \
+             because it is not a UUID"
         );
         return Ok(());
     }
@@ -102,7 +103,7 @@ async fn ensure_token(acl: &Acl, tokens: &Tokens, file: &str) -> Result<(), Erro
         &format!("Secret {secret}"),
     )
     .await?;
-    info!("created the token of the Secret {secret}");
+    info!("created the token from the Secret {secret}");
     Ok(())
 }
 
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_policies_that_nobody_has_changed_in_consul_are_updated() {
+    fn updates_only_policies_not_edited_in_consul() {
         let policy = |rules: &str, described: &str| {
             Some(Policy {
                 id: "id".to_owned(),
@@ -120,13 +121,13 @@ mod tests {
                 rules: rules.to_owned(),
             })
         };
-        for (old, written) in [
+        for (existing, written) in [
             (None, Some("")),
             (policy("new", "new"), None),
             (policy("old", "old"), Some("id")),
             (policy("changed", "old"), None),
         ] {
-            assert_eq!(to_write("a", old, "new").as_deref(), written);
+            assert_eq!(id_to_write("a", existing, "new").as_deref(), written);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The certificate authority, and the certificates that it signs for the servers. Certificates and
-//! keys are texts in the format PEM.
+//! The certificate authority (CA) that issues server certificates. Certificates and keys are passed
+//! as PEM strings.
 
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
@@ -22,24 +22,24 @@ use yasna::models::ObjectIdentifier;
 use yasna::{ASN1Error, ASN1Result};
 
 const DAY: Duration = Duration::from_hours(24);
-const AUTHORITY_AGE: Duration = DAY.saturating_mul(3650);
-const CERTIFICATE_AGE: Duration = DAY.saturating_mul(365);
-/// A certificate is valid this long before its creation, since the clocks of nodes differ.
-const BACKDATED: Duration = Duration::from_mins(10);
+const CA_VALIDITY: Duration = DAY.saturating_mul(3650);
+const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(365);
+/// How far `notBefore` is backdated, to tolerate clock skew between nodes.
+const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_mins(10);
 
-/// The identifiers that ASN.1 has for the types of keys and their curves.
+/// The ASN.1 object identifiers of the key algorithms and curves.
 const RSA: &[u64] = &[1, 2, 840, 113549, 1, 1, 1];
-const ELLIPTIC: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const EC_PUBLIC_KEY: &[u64] = &[1, 2, 840, 10045, 2, 1];
 const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
 const P384: &[u64] = &[1, 3, 132, 0, 34];
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the certificate cannot be read")]
+    #[error("could not parse the certificate")]
     Certificate,
     #[error(
-        "the private key cannot be read. It must be an RSA key of 2048 to 4096 bits, or of the \
-         type P-256, P-384 or Ed25519, without a password"
+        "could not parse the private key. It must be an unencrypted RSA (2048 to 4096 bits), \
+         P-256, P-384 or Ed25519 key"
     )]
     Key,
     #[error("could not create a certificate")]
@@ -58,19 +58,19 @@ pub struct Pair {
     pub key: String,
 }
 
-/// An authority that can sign.
+/// A CA with its signing key.
 pub struct Authority {
     key: KeyPair,
-    /// The authority's name as its certificate has it, in the format DER.
-    name: Vec<u8>,
+    /// The DER-encoded subject of the CA certificate.
+    subject: Vec<u8>,
     key_id: Option<Vec<u8>>,
 }
 
-/// Creates an authority.
+/// Generates a self-signed CA certificate and its key.
 pub fn create(now: SystemTime) -> Result<Pair, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let name = format!("Consul Agent CA {}", Uuid::new_v4());
-    let mut params = params(&name, now, AUTHORITY_AGE);
+    let mut params = params(&name, now, CA_VALIDITY);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
@@ -78,44 +78,38 @@ pub fn create(now: SystemTime) -> Result<Pair, Error> {
         KeyUsagePurpose::CrlSign,
     ];
     Ok(Pair {
-        certificate: text("CERTIFICATE", params.self_signed(&key)?.der()),
-        key: text("PRIVATE KEY", key.serialized_der()),
+        certificate: to_pem("CERTIFICATE", params.self_signed(&key)?.der()),
+        key: to_pem("PRIVATE KEY", key.serialized_der()),
     })
 }
 
-/// Whether clients that trust `authorities` accept a server's certificate for all `names`, and
-/// still do so at `time`.
-pub fn is_accepted(
-    certificate: &str,
-    authorities: &str,
-    names: &[String],
-    time: SystemTime,
-) -> bool {
+/// Whether `certificate` chains to a CA in `ca_bundle`, and is valid for all `names` at `time`.
+pub fn is_accepted(certificate: &str, ca_bundle: &str, names: &[String], time: SystemTime) -> bool {
     let read = |text: &str| -> Vec<CertificateDer> {
         CertificateDer::pem_slice_iter(text.as_bytes())
             .flatten()
             .collect()
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(read(authorities));
+    roots.add_parsable_certificates(read(ca_bundle));
     let provider = Arc::new(convene_network::tls::provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let chain = read(certificate);
-    let (Ok(verifier), Some((own, others))) = (verifier, chain.split_first()) else {
+    let (Ok(verifier), Some((leaf, intermediates))) = (verifier, chain.split_first()) else {
         return false;
     };
     let time = UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default());
     names.iter().all(|name| {
         ServerName::try_from(name.as_str()).is_ok_and(|name| {
             verifier
-                .verify_server_cert(own, others, &name, &[], time)
+                .verify_server_cert(leaf, intermediates, &name, &[], time)
                 .is_ok()
         })
     })
 }
 
 impl Authority {
-    /// Reads an authority that convene, Consul's CLI or somebody else has created.
+    /// Loads a CA, which may have been created by convene, Consul's CLI or another tool.
     pub fn read(certificate: &str, key: &str) -> Result<Self, Error> {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes());
         let certificate = certificate.map_err(|_| Error::Certificate)?;
@@ -129,17 +123,17 @@ impl Authority {
         });
         Ok(Self {
             key: read_key(key)?,
-            name: certificate.subject().as_raw().to_vec(),
+            subject: certificate.subject().as_raw().to_vec(),
             key_id,
         })
     }
 
-    /// Creates a certificate for servers. The first name is the one that servers expect of each
-    /// other.
+    /// Issues a server certificate for `names`. The first becomes the common name, and is the
+    /// hostname that servers verify on each other.
     pub fn sign(&self, names: &[String], now: SystemTime) -> Result<Pair, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let first = names.first().map_or("", String::as_str);
-        let mut params = params(first, now, CERTIFICATE_AGE);
+        let common_name = names.first().map_or("", String::as_str);
+        let mut params = params(common_name, now, CERTIFICATE_VALIDITY);
         params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
         // For `kubectl exec consul-server-0 -- consul …`.
         let local = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
@@ -150,7 +144,7 @@ impl Authority {
             KeyUsagePurpose::DigitalSignature,
             KeyUsagePurpose::KeyEncipherment,
         ];
-        // Servers are each other's clients too.
+        // Servers also use the certificate as clients of each other.
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -161,19 +155,20 @@ impl Authority {
             KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
         let signed = params.signed_by(&key, &Issuer::from_params(&issuer, &self.key))?;
         Ok(Pair {
-            certificate: text("CERTIFICATE", &self.put_name(signed.der())?),
-            key: text("PRIVATE KEY", key.serialized_der()),
+            certificate: to_pem("CERTIFICATE", &self.replace_issuer(signed.der())?),
+            key: to_pem("PRIVATE KEY", key.serialized_der()),
         })
     }
 
-    /// Puts the authority's name into a certificate, and signs it again. Clients compare the name's
-    /// bytes, but rcgen cannot write every name: not two units of an organization, for example.
-    fn put_name(&self, certificate: &[u8]) -> Result<Vec<u8>, Error> {
+    /// Replaces the certificate's issuer with the CA's exact subject, and signs it again. Verifiers
+    /// compare these names byte for byte, and rcgen cannot encode every name, such as one with two
+    /// organizational units.
+    fn replace_issuer(&self, certificate: &[u8]) -> Result<Vec<u8>, Error> {
         let [content, algorithm, _] = elements(certificate)?
             .try_into()
             .map_err(|_| Error::Certificate)?;
         let mut fields = elements(&content)?;
-        *fields.get_mut(3).ok_or(Error::Certificate)? = self.name.clone();
+        *fields.get_mut(3).ok_or(Error::Certificate)? = self.subject.clone();
         let content = sequence(&fields);
         let signature = self.key.sign(&content)?;
         let signature = yasna::construct_der(|writer| {
@@ -183,26 +178,26 @@ impl Authority {
     }
 }
 
-fn params(name: &str, now: SystemTime, age: Duration) -> CertificateParams {
+fn params(name: &str, now: SystemTime, validity: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now);
-    (params.not_before, params.not_after) = (now - BACKDATED, now + age);
+    (params.not_before, params.not_after) = (now - CLOCK_SKEW_TOLERANCE, now + validity);
     params
 }
 
-fn text(label: &str, content: &[u8]) -> String {
+fn to_pem(label: &str, content: &[u8]) -> String {
     let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
     pem::encode_config(&Pem::new(label, content), config)
 }
 
-/// Reads a private key. ring reads only the format PKCS#8, but Consul's CLI writes SEC1, and some
-/// programs write PKCS#1. Both become PKCS#8 if the type of the key is put before them.
+/// Parses a private key. ring only supports PKCS#8, but Consul's CLI writes SEC1 and some tools
+/// write PKCS#1. Both are converted by wrapping them with their algorithm identifier.
 fn read_key(text: &str) -> Result<KeyPair, Error> {
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| Error::Key)?;
-    let typed = |kind: &[u64], curve: Option<&[u64]>| {
+    let to_pkcs8 = |kind: &[u64], curve: Option<&[u64]>| {
         yasna::construct_der(|writer| {
             writer.write_sequence(|writer| {
                 writer.next().write_u8(0);
@@ -221,16 +216,19 @@ fn read_key(text: &str) -> Result<KeyPair, Error> {
             });
         })
     };
-    let possible = match &key {
-        PrivateKeyDer::Sec1(_) => vec![typed(ELLIPTIC, Some(P256)), typed(ELLIPTIC, Some(P384))],
-        PrivateKeyDer::Pkcs1(_) => vec![typed(RSA, None)],
+    let candidates = match &key {
+        PrivateKeyDer::Sec1(_) => vec![
+            to_pkcs8(EC_PUBLIC_KEY, Some(P256)),
+            to_pkcs8(EC_PUBLIC_KEY, Some(P384)),
+        ],
+        PrivateKeyDer::Pkcs1(_) => vec![to_pkcs8(RSA, None)],
         _ => vec![key.secret_der().to_vec()],
     };
-    let mut read = possible.into_iter().map(KeyPair::try_from);
+    let mut read = candidates.into_iter().map(KeyPair::try_from);
     read.find_map(Result::ok).ok_or(Error::Key)
 }
 
-/// Splits a sequence of ASN.1 into its elements.
+/// Splits a DER sequence into its encoded elements.
 fn elements(sequence: &[u8]) -> ASN1Result<Vec<Vec<u8>>> {
     yasna::parse_der(sequence, |reader| {
         reader.collect_sequence_of(|reader| reader.read_der())

@@ -1,144 +1,153 @@
-//! The servers' certificate, and the authority that all agents trust. convene creates the objects
-//! that are missing, and renews only its own certificate.
+//! Reconciles the CA and the server certificate. Creates missing objects, and only renews a
+//! certificate that convene issued.
 
 use super::Error;
 use super::authority::{self, Authority, Pair, is_accepted};
-use super::names::Names;
-use super::objects::{Entries, Store, StoredObject};
+use super::names::Hostnames;
+use super::objects::{ObjectData, ObjectStore, StoredObject};
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
 use convene_report::Reason;
 
-/// The Secret with the authority's certificate and private key.
-const AUTHORITY: &str = "consul-ca-key";
-/// The ConfigMap with the certificates of the authorities that all agents trust.
-const TRUSTED: &str = "consul-ca";
-const TRUSTED_KEY: &str = "ca.pem";
-/// The Secret with the servers' certificate and its private key.
-const SERVERS: &str = "consul-server-tls";
+/// The Secret with the CA certificate and private key.
+const CA_SECRET: &str = "consul-ca-key";
+/// The ConfigMap with the CA bundle that all agents trust.
+const CA_CONFIG_MAP: &str = "consul-ca";
+const CA_BUNDLE_KEY: &str = "ca.pem";
+/// The Secret with the server certificate and private key.
+const SERVER_SECRET: &str = "consul-server-tls";
 const CERTIFICATE_KEY: &str = "tls.crt";
 const PRIVATE_KEY: &str = "tls.key";
-/// A certificate that is valid for less than this is renewed. New ones are valid for a year, so
-/// this happens each month.
-const MIN_REST: Duration = Duration::from_hours(335 * 24);
+/// The certificate is renewed when less than this validity remains. New certificates are valid for
+/// a year, so renewal happens monthly.
+const RENEW_BEFORE: Duration = Duration::from_hours(335 * 24);
 
-/// Makes sure that the servers have a valid certificate for their `names`. Returns the certificates
-/// of the authorities that clients must trust.
-pub async fn ensure(objects: &Store, names: &Names) -> Result<String, Error> {
+/// Ensures that the servers have a valid certificate for `names`, and returns the CA bundle that
+/// clients must trust.
+pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, Error> {
     let now = SystemTime::now();
-    let certificate = objects.secret(SERVERS).await?;
-    let mut trusted = objects.config_map(TRUSTED).await?;
-    if certificate.as_ref().is_some_and(|secret| !secret.is_own) {
-        let authorities = trusted.as_ref().and_then(|map| map.text(TRUSTED_KEY));
-        return authorities.map(str::to_owned).ok_or_else(|| {
+    let certificate = objects.secret(SERVER_SECRET).await?;
+    let mut trusted = objects.config_map(CA_CONFIG_MAP).await?;
+    if certificate
+        .as_ref()
+        .is_some_and(|secret| !secret.is_managed)
+    {
+        let ca_bundle = trusted.as_ref().and_then(|map| map.text(CA_BUNDLE_KEY));
+        return ca_bundle.map(str::to_owned).ok_or_else(|| {
             Error::Unusable(
-                "the Secret consul-server-tls is your own, so create the ConfigMap consul-ca too, \
-                 with the certificate of its authority: kubectl create configmap consul-ca \
+                "the Secret consul-server-tls is user-provided, so you must also create the \
+                 ConfigMap consul-ca with its CA certificate: kubectl create configmap consul-ca \
                  --from-file=ca.pem=FILE"
                     .to_owned(),
             )
         });
     }
-    let pair = match objects.secret(AUTHORITY).await? {
+    let pair = match objects.secret(CA_SECRET).await? {
         Some(secret) => pair(&secret),
-        None => new_authority(objects, trusted.as_mut(), now).await?,
+        None => create_ca(objects, trusted.as_mut(), now).await?,
     };
-    // Read the key even if no certificate is needed now, so that a person learns of a mistake at
-    // once, and not a month later.
+    // Parse the key even if no renewal is due, so that a bad key is reported now, not in a month.
     let authority = Authority::read(&pair.certificate, &pair.key)
-        .map_err(|error| Error::Unusable(format!("the Secret {AUTHORITY} is unusable: {error}")))?;
+        .map_err(|error| Error::Unusable(format!("the Secret {CA_SECRET} is unusable: {error}")))?;
     let trusted = match trusted {
-        Some(map) => map.text(TRUSTED_KEY).unwrap_or_default().to_owned(),
+        Some(map) => map.text(CA_BUNDLE_KEY).unwrap_or_default().to_owned(),
         None => {
-            let data = Entries::from([(TRUSTED_KEY.to_owned(), pair.certificate.clone())]);
-            objects.create_config_map(TRUSTED, &data).await?;
+            let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), pair.certificate.clone())]);
+            objects.create_config_map(CA_CONFIG_MAP, &data).await?;
             pair.certificate
         }
     };
-    let is_young = certificate.as_ref().is_some_and(|secret| {
+    let is_fresh = certificate.as_ref().is_some_and(|secret| {
         let certificate = secret.text(CERTIFICATE_KEY).unwrap_or_default();
-        is_accepted(certificate, &trusted, &names.required, now + MIN_REST)
+        is_accepted(certificate, &trusted, &names.required, now + RENEW_BEFORE)
     });
-    if is_young {
+    if is_fresh {
         return Ok(trusted);
     }
     let mut new = authority.sign(&names.all, now)?;
     if !is_accepted(&new.certificate, &trusted, &names.required, now) {
-        // Somebody's own authority may be restricted to some names.
+        // A user-provided CA may have name constraints.
         new = authority.sign(&names.required, now)?;
     }
     if !is_accepted(&new.certificate, &trusted, &names.required, now) {
         return Err(Error::Unusable(format!(
-            "the authority in the Secret {AUTHORITY} is not the one in the ConfigMap {TRUSTED}, \
-             which all agents trust, or its key belongs to another certificate"
+            "the CA in the Secret {CA_SECRET} is not the one in the ConfigMap {CA_CONFIG_MAP}, \
+             which all agents trust, or its key does not match its certificate"
         )));
     }
     match certificate {
         Some(old) => {
-            objects.update_secret(SERVERS, &old, &data(&new)).await?;
+            objects
+                .update_secret(SERVER_SECRET, &old, &data(&new))
+                .await?;
             info!("renewed the servers' certificate");
         }
-        None => objects.create_secret(SERVERS, &data(&new)).await?,
+        None => objects.create_secret(SERVER_SECRET, &data(&new)).await?,
     }
     Ok(trusted)
 }
 
-/// Returns the servers' certificate and key. They are empty if the Secret lacks them.
-pub async fn read(objects: &Store) -> Result<Pair, Error> {
-    Ok(pair(&objects.secret(SERVERS).await?.unwrap_or_default()))
+/// Returns the server certificate and key. Missing values are empty.
+pub async fn read(objects: &ObjectStore) -> Result<Pair, Error> {
+    Ok(pair(
+        &objects.secret(SERVER_SECRET).await?.unwrap_or_default(),
+    ))
 }
 
-/// Says why the servers' certificate does not fit, as somebody's own may not. `servers_name` is the
-/// name that servers expect of each other.
-pub fn problem(servers: &Pair, authorities: &str, servers_name: &str) -> Option<String> {
+/// Describes what is wrong with the server certificate, which may be user-provided, or returns
+/// `None` if it is usable. `servers_name` is the hostname that servers verify on each other.
+pub fn problem(servers: &Pair, ca_bundle: &str, servers_name: &str) -> Option<String> {
     if servers.certificate.is_empty() || servers.key.is_empty() {
         return Some(format!(
-            "the Secret {SERVERS} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
+            "the Secret {SERVER_SECRET} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
         ));
     }
-    // Backups and `helm test` expect `localhost`, and `consul` in this container its Service.
+    // Backups and `helm test` need `localhost`, and this container's CLI uses the `consul` Service.
     let mut names = vec![servers_name, "localhost", "consul"];
     let now = SystemTime::now();
-    names.retain(|name| !is_accepted(&servers.certificate, authorities, &[(*name).into()], now));
+    names.retain(|name| !is_accepted(&servers.certificate, ca_bundle, &[(*name).into()], now));
     names.first()?;
     Some(format!(
-        "the certificate in the Secret {SERVERS} is not valid for {}. It needs these names, must \
-         not have ended, and must be of the authority in the ConfigMap {TRUSTED}",
+        "the certificate in the Secret {SERVER_SECRET} is not valid for {}. It must include \
+         these names, be unexpired, and be signed by a CA in the ConfigMap {CA_CONFIG_MAP}",
         names.join(", ")
     ))
 }
 
-/// Creates an authority. If agents already trust another one, they must trust both until all
-/// servers have new certificates.
-async fn new_authority(
-    objects: &Store,
+/// Creates a CA. If a bundle already exists, the new CA is appended to it, because agents must
+/// trust both until all servers have new certificates.
+async fn create_ca(
+    objects: &ObjectStore,
     trusted: Option<&mut StoredObject>,
     now: SystemTime,
 ) -> Result<Pair, Error> {
     let new = authority::create(now)?;
     if let Some(map) = trusted {
-        if !map.is_own {
+        if !map.is_managed {
             return Err(Error::Unusable(format!(
-                "the ConfigMap {TRUSTED} exists, but not its private key, so the servers get no \
-                 new certificate. Create the Secret from the authority's files: kubectl create \
-                 secret tls {AUTHORITY} --cert=FILE --key=FILE"
+                "the ConfigMap {CA_CONFIG_MAP} exists, but the CA's private key is missing, so no \
+                 server certificate can be issued. Create the Secret from the CA's files: kubectl \
+                 create secret tls {CA_SECRET} --cert=FILE --key=FILE"
             )));
         }
-        let old = map.data.get(TRUSTED_KEY).map_or("", |text| text.trim_end());
+        let old = map
+            .data
+            .get(CA_BUNDLE_KEY)
+            .map_or("", |text| text.trim_end());
         let both = format!("{old}\n{}", new.certificate)
             .trim_start()
             .to_owned();
-        let data = Entries::from([(TRUSTED_KEY.to_owned(), both)]);
-        objects.update_config_map(TRUSTED, map, &data).await?;
+        let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), both)]);
+        objects.update_config_map(CA_CONFIG_MAP, map, &data).await?;
         map.data = data;
         warn!(
             reason = %Reason::AuthorityReplaced,
-            "the private key of the authority was lost, so there is a new one. Give the ConfigMap \
-             {TRUSTED} to applications and to clients in other namespaces again"
+            "the CA's private key was lost, so a new CA was created. Redistribute the ConfigMap \
+             {CA_CONFIG_MAP} to applications and to clients in other namespaces"
         );
     }
-    objects.create_secret(AUTHORITY, &data(&new)).await?;
+    objects.create_secret(CA_SECRET, &data(&new)).await?;
     Ok(new)
 }
 
@@ -150,8 +159,8 @@ fn pair(secret: &StoredObject) -> Pair {
     }
 }
 
-fn data(pair: &Pair) -> Entries {
-    Entries::from([
+fn data(pair: &Pair) -> ObjectData {
+    ObjectData::from([
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),
     ])
@@ -162,11 +171,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_needs_its_names_and_its_authority() {
+    fn certificate_needs_required_names_and_trusted_ca() {
         let now = SystemTime::now();
         let [own, other] = [(); 2].map(|()| authority::create(now).unwrap());
         let authority = Authority::read(&own.certificate, &own.key).unwrap();
-        for (names, trusted, fits) in [
+        for (names, trusted, is_valid) in [
             (&["server.dc1.consul", "consul"][..], &own, true),
             (&["server.dc1.consul", "consul"], &other, false),
             (&["server.dc2.consul", "consul"], &own, false),
@@ -175,7 +184,7 @@ mod tests {
             let names: Vec<_> = names.iter().map(ToString::to_string).collect();
             let servers = authority.sign(&names, now).unwrap();
             let found = problem(&servers, &trusted.certificate, "server.dc1.consul");
-            assert_eq!(found.is_none(), fits, "{names:?}");
+            assert_eq!(found.is_none(), is_valid, "{names:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The gossip key. convene creates its Secret if that is missing, and reads somebody's own.
+//! Reconciles the gossip key's Secret: creates it if it is missing, and validates it otherwise.
 
 use super::Error;
-use super::objects::{Entries, Store};
+use super::objects::{ObjectData, ObjectStore};
 use convene_consul::agent_config::{AgentConfig, Format};
 use k8s_openapi::ByteString;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -9,27 +9,29 @@ use serde_json::json;
 use std::io;
 
 const SECRET: &str = "consul-gossip";
-/// The length of a new key, in bytes.
+/// The length of a generated key, in bytes.
 const KEY_LENGTH: usize = 32;
 
-/// Creates the Secret if it is missing. Returns what is wrong with one that exists.
-pub async fn ensure(objects: &Store) -> Result<Option<String>, Error> {
+/// Creates the Secret if it is missing. Returns a description of the problem if an existing Secret
+/// has no key.
+pub async fn ensure(objects: &ObjectStore) -> Result<Option<String>, Error> {
     let Some(secret) = objects.secret(SECRET).await? else {
-        let data = Entries::from([("gossip.json".to_owned(), new_settings()?)]);
+        let data = ObjectData::from([("gossip.json".to_owned(), generate_config()?)]);
         objects.create_secret(SECRET, &data).await?;
         return Ok(None);
     };
     Ok((!has_key(&secret.data)).then(|| {
         format!(
-            "Consul finds no key in the Secret {SECRET}, and would not encrypt its gossip. The \
+            "the Secret {SECRET} has no gossip key, so gossip would be unencrypted. The \
              Secret needs the entry gossip.json, with the content {{\"encrypt\": \"KEY\"}}: \
              docs/security.md#your-own-secrets"
         )
     }))
 }
 
-/// Each entry becomes a file of the agent's configuration. Consul ignores files with other endings.
-fn has_key(entries: &Entries) -> bool {
+/// Whether Consul would find a gossip key in the Secret. Each entry is mounted as a config file,
+/// and Consul only loads `.json` and `.hcl` files.
+fn has_key(entries: &ObjectData) -> bool {
     let mut config = AgentConfig::default();
     for (name, text) in entries {
         let format = match name.rsplit_once('.') {
@@ -37,18 +39,18 @@ fn has_key(entries: &Entries) -> bool {
             Some((_, "hcl")) => Format::Hcl,
             _ => continue,
         };
-        // Consul itself refuses to start with such a file.
+        // Consul reports an invalid file itself, by refusing to start.
         let _ = config.merge(text.as_bytes(), format);
     }
     config.text("encrypt").is_some()
 }
 
-/// The agent's settings with a new gossip key.
-fn new_settings() -> io::Result<String> {
+/// Returns an agent config with a newly generated gossip key.
+fn generate_config() -> io::Result<String> {
     let mut key = vec![0; KEY_LENGTH];
     let filled = SystemRandom::new().fill(&mut key);
-    filled.map_err(|_| io::Error::other("no random numbers"))?;
-    // In JSON, these bytes become base64, as Consul expects it.
+    filled.map_err(|_| io::Error::other("could not generate a random gossip key"))?;
+    // `ByteString` serializes as base64, which is what Consul expects.
     Ok(json!({"encrypt": ByteString(key)}).to_string())
 }
 
@@ -57,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_counts_only_where_consul_reads_it() {
+    fn finds_key_only_in_files_that_consul_loads() {
         for (name, text, expected) in [
             ("gossip.json", r#"{"encrypt": "a2V5"}"#, true),
             ("own.hcl", r#"encrypt = "a2V5""#, true),
@@ -67,7 +69,7 @@ mod tests {
             ("gossip.json", r#"{"encrypt": ""}"#, false),
             ("gossip.json", r#"{"key": "a2V5"}"#, false),
         ] {
-            let entries = Entries::from([(name.to_owned(), text.to_owned())]);
+            let entries = ObjectData::from([(name.to_owned(), text.to_owned())]);
             assert_eq!(has_key(&entries), expected, "{name}: {text}");
         }
     }

@@ -1,19 +1,19 @@
-//! The names in the servers' certificate.
+//! The hostnames (subject alternative names) of the server certificate.
 
 use convene_consul::agent_config::AgentConfig;
 
-/// How many servers have a Service of their own in `deploy`.
-const SERVERS: u32 = 5;
+/// The number of per-Pod Services in the `deploy` manifests.
+const PER_POD_SERVICES: u32 = 5;
 
-pub struct Names {
-    /// First the name that servers expect of each other, then those of the Service `consul`. A
-    /// certificate that lacks one is replaced.
+pub struct Hostnames {
+    /// The hostname that servers verify on each other, followed by the names of the `consul`
+    /// Service. A certificate that lacks any of them is reissued.
     pub required: Vec<String>,
-    /// These, and the names of the other Services, of the Pods, and in Consul's own DNS.
+    /// The required names, plus those of the other Services, of the Pods, and in Consul DNS.
     pub all: Vec<String>,
 }
 
-impl Names {
+impl Hostnames {
     pub fn new(agent: &AgentConfig, namespace: &str, cluster_domain: &str) -> Self {
         let in_kubernetes = |host: &str| {
             [
@@ -28,10 +28,10 @@ impl Names {
 
         let mut all = required.clone();
         all.extend(in_kubernetes("consul-server"));
-        for number in 0..SERVERS {
-            all.extend(in_kubernetes(&format!("consul-server-{number}")));
+        for ordinal in 0..PER_POD_SERVICES {
+            all.extend(in_kubernetes(&format!("consul-server-{ordinal}")));
             all.extend(in_kubernetes(&format!(
-                "consul-server-{number}.consul-server"
+                "consul-server-{ordinal}.consul-server"
             )));
         }
         if let [_, datacenter, domain] = Vec::from_iter(agent.servers_name().splitn(3, '.'))[..] {

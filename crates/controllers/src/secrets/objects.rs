@@ -1,5 +1,4 @@
-//! The Secrets and ConfigMaps in Kubernetes. convene creates those that are missing, and marks them
-//! as its own by a label.
+//! Reads and writes Secrets and ConfigMaps. A label identifies the ones that convene created.
 
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::ByteString;
@@ -9,43 +8,45 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tracing::info;
 
-/// The label of convene's own objects. Its value is the Deployment's name.
-const OWNER: (&str, &str) = ("app.kubernetes.io/managed-by", "consul-secure");
-/// The key of a certificate's private key, in a Secret of the type `kubernetes.io/tls`.
+/// The label on objects that convene manages. Its value is the controller's Deployment name.
+const MANAGED_BY_LABEL: (&str, &str) = ("app.kubernetes.io/managed-by", "consul-secure");
+/// The data key of the private key in a `kubernetes.io/tls` Secret.
 const TLS_KEY: &str = "tls.key";
 
-/// What a Secret or a ConfigMap contains, by its keys.
-pub type Entries = BTreeMap<String, String>;
+/// The `data` of a Secret or ConfigMap, decoded as strings.
+pub type ObjectData = BTreeMap<String, String>;
 
-/// A Secret or ConfigMap that exists. It has no `Debug`, since no message may show its content.
+/// An existing Secret or ConfigMap. Does not implement `Debug`, so that its data cannot be logged.
 #[derive(Default)]
 pub struct StoredObject {
-    pub data: Entries,
-    /// Whether convene has created the object. Anything else stays as it is.
-    pub is_own: bool,
-    pub version: Option<String>,
+    pub data: ObjectData,
+    /// Whether convene created the object, as opposed to the user.
+    pub is_managed: bool,
+    pub resource_version: Option<String>,
 }
 
-pub struct Store(pub Kube);
+pub struct ObjectStore(pub Kube);
 
 impl StoredObject {
-    fn new(metadata: ObjectMeta, data: Entries) -> Self {
+    fn new(metadata: ObjectMeta, data: ObjectData) -> Self {
         let labels = metadata.labels.unwrap_or_default();
         Self {
             data,
-            is_own: labels.get(OWNER.0).is_some_and(|owner| owner == OWNER.1),
-            version: metadata.resource_version,
+            is_managed: labels
+                .get(MANAGED_BY_LABEL.0)
+                .is_some_and(|owner| owner == MANAGED_BY_LABEL.1),
+            resource_version: metadata.resource_version,
         }
     }
 
-    /// The text under a key, unless it is empty.
+    /// Returns the trimmed value of `key`, or `None` if it is missing or blank.
     pub fn text(&self, key: &str) -> Option<&str> {
         let text = self.data.get(key)?.trim();
         Some(text).filter(|text| !text.is_empty())
     }
 }
 
-impl Store {
+impl ObjectStore {
     pub async fn secret(&self, name: &str) -> Result<Option<StoredObject>, Error> {
         let found = self.0.get::<Secret>(name).await?;
         Ok(found.map(|secret| {
@@ -62,8 +63,8 @@ impl Store {
         Ok(found.map(|map| StoredObject::new(map.metadata, map.data.unwrap_or_default())))
     }
 
-    /// Fails with [`Error::Conflict`] if somebody else has just created the Secret.
-    pub async fn create_secret(&self, name: &str, data: &Entries) -> Result<(), Error> {
+    /// Creates a Secret. Fails with [`Error::Conflict`] if it was created concurrently.
+    pub async fn create_secret(&self, name: &str, data: &ObjectData) -> Result<(), Error> {
         let is_certificate = data.contains_key(TLS_KEY);
         let secret = Secret {
             metadata: metadata(name),
@@ -71,43 +72,43 @@ impl Store {
             type_: is_certificate.then(|| "kubernetes.io/tls".to_owned()),
             ..Secret::default()
         };
-        created("Secret", name, self.0.write(&secret).await?)
+        check_created("Secret", name, self.0.write(&secret).await?)
     }
 
-    pub async fn create_config_map(&self, name: &str, data: &Entries) -> Result<(), Error> {
+    pub async fn create_config_map(&self, name: &str, data: &ObjectData) -> Result<(), Error> {
         let map = ConfigMap {
             metadata: metadata(name),
             data: Some(data.clone()),
             ..ConfigMap::default()
         };
-        created("ConfigMap", name, self.0.write(&map).await?)
+        check_created("ConfigMap", name, self.0.write(&map).await?)
     }
 
-    /// Replaces some values of a Secret. Fails with [`Error::Conflict`] if somebody else has
-    /// changed the Secret since it was read.
+    /// Merges `new` into a Secret's data. Fails with [`Error::Conflict`] if the Secret has changed
+    /// since `old` was read.
     pub async fn update_secret(
         &self,
         name: &str,
         old: &StoredObject,
-        new: &Entries,
+        new: &ObjectData,
     ) -> Result<(), Error> {
-        let change = change(old, json!(encoded(new)));
-        self.0.patch::<Secret>(name, &change).await
+        let patch = data_patch(old, json!(encoded(new)));
+        self.0.patch::<Secret>(name, &patch).await
     }
 
     pub async fn update_config_map(
         &self,
         name: &str,
         old: &StoredObject,
-        new: &Entries,
+        new: &ObjectData,
     ) -> Result<(), Error> {
-        let change = change(old, json!(new));
-        self.0.patch::<ConfigMap>(name, &change).await
+        let patch = data_patch(old, json!(new));
+        self.0.patch::<ConfigMap>(name, &patch).await
     }
 }
 
 fn metadata(name: &str) -> ObjectMeta {
-    let label = (OWNER.0.to_owned(), OWNER.1.to_owned());
+    let label = (MANAGED_BY_LABEL.0.to_owned(), MANAGED_BY_LABEL.1.to_owned());
     ObjectMeta {
         name: Some(name.to_owned()),
         labels: Some(BTreeMap::from([label])),
@@ -115,17 +116,18 @@ fn metadata(name: &str) -> ObjectMeta {
     }
 }
 
-fn encoded(data: &Entries) -> BTreeMap<String, ByteString> {
+fn encoded(data: &ObjectData) -> BTreeMap<String, ByteString> {
     data.iter()
         .map(|(key, text)| (key.clone(), ByteString(text.clone().into_bytes())))
         .collect()
 }
 
-fn change(old: &StoredObject, data: Value) -> Value {
-    json!({"metadata": {"resourceVersion": old.version}, "data": data})
+/// Builds a merge patch that only applies if the object is still at the version of `old`.
+fn data_patch(old: &StoredObject, data: Value) -> Value {
+    json!({"metadata": {"resourceVersion": old.resource_version}, "data": data})
 }
 
-fn created(kind: &str, name: &str, is_new: bool) -> Result<(), Error> {
+fn check_created(kind: &str, name: &str, is_new: bool) -> Result<(), Error> {
     if is_new {
         info!("created the {kind} {name}");
         return Ok(());

@@ -1,64 +1,64 @@
-//! The tokens in Kubernetes: the management token, and one for each policy. Consul learns of them
-//! later: see `acls`.
+//! Reconciles the Secrets that hold ACL tokens: the management token, and one token per policy. The
+//! `acls` module then creates these tokens in Consul.
 
 use super::Error;
-use super::objects::{Entries, Store, StoredObject};
+use super::objects::{ObjectData, ObjectStore, StoredObject};
 use convene_consul::access::Secret;
 use convene_consul::agent_config::{AgentConfig, Format};
 use convene_consul::is_uuid;
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
-/// The Secret with the management token, which may do everything.
+/// The Secret with the management token, which has all permissions.
 pub const MANAGEMENT: &str = "consul-management-acl";
-/// The Secret with the servers' token. It also has the management token, which the first leader
-/// creates in Consul.
+/// The Secret with the servers' agent token. It also holds the management token as
+/// `initial_management`, from which the first leader creates it in Consul.
 pub const SERVERS: &str = "consul-server-acl";
-/// The key of a token's text.
-const TOKEN: &str = "token";
-/// The key of the agent's settings with the same token.
-const SETTINGS: &str = "token.hcl";
+/// The data key of the bare token.
+const TOKEN_KEY: &str = "token";
+/// The data key of an agent config file that sets the same token.
+const CONFIG_KEY: &str = "token.hcl";
 
 pub struct Tokens {
     pub management: Secret,
-    /// Whether the servers' Secret has a management token, which their first leader creates.
+    /// Whether the servers' Secret sets `initial_management`.
     pub has_initial: bool,
-    /// The earlier management token, while the servers' Secret still has it. Somebody has replaced
-    /// the one in the Secret `consul-management-acl`.
+    /// The previous management token, if the user has rotated the one in `consul-management-acl`
+    /// and the servers' Secret has not been updated yet.
     pub replaced: Option<Secret>,
-    /// The token for each policy, by the name of the policy's file. Somebody's own Secret may have
-    /// none.
+    /// The token for each policy, keyed by the policy's file name. `None` if a user-provided Secret
+    /// has no token.
     pub agents: BTreeMap<String, Option<Secret>>,
 }
 
 /// Returns the name of the Secret with the token for a policy.
-pub fn secret_of(policy: &str) -> String {
+pub fn secret_name(policy: &str) -> String {
     format!("consul-{policy}-acl")
 }
 
-/// Creates the Secrets that are missing, and returns all tokens.
+/// Creates the missing Secrets, and returns all tokens.
 pub async fn ensure(
-    objects: &Store,
+    objects: &ObjectStore,
     policies: impl Iterator<Item = &String>,
 ) -> Result<Tokens, Error> {
     let servers = objects.secret(SERVERS).await?;
     let old = servers.as_ref().map(initial_management).transpose()?;
     let old = old.flatten();
     let management = match objects.secret(MANAGEMENT).await? {
-        Some(secret) => secret.text(TOKEN).map(str::to_owned).ok_or_else(|| {
+        Some(secret) => secret.text(TOKEN_KEY).map(str::to_owned).ok_or_else(|| {
             Error::Unusable(format!(
-                "the Secret {MANAGEMENT} has no token under the key `{TOKEN}`"
+                "the Secret {MANAGEMENT} has no token under the key `{TOKEN_KEY}`"
             ))
         })?,
         None => {
-            // If the servers' Secret is convene's own, somebody has deleted the token to get a new
-            // one.
-            let is_own = servers.as_ref().is_some_and(|secret| secret.is_own);
-            let token = match old.clone().filter(|_| !is_own) {
+            // If convene manages the servers' Secret, the user deleted the management token in
+            // order to rotate it. Otherwise, adopt the token from the user's Secret.
+            let is_managed = servers.as_ref().is_some_and(|secret| secret.is_managed);
+            let token = match old.clone().filter(|_| !is_managed) {
                 Some(token) => token,
                 None => Uuid::new_v4().to_string(),
             };
-            let data = Entries::from([(TOKEN.to_owned(), token.clone())]);
+            let data = ObjectData::from([(TOKEN_KEY.to_owned(), token.clone())]);
             objects.create_secret(MANAGEMENT, &data).await?;
             token
         }
@@ -67,15 +67,15 @@ pub async fn ensure(
     let replaced = old.filter(|old| *old != management);
     if replaced.is_some() && !is_uuid(&management) {
         return Err(Error::Unusable(format!(
-            "the new token in the Secret {MANAGEMENT} is no UUID, so Consul would refuse it. The \
-             old token stays valid"
+            "the new token in the Secret {MANAGEMENT} is not a UUID, so Consul would reject it. \
+             The old token remains valid"
         )));
     }
     let mut agents = BTreeMap::new();
     for policy in policies {
-        let name = secret_of(policy);
+        let name = secret_name(policy);
         let token = match objects.secret(&name).await? {
-            Some(secret) => agents_token(&secret)?,
+            Some(secret) => agent_token(&secret)?,
             None => Some(create(objects, &name, &management).await?),
         };
         agents.insert(policy.clone(), token.map(Secret));
@@ -88,74 +88,75 @@ pub async fn ensure(
     })
 }
 
-/// Puts the new management token into the servers' Secret, which may be somebody's own, and keeps
-/// its other settings.
-pub async fn replace_management(objects: &Store, old: &str, new: &str) -> Result<(), Error> {
+/// Replaces the management token in the servers' Secret, even if that is user-provided, and
+/// preserves the rest of its config.
+pub async fn replace_management_token(
+    objects: &ObjectStore,
+    old: &str,
+    new: &str,
+) -> Result<(), Error> {
     let Some(secret) = objects.secret(SERVERS).await? else {
         return Ok(());
     };
-    let settings = secret.data.get(SETTINGS).map_or("", String::as_str);
-    let settings = replace(settings, old, new)?;
-    let data = Entries::from([(SETTINGS.to_owned(), settings)]);
+    let hcl = secret.data.get(CONFIG_KEY).map_or("", String::as_str);
+    let hcl = replace(hcl, old, new)?;
+    let data = ObjectData::from([(CONFIG_KEY.to_owned(), hcl)]);
     Ok(objects.update_secret(SERVERS, &secret, &data).await?)
 }
 
-fn replace(settings: &str, old: &str, new: &str) -> Result<String, Error> {
-    let changed = settings.replace(&format!("{old:?}"), &format!("{new:?}"));
-    if read(&changed, "acl.tokens.initial_management")?.as_deref() == Some(new) {
+fn replace(hcl: &str, old: &str, new: &str) -> Result<String, Error> {
+    let changed = hcl.replace(&format!("{old:?}"), &format!("{new:?}"));
+    if hcl_value(&changed, "acl.tokens.initial_management")?.as_deref() == Some(new) {
         return Ok(changed);
     }
     Err(Error::Unusable(format!(
         "the Secret {SERVERS} still has the old management token as \
-         acl.tokens.initial_management. Replace it by the one in the Secret {MANAGEMENT}"
+         acl.tokens.initial_management. Replace it with the one in the Secret {MANAGEMENT}"
     )))
 }
 
-async fn create(objects: &Store, name: &str, management: &str) -> Result<String, Error> {
+async fn create(objects: &ObjectStore, name: &str, management: &str) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
     let management = match name {
         SERVERS => format!(", initial_management = {management:?}"),
         _ => String::new(),
     };
-    // The agent uses its token for DNS too.
-    let settings =
-        format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management} }} }}\n");
-    let data = Entries::from([
-        (TOKEN.to_owned(), token.clone()),
-        (SETTINGS.to_owned(), settings),
+    // The agent also uses its token for DNS queries.
+    let hcl = format!("acl {{ tokens {{ agent = {token:?}, dns = {token:?}{management} }} }}\n");
+    let data = ObjectData::from([
+        (TOKEN_KEY.to_owned(), token.clone()),
+        (CONFIG_KEY.to_owned(), hcl),
     ]);
     objects.create_secret(name, &data).await?;
     Ok(token)
 }
 
-/// The token in a Secret. Somebody's own Secret may have it only in the agent's settings.
-fn agents_token(secret: &StoredObject) -> Result<Option<String>, Error> {
-    match secret.text(TOKEN) {
+/// Returns the agent token in a Secret. A user-provided Secret may only have it in `token.hcl`.
+fn agent_token(secret: &StoredObject) -> Result<Option<String>, Error> {
+    match secret.text(TOKEN_KEY) {
         Some(token) => Ok(Some(token.to_owned())),
-        None => setting(secret, "acl.tokens.agent"),
+        None => config_value(secret, "acl.tokens.agent"),
     }
 }
 
 fn initial_management(secret: &StoredObject) -> Result<Option<String>, Error> {
-    setting(secret, "acl.tokens.initial_management")
+    config_value(secret, "acl.tokens.initial_management")
 }
 
-fn setting(secret: &StoredObject, path: &str) -> Result<Option<String>, Error> {
+fn config_value(secret: &StoredObject, path: &str) -> Result<Option<String>, Error> {
     secret
         .data
-        .get(SETTINGS)
-        .map_or(Ok(None), |text| read(text, path))
+        .get(CONFIG_KEY)
+        .map_or(Ok(None), |text| hcl_value(text, path))
 }
 
-fn read(settings: &str, path: &str) -> Result<Option<String>, Error> {
+fn hcl_value(hcl: &str, path: &str) -> Result<Option<String>, Error> {
     let mut config = AgentConfig::default();
-    config
-        .merge(settings.as_bytes(), Format::Hcl)
-        .map_err(|error| {
-            Error::Unusable(format!(
-                "could not read {SETTINGS} of a token's Secret: {error}"
-            ))
-        })?;
+    config.merge(hcl.as_bytes(), Format::Hcl).map_err(|error| {
+        Error::Unusable(format!(
+            "could not read {CONFIG_KEY} of a token's Secret: {error}"
+        ))
+    })?;
     Ok(config.text(path).map(str::to_owned))
 }
 
@@ -177,35 +178,35 @@ mod tests {
     }
 
     #[test]
-    fn the_management_token_is_replaced_in_every_notation() {
-        for settings in [
+    fn replaces_management_token_in_hcl_and_json() {
+        for hcl in [
             format!("acl {{ tokens {{ initial_management = \"{OLD}\", agent = \"a\" }} }}"),
             format!(
                 "acl = {{\n  tokens {{\n    # {OLD}\n    initial_management=\"{OLD}\"\n  }}\n}}"
             ),
             format!("{{\"acl\": {{\"tokens\": {{\"initial_management\": \"{OLD}\"}}}}}}"),
         ] {
-            let changed = replace(&settings, OLD, NEW).unwrap();
+            let changed = replace(&hcl, OLD, NEW).unwrap();
             assert_eq!(
                 changed,
-                settings.replace(&format!("\"{OLD}\""), &format!("\"{NEW}\""))
+                hcl.replace(&format!("\"{OLD}\""), &format!("\"{NEW}\""))
             );
         }
-        // The token in a heredoc has no quotes.
-        let settings = format!("acl {{ tokens {{ initial_management = <<A\n{OLD}\nA\n}} }}");
-        assert!(replace(&settings, OLD, NEW).is_err());
+        // A token in a heredoc is not quoted, so it cannot be replaced.
+        let hcl = format!("acl {{ tokens {{ initial_management = <<A\n{OLD}\nA\n}} }}");
+        assert!(replace(&hcl, OLD, NEW).is_err());
     }
 
     #[test]
-    fn a_secret_has_its_token_as_text_or_in_the_agents_settings() {
-        let settings = "acl { tokens { agent = \"b\" } }";
+    fn reads_agent_token_from_token_key_or_config() {
+        let hcl = "acl { tokens { agent = \"b\" } }";
         for (data, token) in [
-            (&[("token", "a\n"), ("token.hcl", settings)][..], Some("a")),
-            (&[("token.hcl", settings)], Some("b")),
+            (&[("token", "a\n"), ("token.hcl", hcl)][..], Some("a")),
+            (&[("token.hcl", hcl)], Some("b")),
             (&[("token.hcl", "acl { enabled = true }")], None),
             (&[("token", "")], None),
         ] {
-            assert_eq!(agents_token(&secret(data)).ok().flatten().as_deref(), token);
+            assert_eq!(agent_token(&secret(data)).ok().flatten().as_deref(), token);
         }
     }
 }

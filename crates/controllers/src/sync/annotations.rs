@@ -1,7 +1,7 @@
-//! Turns a Pod's annotations into services for the node's agent. A pure function.
+//! Converts a Pod's annotations into Consul services. Performs no I/O.
 //!
-//! The annotations and service IDs of katalog-sync also work:
-//! <https://github.com/wish/katalog-sync>.
+//! Compatible with the annotations and service IDs of katalog-sync
+//! (<https://github.com/wish/katalog-sync>).
 
 use convene_consul::{Health, Service};
 use convene_kubernetes::pod::{addresses, annotation, has_condition, is_terminating};
@@ -12,33 +12,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The readiness gates that open when Consul knows the Pod's services.
+/// The readiness gates that open once the Pod's services are in Consul's catalog.
 pub const GATES: [&str; 2] = ["convene.dev/registered", "katalog-sync.wish.com/synced"];
-/// The metadata key that says which program registered a service.
+/// The service metadata key that identifies the tool that registered a service.
 pub const SOURCE: &str = "external-sync-source";
-/// The prefixes of the annotations, each with the prefix of the services' IDs. If a Pod has both,
-/// only the first one counts.
+/// The supported annotation prefixes, each with its service ID prefix. If a Pod uses both, the
+/// first takes precedence.
 const ORIGINS: [(&str, &str); 2] = [
     ("convene.dev", "convene"),
     ("katalog-sync.wish.com", "katalog-sync"),
 ];
-/// How long a check keeps its status without an update: long enough for `sync` to restart.
-const TTL: Duration = Duration::from_secs(60);
-/// The shortest time after which a check can lose its status (TTL). With a shorter time, this would
-/// happen between two updates.
+/// The default check TTL, which is long enough to survive a restart of `sync`.
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
+/// The minimum check TTL. A shorter one could expire between two updates.
 const MIN_TTL: Duration = Duration::from_secs(15);
 
-/// A Pod's services, and what is wrong with its annotations.
+/// The services that a Pod's annotations define, and any errors in those annotations.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Annotated {
     pub services: Vec<Service>,
-    pub mistakes: Mistakes,
-    /// Whether all services of the Pod can be registered, and only Consul's readiness gates keep
-    /// the Pod from being ready.
+    pub mistakes: AnnotationErrors,
+    /// Whether all of the Pod's services are valid, and the Pod is ready apart from its Consul
+    /// readiness gates.
     pub is_ready: bool,
 }
 
-type Mistakes = BTreeSet<String>;
+type AnnotationErrors = BTreeSet<String>;
 
 struct Annotations<'a> {
     pod: &'a Pod,
@@ -46,13 +45,13 @@ struct Annotations<'a> {
     origin: &'static str,
 }
 
-/// Whether `convene sync` or katalog-sync registered the service with this metadata.
+/// Whether this metadata belongs to a service registered by `convene sync` or katalog-sync.
 pub fn is_synced(meta: &BTreeMap<String, String>) -> bool {
     meta.get(SOURCE)
         .is_some_and(|source| ORIGINS.iter().any(|(_, name)| source == name))
 }
 
-/// Returns the Pod's readiness gates for Consul that are still closed.
+/// Returns the Pod's Consul readiness gates that are still closed.
 pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
     let gates = pod
         .spec
@@ -64,6 +63,7 @@ pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
         .collect()
 }
 
+/// Parses a Pod's annotations. Only a running Pod with an IP address has services.
 pub fn read(pod: &Pod) -> Annotated {
     let mut found = Annotated::default();
     let named = ORIGINS
@@ -116,19 +116,19 @@ pub fn read(pod: &Pod) -> Annotated {
         }
         match annotations.service(&name, address, health, &mut found.mistakes) {
             Ok(service) => found.services.push(service),
-            Err(mistake) => {
+            Err(error) => {
                 found.is_ready = false;
-                found.mistakes.insert(format!(
-                    "{mistake}. So the service {name} is not registered"
-                ));
+                found
+                    .mistakes
+                    .insert(format!("{error}, so the service {name} is not registered"));
             }
         }
     }
     found
 }
 
-/// Whether the Pod's containers are ready, and all of its readiness gates are open, except those
-/// that wait for Consul.
+/// Whether all containers except the `excluded` ones are ready, and all readiness gates other than
+/// Consul's are open.
 fn is_ready(pod: &Pod, excluded: &[String]) -> bool {
     let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
         return false;
@@ -151,17 +151,15 @@ fn is_ready(pod: &Pod, excluded: &[String]) -> bool {
         && gates.all(|gate| GATES.contains(&gate) || has_condition(pod, gate))
 }
 
-/// Returns the containers that run all the time: the normal ones and the sidecars, but no other
-/// init containers.
+/// Returns the long-running containers: regular containers and native sidecars.
 fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let sidecars = spec.init_containers.iter().flatten();
     spec.containers
         .iter()
-        .chain(sidecars.filter(|one| one.restart_policy.as_deref() == Some("Always")))
+        .chain(sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always")))
 }
 
-/// Splits a text at its commas, and removes the spaces around each part. `\,` stands for a comma
-/// within a part.
+/// Splits a comma-separated list, and trims each item. `\,` is a literal comma.
 fn split(text: Option<&str>) -> Vec<String> {
     let parts = text.unwrap_or_default().replace("\\,", "\0");
     let parts = parts.split(',').map(|part| part.trim().replace('\0', ","));
@@ -173,8 +171,8 @@ impl Annotations<'_> {
         annotation(self.pod, &format!("{}/{name}", self.domain)).map(str::trim)
     }
 
-    /// Returns the annotation for this service, which ends with the service's name, or else the one
-    /// for all services.
+    /// Returns the annotation `NAME-SERVICE`, falling back to `NAME`, which applies to all
+    /// services.
     fn get_for(&self, name: &str, service: &str) -> Option<&str> {
         self.get(&format!("{name}-{service}"))
             .or_else(|| self.get(name))
@@ -185,7 +183,7 @@ impl Annotations<'_> {
         name: &str,
         address: IpAddr,
         health: Health,
-        mistakes: &mut Mistakes,
+        mistakes: &mut AnnotationErrors,
     ) -> Result<Service, String> {
         let (namespace, pod) = (
             self.pod.namespace().unwrap_or_default(),
@@ -197,7 +195,7 @@ impl Annotations<'_> {
             ("external-k8s-ns", &namespace),
         ];
         let mut meta = BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        // Prometheus and consul-template may select services by these keys of katalog-sync.
+        // Prometheus and consul-template configs may select services by these katalog-sync keys.
         if self.origin == "katalog-sync" {
             let link = format!("{namespace}/{pod}");
             let keys = [("link", &link), ("namespace", &namespace), ("pod", &pod)];
@@ -216,10 +214,10 @@ impl Annotations<'_> {
                 }
             }
         }
-        let fixed = self
+        let forced_health = self
             .get_for("service-health", name)
             .filter(|_| !is_terminating(self.pod));
-        let health = fixed
+        let health = forced_health
             .map_or(Ok(health), |text| serde_json::from_value(json!(text)))
             .unwrap_or_else(|error| {
                 mistakes.insert(format!("service-health: {error}"));
@@ -227,10 +225,10 @@ impl Annotations<'_> {
             });
         let ttl = self
             .get("service-check-ttl")
-            .map_or(Ok(TTL), humantime::parse_duration)
+            .map_or(Ok(DEFAULT_TTL), humantime::parse_duration)
             .unwrap_or_else(|error| {
                 mistakes.insert(format!("service-check-ttl: {error}"));
-                TTL
+                DEFAULT_TTL
             });
         Ok(Service {
             id: format!("{}_{name}_{namespace}_{pod}", self.origin),
@@ -244,8 +242,8 @@ impl Annotations<'_> {
         })
     }
 
-    /// The annotation `service-port` has a number, or the name of a container's port. The default
-    /// is the Pod's first port, or 0.
+    /// Resolves the `service-port` annotation, which is a number or a container port's name.
+    /// Defaults to the Pod's first port, or 0 if it has none.
     fn port(&self, service: &str) -> Result<u16, String> {
         let name = self.get_for("service-port", service);
         if let Some(number) = name.and_then(|text| text.parse().ok()) {
@@ -256,7 +254,7 @@ impl Annotations<'_> {
             .spec
             .iter()
             .flat_map(containers)
-            .flat_map(|one| one.ports.iter().flatten());
+            .flat_map(|container| container.ports.iter().flatten());
         match (
             ports.find(|port| name.is_none() || port.name.as_deref() == name),
             name,
@@ -274,7 +272,7 @@ mod tests {
     use super::*;
     use serde_json::Value;
 
-    /// A Pod that is ready, with two ports and a sidecar, and these annotations.
+    /// Returns a ready Pod with these annotations, two containers and a sidecar.
     fn pod(annotations: Value) -> Value {
         let status = |name: &str| json!({"name": name, "ready": true, "restartCount": 0, "image": "", "imageID": ""});
         json!({
@@ -299,13 +297,17 @@ mod tests {
         read(&serde_json::from_value(pod.clone()).unwrap())
     }
 
-    /// Name, port and tags of each service; the number of mistakes.
+    /// Returns each service's name, port and tags, and the number of annotation errors.
     fn summary(annotations: Value) -> (Vec<String>, usize) {
         let found = read_json(&pod(annotations));
-        let services = found
-            .services
-            .iter()
-            .map(|one| format!("{}:{} {}", one.name, one.port, one.tags.join("|")));
+        let services = found.services.iter().map(|service| {
+            format!(
+                "{}:{} {}",
+                service.name,
+                service.port,
+                service.tags.join("|")
+            )
+        });
         (services.collect(), found.mistakes.len())
     }
 
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_all_that_the_agent_needs() {
+    fn builds_katalog_sync_compatible_service() {
         let annotations = json!({
             "katalog-sync.wish.com/service-names": "web",
             "katalog-sync.wish.com/service-meta": "version: 1.2, url:http://x:1",
@@ -403,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn health_follows_the_pod() {
+    fn health_reflects_pod_readiness() {
         let other_gate = json!({"spec": {"readinessGates": [{"conditionType": "aws"}, {"conditionType": GATES[0]}]}});
         let not_ready = |list: &str, index: usize| {
             let mut pod = pod(
@@ -425,7 +427,7 @@ mod tests {
             }
             pod
         };
-        let fixed =
+        let forced_health =
             json!({"convene.dev/service-names": "web", "convene.dev/service-health": "passing"});
         let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         let (passing, critical) = (Some(Health::Passing), Some(Health::Critical));
@@ -437,13 +439,13 @@ mod tests {
             (with(json!({"metadata": deleted})), critical),
             (
                 with(
-                    json!({"metadata": {"annotations": fixed}, "status": {"containerStatuses": []}}),
+                    json!({"metadata": {"annotations": forced_health}, "status": {"containerStatuses": []}}),
                 ),
                 passing,
             ),
             (
                 with(
-                    json!({"metadata": {"annotations": fixed, "deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+                    json!({"metadata": {"annotations": forced_health, "deletionTimestamp": "2026-01-01T00:00:00Z"}}),
                 ),
                 critical,
             ),
@@ -470,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_without_services_is_a_mistake() {
+    fn gate_without_services_is_an_error() {
         let empty = json!({"convene.dev/service-names": " ,"});
         for (gate, annotations) in [
             (GATES[0], json!({})),

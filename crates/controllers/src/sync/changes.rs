@@ -1,21 +1,23 @@
-//! Compares the services that the Pods want with the services that the agent has. A pure function.
+//! Computes the difference between the desired services and those registered with the agent.
+//! Performs no I/O.
 
 use convene_consul::{Registered, Service};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The longest pause before a refused change is sent again.
-const REFUSED: Duration = Duration::from_secs(60);
+/// The maximum backoff before a rejected change is retried.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// What the agent last accepted for each service, and when.
+/// The last definition that the agent accepted for each service ID, and when it was sent.
 pub type Sent = BTreeMap<String, (Service, Instant)>;
-/// What the agent last refused for each service.
-pub type Refused = BTreeMap<String, Refusal>;
+/// The last change that the agent rejected for each service ID.
+pub type Rejections = BTreeMap<String, Rejection>;
 
+/// A change that the agent rejected, with the times of the first and last rejection.
 #[derive(Debug)]
-pub struct Refusal {
-    /// The refused settings. `None` if the agent refused to remove the service.
+pub struct Rejection {
+    /// The rejected service definition. `None` for a rejected deregistration.
     pub service: Option<Service>,
     pub first: Instant,
     pub last: Instant,
@@ -23,16 +25,16 @@ pub struct Refusal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The agent lacks the service, or has it with other settings.
+    /// The service is not registered, or its definition differs.
     Register(&'a Service),
-    /// The service's status changed, or is about to expire.
+    /// The service's status changed, or its TTL is due for a refresh.
     Update(&'a Service),
-    /// No Pod wants the service any more.
+    /// No Pod defines the service anymore.
     Deregister(&'a str),
 }
 
 impl<'a> Change<'a> {
-    /// The service's ID, and its settings unless the service is removed.
+    /// Returns the service ID and, unless this is a deregistration, the service definition.
     pub fn service(self) -> (&'a str, Option<&'a Service>) {
         match self {
             Self::Register(service) | Self::Update(service) => (&service.id, Some(service)),
@@ -41,17 +43,17 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Returns the calls that give the agent the wanted services. `present` has the services of `sync`
-/// as the agent has them.
+/// Returns the changes that turn `registered` into `desired`, except those in backoff. `registered`
+/// must only contain services that `sync` manages.
 pub fn changes<'a>(
-    wanted: &'a BTreeMap<String, Service>,
-    present: &'a BTreeMap<String, Registered>,
+    desired: &'a BTreeMap<String, Service>,
+    registered: &'a BTreeMap<String, Registered>,
     sent: &Sent,
-    refused: &Refused,
+    rejected: &Rejections,
     now: Instant,
 ) -> Vec<Change<'a>> {
     let change = |service: &'a Service| {
-        let found = present.get(&service.id);
+        let found = registered.get(&service.id);
         let sent = sent
             .get(&service.id)
             .filter(|_| found.is_some_and(|found| found.is(service)));
@@ -62,27 +64,27 @@ pub fn changes<'a>(
             } == *service
         }) {
             None => Some(Change::Register(service)),
-            // Repeat the status after a third of its lifetime. Then two updates can fail before the
-            // status expires.
+            // Refresh after a third of the TTL, so that a failed update can be retried before the
+            // check expires.
             Some((sent, at)) if sent.health != service.health || now - *at >= service.ttl / 3 => {
                 Some(Change::Update(service))
             }
             Some(_) => None,
         }
     };
-    let stale = present
+    let stale = registered
         .keys()
-        .filter(|id| !wanted.contains_key(*id))
+        .filter(|id| !desired.contains_key(*id))
         .map(|id| Change::Deregister(id));
-    let changes = wanted.values().filter_map(change).chain(stale);
-    // Wait as long as the agent has refused the change so far. So a refusal that ends soon costs
-    // little: an agent with ACLs refuses everything until it has joined the cluster.
+    let changes = desired.values().filter_map(change).chain(stale);
+    // Exponential backoff: wait as long as the change has been failing. This keeps brief rejections
+    // cheap, such as from an agent with ACLs that has not joined the cluster yet.
     changes
         .filter(|change| {
             let (id, service) = change.service();
-            refused.get(id).is_none_or(|refusal| {
-                refusal.service.as_ref() != service
-                    || now - refusal.last >= REFUSED.min(refusal.last - refusal.first)
+            rejected.get(id).is_none_or(|rejection| {
+                rejection.service.as_ref() != service
+                    || now - rejection.last >= MAX_BACKOFF.min(rejection.last - rejection.first)
             })
         })
         .collect()
@@ -110,8 +112,9 @@ mod tests {
         }
     }
 
-    /// The service with port 1 as the agent has it, if another program has not changed its port.
-    fn registered(port: i64) -> Registered {
+    /// Returns the agent's view of the test service. A port other than 1 simulates an external
+    /// edit.
+    fn registration(port: i64) -> Registered {
         Registered {
             name: "web".to_owned(),
             address: "10.0.0.1".to_owned(),
@@ -121,83 +124,83 @@ mod tests {
     }
 
     #[test]
-    fn only_the_difference_is_sent() {
+    fn sends_only_the_difference() {
         let now = Instant::now() + TTL;
-        let wanted = service(Health::Passing, 1);
+        let desired = service(Health::Passing, 1);
         let (fresh, old) = (Duration::from_secs(1), TTL / 3);
         let sent = |health, port, age| Some((service(health, port), age));
         let (register, update) = (
-            Some(Change::Register(&wanted)),
-            Some(Change::Update(&wanted)),
+            Some(Change::Register(&desired)),
+            Some(Change::Update(&desired)),
         );
         for (port, sent, expected) in [
             (None, None, register),
-            // `sync` has just started, and does not know what it registered before. So it registers
-            // the service again.
+            // `sync` has just started and has no record of the service, so it registers it again.
             (Some(1), None, register),
             (None, sent(Health::Passing, 1, fresh), register),
             (Some(1), sent(Health::Passing, 2, fresh), register),
-            // Another program has registered the service again.
+            // Another API client overwrote the registration.
             (Some(-1), sent(Health::Passing, 1, fresh), register),
             (Some(1), sent(Health::Passing, 1, fresh), None),
             (Some(1), sent(Health::Passing, 1, old), update),
             (Some(1), sent(Health::Critical, 1, fresh), update),
         ] {
-            let present = port.map(|port| ("web".to_owned(), registered(port)));
-            let present = present.into_iter().collect();
+            let registered = port.map(|port| ("web".to_owned(), registration(port)));
+            let registered = registered.into_iter().collect();
             let sent = sent.map(|(service, age)| (service.id.clone(), (service, now - age)));
-            let wanted = BTreeMap::from([("web".to_owned(), wanted.clone())]);
+            let desired = BTreeMap::from([("web".to_owned(), desired.clone())]);
             let sent = sent.into_iter().collect();
-            let changes = changes(&wanted, &present, &sent, &Refused::new(), now);
+            let changes = changes(&desired, &registered, &sent, &Rejections::new(), now);
             assert_eq!(changes, expected.into_iter().collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn a_service_without_a_pod_is_removed() {
-        let wanted = BTreeMap::new();
-        let present = BTreeMap::from([("web".to_owned(), registered(1))]);
+    fn deregisters_service_without_pod() {
+        let desired = BTreeMap::new();
+        let registered = BTreeMap::from([("web".to_owned(), registration(1))]);
         let changes = changes(
-            &wanted,
-            &present,
+            &desired,
+            &registered,
             &Sent::new(),
-            &Refused::new(),
+            &Rejections::new(),
             Instant::now(),
         );
         assert_eq!(changes, [Change::Deregister("web")]);
     }
 
     #[test]
-    fn a_refused_change_is_sent_ever_more_rarely() {
+    fn rejected_changes_back_off() {
         let first = Instant::now();
-        let present = BTreeMap::from([("web".to_owned(), registered(1))]);
-        let refused_port = |port| Some(service(Health::Passing, port));
-        // For how many seconds the agent has refused the change, and how long ago it last did.
-        for (refused, lasted, ago, is_sent) in [
-            (refused_port(1), 0, 0, true),
-            (refused_port(1), 8, 7, false),
-            (refused_port(1), 8, 8, true),
-            (refused_port(1), 600, 59, false),
-            (refused_port(1), 600, 60, true),
-            // The service has changed since.
-            (refused_port(2), 600, 0, true),
-            // The agent refuses to remove the service.
+        let registered = BTreeMap::from([("web".to_owned(), registration(1))]);
+        let rejected_port = |port| Some(service(Health::Passing, port));
+        // `lasted` is how long the change has been failing, and `ago` is the time since the last
+        // attempt, both in seconds.
+        for (rejected, lasted, ago, is_sent) in [
+            (rejected_port(1), 0, 0, true),
+            (rejected_port(1), 8, 7, false),
+            (rejected_port(1), 8, 8, true),
+            (rejected_port(1), 600, 59, false),
+            (rejected_port(1), 600, 60, true),
+            // The service definition has changed since the rejection.
+            (rejected_port(2), 600, 0, true),
+            // A rejected deregistration.
             (None, 8, 7, false),
             (None, 8, 8, true),
         ] {
-            let wanted = refused.as_ref().map(|_| service(Health::Passing, 1));
-            let wanted = wanted.map(|service| (service.id.clone(), service));
+            let desired = rejected.as_ref().map(|_| service(Health::Passing, 1));
+            let desired = desired.map(|service| (service.id.clone(), service));
             let last = first + Duration::from_secs(lasted);
-            let refusal = Refusal {
-                service: refused,
+            let rejection = Rejection {
+                service: rejected,
                 first,
                 last,
             };
-            let refused = BTreeMap::from([("web".to_owned(), refusal)]);
+            let rejected = BTreeMap::from([("web".to_owned(), rejection)]);
             let now = last + Duration::from_secs(ago);
-            let wanted = wanted.into_iter().collect();
-            let changes = changes(&wanted, &present, &Sent::new(), &refused, now);
-            assert_eq!(!changes.is_empty(), is_sent, "{refused:?}");
+            let desired = desired.into_iter().collect();
+            let changes = changes(&desired, &registered, &Sent::new(), &rejected, now);
+            assert_eq!(!changes.is_empty(), is_sent, "{rejected:?}");
         }
     }
 }
