@@ -1,13 +1,15 @@
-//! Converts what earlier versions of convene have stored, and what they must be able to read after
-//! a rollback. No other module knows that there were earlier formats.
+//! Converts between the stored formats of the state file and cluster marker and their current
+//! fields. convene must read what earlier versions wrote, and write what they can read after a
+//! rollback. All knowledge of earlier formats is confined to this module.
 //!
 //! | format | state file | cluster marker |
 //! |---|---|---|
-//! | 1 | has no `format`. `left` says that the server has left, so its data is old | has no `format`, no `id` and no `node_ids`. `left_out` has node IDs whose data is old |
-//! | 2 | cannot have `null` for a name, a port or a list | can have two IDs. Keeps `claims` and `addresses` of format 3, but does not update them |
-//! | 3 | the same as 2 | today's |
+//! | 1 | No `format` field. `left` means that the server has left, so its data is stale. | No `format`, `id` or `node_ids`. `left_out` lists the node IDs whose data is stale. |
+//! | 2 | Does not allow `null` for a name, port or list. | May have two IDs. Preserves format 3's `claims` and `addresses`, but does not update them. |
+//! | 3 | Same as format 2. | The current format. |
 //!
-//! Any other field that an earlier version did not write is unknown, and the rules allow for that.
+//! Any other field that an earlier version did not write is treated as unknown, which the rules
+//! handle.
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ const FORMAT: &str = "format";
 const STATE_FORMAT: u32 = 2;
 const MARKER_FORMAT: &str = "3";
 
-/// The fields of the state file that cannot be `null`, each with what stands for "unknown".
+/// The state file fields that must not be `null`, each with its placeholder for "unknown".
 fn placeholders() -> [(&'static str, Value); 3] {
     [
         ("node_name", json!("")),
@@ -25,7 +27,7 @@ fn placeholders() -> [(&'static str, Value); 3] {
     ]
 }
 
-/// Returns a stored state file with today's fields.
+/// Converts a stored state file to the current fields.
 pub fn read_state(mut stored: Map<String, Value>) -> Map<String, Value> {
     for (field, unknown) in placeholders() {
         if stored.get(field) == Some(&unknown) {
@@ -38,7 +40,7 @@ pub fn read_state(mut stored: Map<String, Value>) -> Map<String, Value> {
     stored
 }
 
-/// Returns a state with today's fields as it is stored.
+/// Converts the current fields to the stored state file format.
 pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
     let mut stored = Map::from_iter([(FORMAT.to_owned(), json!(STATE_FORMAT))]);
     for (field, value) in state {
@@ -60,7 +62,7 @@ pub fn write_state(state: Map<String, Value>) -> Map<String, Value> {
     stored
 }
 
-/// Returns the data of a stored marker with today's keys.
+/// Converts a stored marker's data to the current keys.
 pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, String> {
     if stored
         .get(FORMAT)
@@ -74,7 +76,7 @@ pub fn read_marker(mut stored: BTreeMap<String, String>) -> BTreeMap<String, Str
     stored
 }
 
-/// Says that the data of a marker is up to date.
+/// Stamps a marker's data with the current format version.
 pub fn write_marker(stored: &mut BTreeMap<String, String>) {
     stored.insert(FORMAT.to_owned(), MARKER_FORMAT.to_owned());
 }

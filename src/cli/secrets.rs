@@ -1,4 +1,4 @@
-//! The flags of `secrets`.
+//! Command-line flags of `convene secrets`.
 
 use clap::Args;
 use std::path::PathBuf;
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct SecretsArgs {
-    /// The directory with the servers' configuration. The names of the datacenter and the domain
-    /// are part of the servers' certificate
+    /// Directory with the servers' Consul config. Its datacenter and domain determine the hostnames
+    /// in the server certificate
     #[arg(
         long,
         env = "CONVENE_CONFIG_DIR",
@@ -15,11 +15,11 @@ pub struct SecretsArgs {
         default_value = "/config"
     )]
     pub config_dir: PathBuf,
-    /// More configuration of the servers, which overrides the files
+    /// Additional server config, which takes precedence over the files
     #[arg(long, env = "EXTRA_CONFIG", value_name = "HCL")]
     pub extra_config: Option<String>,
-    /// The directory with the policies. For each file NAME.hcl, Consul gets the policy consul-NAME,
-    /// and a token from the Secret consul-NAME-acl
+    /// Directory with ACL policies. For each file NAME.hcl, convene creates the policy consul-NAME
+    /// and a token stored in the Secret consul-NAME-acl
     #[arg(
         long,
         env = "CONVENE_POLICIES",
@@ -27,8 +27,8 @@ pub struct SecretsArgs {
         default_value = "/policies"
     )]
     pub policies: PathBuf,
-    /// The directory for ca.pem, client.pem and management-token, which `consul` uses in this
-    /// container. It should be in memory
+    /// Directory to write ca.pem, client.pem and management-token to, for the `consul` CLI in this
+    /// container. Use an in-memory volume
     #[arg(
         long,
         env = "CONVENE_FILES",
@@ -36,7 +36,7 @@ pub struct SecretsArgs {
         default_value = "/tmp"
     )]
     pub files: PathBuf,
-    /// How often to look for missing secrets
+    /// How often to check for missing secrets
     #[arg(
         long,
         env = "CONVENE_INTERVAL",

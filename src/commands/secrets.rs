@@ -1,5 +1,6 @@
-//! `convene secrets`: a container beside the servers. Exit code 64 if Consul's configuration cannot
-//! be read, 69 without the right for an object in Kubernetes, 78 if an object needs a person.
+//! `convene secrets`: runs the secrets controller alongside the servers. Exits with 64 if the
+//! Consul config cannot be read, 69 if an RBAC permission is missing, and 78 if a Secret or
+//! ConfigMap needs manual intervention.
 
 use crate::cli::secrets::SecretsArgs;
 use crate::server::run::process::Signals;
@@ -12,39 +13,40 @@ use convene_network::dns::Host;
 use convene_report::{Failure, Reason};
 use std::process::ExitCode;
 
-/// The Service that selects all servers.
-const CONSUL: &str = "https://consul:8501";
+/// The default address: the Service that selects all servers.
+const DEFAULT_CONSUL_ADDR: &str = "https://consul:8501";
 
 pub(super) async fn secrets(args: SecretsArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::install()?;
-    let settings = SecretsConfig {
+    let config = SecretsConfig {
         config_dir: args.config_dir,
         extra_config: args.extra_config,
         policies: args.policies,
         files: args.files,
-        consul: consul()?,
+        consul: consul_address()?,
         interval: args.interval,
     };
     let work = async {
         let kube = Kube::new(None, true).await?;
-        Err(Secrets::new(kube, settings).run().await)
+        Err(Secrets::new(kube, config).run().await)
     };
     until_stopped(&mut signals, work)
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }
 
-/// Where the servers' API is. convene sends the management token, so only HTTPS is possible.
-fn consul() -> Result<Host, Failure> {
-    let text = variable("CONSUL_HTTP_ADDR").unwrap_or_else(|| CONSUL.to_owned());
+/// Returns the address of the servers' API. It must use HTTPS, because it receives the management
+/// token.
+fn consul_address() -> Result<Host, Failure> {
+    let text = variable("CONSUL_HTTP_ADDR").unwrap_or_else(|| DEFAULT_CONSUL_ADDR.to_owned());
     match Endpoint::parse(&text, false) {
         Ok(Endpoint::Tcp {
             tls: true, host, ..
         }) => Ok(host),
         _ => Err(Failure::new(
             Reason::InvalidConfiguration,
-            "CONSUL_HTTP_ADDR must begin with https://, since convene sends the management token \
-             there",
+            "CONSUL_HTTP_ADDR must start with https://, because convene sends the management token \
+             to it",
         )),
     }
 }

@@ -1,5 +1,5 @@
-//! `convene sync`: container beside a client agent. Exit code 64 if this Pod is not found, 69
-//! without the Kubernetes API.
+//! `convene sync`: runs the service sync controller alongside a client agent. Exits with 64 if its
+//! own Pod is not found, and 69 if it has no access to the Kubernetes API.
 
 use crate::cli::DataDirArg;
 use crate::server::run::process::Signals;
@@ -18,58 +18,63 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-/// The first pause before convene tries again to read this Pod. Each further one is twice as long.
-const RETRY: Duration = Duration::from_secs(2);
-/// The longest pause, for example while the ClusterRole is missing.
-const MAX_RETRY: Duration = Duration::from_secs(30);
+/// The initial delay of the exponential backoff for reading this Pod.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
+/// The maximum delay, reached for example while the ClusterRole is missing.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
     let mut signals = Signals::install()?;
     let data_dir = args.data_dir.as_deref();
     let data_dir = data_dir.unwrap_or(Path::new(DEFAULT_DATA_DIR));
-    // The agent keeps its services when this process exits.
+    // Services stay registered with the agent when this process exits.
     until_stopped(&mut signals, keep_in_sync(data_dir))
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }
 
-/// Returns only if it cannot begin.
+/// Runs the controller. Only returns if startup fails.
 async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
     let config = read_config(data_dir)?;
-    warn_of_missing_authority(&config.agent_client);
-    // Without retries in the client, a watch reports an answer such as 503 at once.
+    warn_if_ca_missing(&config.agent_client);
+    // Disable client-side retries, so that the watch reports errors such as 503 immediately.
     let kube = Kube::new(config.namespace.as_deref(), false).await?;
     let pod = read_this_pod(&kube, &config.pod_name).await?;
-    // Read the agent's settings again in each round, since the agent's container may start later
-    // than this one.
+    // Reload the agent's connection settings on every reconciliation, because its container may
+    // start after this one.
     let sync = Sync::new(kube, pod, || {
-        read_config(data_dir).map_or_else(|_| config.agent_client.clone(), |now| now.agent_client)
+        read_config(data_dir).map_or_else(
+            |_| config.agent_client.clone(),
+            |current| current.agent_client,
+        )
     });
     match sync.run().await {}
 }
 
-/// Warns if HTTPS to another host accepts any certificate, although nobody has asked for that.
-fn warn_of_missing_authority(agent: &AgentClient) {
+/// Warns if HTTPS to a remote agent is unverified because no CA is set, unless the user opted out
+/// of verification.
+fn warn_if_ca_missing(agent: &AgentClient) {
     let is_https = matches!(agent.local, Endpoint::Tcp { tls: true, .. });
-    let has_authority = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
-    if agent.is_remote && is_https && !has_authority && !agent.tls.unverified {
+    let has_ca = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
+    if agent.is_remote && is_https && !has_ca && !agent.tls.unverified {
         warn!(
             reason = %Reason::ConfigurationUnclear,
-            "the agent's certificate is not verified, so whoever answers at CONSUL_HTTP_ADDR gets \
-             the token. Set CONSUL_CACERT, or accept that with CONSUL_HTTP_SSL_VERIFY=false"
+            "the agent's certificate is not verified, so the ACL token is exposed to any host at \
+             CONSUL_HTTP_ADDR. Set CONSUL_CACERT, or accept the risk with \
+             CONSUL_HTTP_SSL_VERIFY=false"
         );
     }
 }
 
-/// Reads this Pod. Tries again until the Kubernetes API answers.
+/// Fetches this Pod, retrying with exponential backoff while the Kubernetes API returns errors.
 async fn read_this_pod(kube: &Kube, name: &str) -> Result<Pod, Failure> {
-    let mut pause = RETRY;
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         match kube.get::<Pod>(name).await {
             Ok(Some(pod)) => return Ok(pod),
             Ok(None) => {
                 let message = format!(
-                    "there is no Pod {name} in namespace {}: set POD_NAME to this Pod's name",
+                    "Pod {name} not found in namespace {}: set POD_NAME to this Pod's name",
                     kube.namespace
                 );
                 return Err(Failure::new(Reason::InvalidConfiguration, message));
@@ -77,12 +82,12 @@ async fn read_this_pod(kube: &Kube, name: &str) -> Result<Pod, Failure> {
             Err(error) => {
                 warn!(
                     reason = %error.reason(), %error,
-                    "could not read this Pod to find its node; trying again"
+                    "could not read this Pod to find its node; retrying"
                 );
             }
         }
-        sleep(pause).await;
-        pause = MAX_RETRY.min(pause * 2);
+        sleep(backoff).await;
+        backoff = MAX_BACKOFF.min(backoff * 2);
     }
 }
 

@@ -1,13 +1,13 @@
-//! Which servers belong to the cluster, and which volume has the latest data of a server.
+//! Tracks which servers belong to the cluster, and which volume holds each server's latest data.
 //!
-//! Raft protects every server that remembers its log and its votes. It does not protect against a
-//! server that has forgotten them: one with an empty volume, or with an older one. The cluster
-//! marker ([`marker`]) recognizes such servers.
+//! Raft is only safe if every server retains its log and its votes. A server that returns with an
+//! empty or stale volume violates that assumption. The cluster marker ([`marker`]) detects such
+//! servers.
 //!
-//! [`ledger`] has each event that changes the marker or what a volume says about its data, and
-//! [`record`] writes both. The other modules find out what has happened: whether a server is ready
-//! ([`confirm`]), was removed ([`remove`]) or has lost its claim ([`claims`]), and whether a
-//! recovery is still needed ([`pending_recovery`]).
+//! [`ledger`] defines the state transitions of the marker and the volume, and [`record`] persists
+//! them. The other modules detect the events that trigger a transition: a server became ready
+//! ([`confirm`]), was removed ([`remove`]) or lost its PVC ([`claims`]), or a recovery became
+//! obsolete ([`pending_recovery`]).
 
 pub mod claims;
 pub mod ledger;
@@ -22,8 +22,8 @@ pub mod remove;
 use crate::server::context::Context;
 use convene_kubernetes::restart_lock::RestartLock;
 
-/// Returns the lock that lets only one server restart at a time. `None` without access to the
-/// Kubernetes API.
+/// Returns the restart lock, which lets only one server restart at a time. `None` without access to
+/// the Kubernetes API.
 pub fn restart_lock(context: &Context) -> Option<RestartLock> {
     let (kube, stateful_set) = context.stateful_set_api().ok()?;
     let server = &context.config.pod_name;

@@ -1,5 +1,6 @@
-//! A server's access to the Kubernetes API. Without a token, or outside of Kubernetes, each call is
-//! forbidden. So the code for a missing Role serves these cases too.
+//! A server's optional Kubernetes API client. Without a service account token, or outside
+//! Kubernetes, every request fails as forbidden, so the code that handles a missing Role covers
+//! these cases too.
 
 use convene_kubernetes::{Error, Kube, Object};
 
@@ -17,11 +18,11 @@ impl KubeApi {
     }
 }
 
-/// Returns `None` if convene has no right for a call. The answer "forbidden" is no failure: convene
-/// then continues without the object, and asks again when it needs the object the next time.
-pub fn if_allowed<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
-    match answer {
+/// Maps a "forbidden" error to `Ok(None)`. Missing RBAC permissions are not a failure: the caller
+/// continues without the object, and tries again the next time it needs it.
+pub fn if_allowed<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
         Err(error) if error.is_forbidden() => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }

@@ -1,5 +1,4 @@
-//! Asks Kubernetes about the servers' PersistentVolumeClaims: whose data is lost, and which volume
-//! is a copy.
+//! Inspects the servers' PersistentVolumeClaims (PVCs) to detect lost data and copied volumes.
 
 use super::marker::Marker;
 use crate::server::context::Context;
@@ -9,8 +8,8 @@ use convene_kubernetes::Error;
 use convene_kubernetes::pod::{claim_at, mounts_claim};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-/// Returns the UID of the claim with a server's latest data, if that claim was deleted. The
-/// UID of a deleted claim never returns, so this stays true.
+/// Returns the UID of the PVC that held a server's latest data, if that PVC has been deleted. UIDs
+/// are never reused, so the result cannot become stale.
 pub async fn deleted_claim(
     context: &Context,
     marker: &Marker,
@@ -23,15 +22,17 @@ pub async fn deleted_claim(
     let exists = match found {
         Some(Some(found)) => found.metadata.uid.as_ref() == Some(&claim.uid),
         Some(None) => false,
-        // convene has no right to know.
+        // Without permission to read PVCs, assume that it still exists.
         None => true,
     };
     Ok((!exists).then(|| claim.uid.clone()))
 }
 
-/// Returns the name of another server that still has its PersistentVolumeClaim, if this volume is
-/// on a new one: then it may be an older copy. `None` if all servers have new claims: then somebody
-/// has moved or restored all volumes, and none is older than the others.
+/// If this server's data has moved to a new PVC, returns the name of a peer that still uses its
+/// original PVC, in which case this volume may be a stale copy.
+///
+/// Returns `None` if the PVC is unchanged, or if all servers have new PVCs. The latter means that
+/// all volumes were migrated or restored together, so none is behind the others.
 pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Option<String>, Error> {
     let Some(claim) = if_allowed(context.try_claim().await)?.flatten() else {
         return Ok(None);
@@ -43,7 +44,7 @@ pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Optio
     let found = if_allowed(context.stateful_set().await)?.flatten();
     let spec = found.and_then(|found| found.spec).unwrap_or_default();
     for (name, uid) in &state.claims {
-        // The name of a claim ends with that of its Pod.
+        // A PVC's name ends with its Pod's name.
         let pod = name.rfind(stateful_set).and_then(|at| name.get(at..));
         let Some(pod) = pod.filter(|pod| *pod != context.config.pod_name) else {
             continue;
@@ -52,7 +53,7 @@ pub async fn peer_on_old_claim(context: &Context, state: &State) -> Result<Optio
         if other.is_none_or(|other| other.metadata.uid.as_ref() != Some(uid)) {
             continue;
         }
-        // If the claim template got another name, the old claims remain, but nobody uses them.
+        // After the volume claim template is renamed, the old PVCs still exist but are unused.
         let running = if_allowed(kube.get::<Pod>(pod).await)?.flatten();
         let is_used = match running
             .and_then(|pod| pod.spec)

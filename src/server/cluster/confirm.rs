@@ -1,8 +1,8 @@
-//! Records that a server is ready. From then on, the cluster marker says that a cluster exists, and
-//! the next server can restart.
+//! Records that a server has become ready. From then on the cluster marker shows that a cluster
+//! exists, and the next server may restart.
 //!
-//! `convene run` does this while the agent runs. If the agent runs without `convene run`, `convene
-//! check ready` does this instead.
+//! `convene run` does this while it supervises the agent. For an unsupervised agent, `convene check
+//! ready` does it instead.
 
 use super::ledger::ReadyView;
 use super::marker::new_id;
@@ -26,21 +26,20 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
     save_cluster(context).await
 }
 
-/// Saves what this server knows of its cluster, on the volume and in the cluster marker. Also
-/// cancels a recovery that was forgotten, makes autopilot keep the votes of servers that do not
-/// run, and removes servers that were scaled down. convene repeats this while the server is ready,
-/// but writes only what has changed.
+/// Persists this server's view of the cluster to its volume and to the cluster marker. Also cancels
+/// an obsolete recovery, disables autopilot's dead server cleanup, and removes scaled-down servers.
+/// Runs periodically while the server is ready, and only writes what has changed.
 pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_led(context).await?;
     let state = context.data.state()?.unwrap_or_default();
     let agent_client = &context.agent_client().await;
     let _ = keep_votes(context, agent_client).await;
     remove_scaled_away(context, agent_client).await;
-    warn_of_deletion(context).await;
-    let described = agent_client.describe().await.ok();
+    warn_if_pvc_terminating(context).await;
+    let agent = agent_client.describe().await.ok();
     let ready = ReadyView {
-        is_committed: described.as_ref().is_some_and(has_committed_peers),
-        raft_peers: described.map(|described| described.raft_peers()),
+        is_committed: agent.as_ref().is_some_and(has_committed_peers),
+        raft_peers: agent.map(|agent| agent.raft_peers()),
         leads: state.recovery.is_some_and(|recovery| recovery.unrecorded)
             && Local::new(&context.config, state.advertise)
                 .own_view()
@@ -52,9 +51,11 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes autopilot keep the votes of servers that do not run. But if convene cannot remove the old
-/// Raft peer of a server that lost its volume, autopilot must do that. So callers may ignore a
-/// failure, for example because the token lacks the right.
+/// Disables autopilot's dead server cleanup, so that servers remain voters while they are down.
+///
+/// Cleanup stays enabled if convene cannot remove Raft peers itself, because autopilot must then
+/// remove the old peer of a server that lost its volume. For the same reason, callers may ignore
+/// errors such as a missing ACL permission.
 pub async fn keep_votes(
     context: &Context,
     agent_client: &AgentClient,
@@ -62,8 +63,8 @@ pub async fn keep_votes(
     if !context.state().keeps_dead_servers {
         return Ok(());
     }
-    let described = agent_client.describe().await;
-    if can_remove_peers(agent_client, described.as_ref().ok())
+    let agent = agent_client.describe().await;
+    if can_remove_peers(agent_client, agent.as_ref().ok())
         && agent_client.keep_dead_servers().await?
     {
         info!("disabled autopilot's cleanup_dead_servers");
@@ -71,28 +72,28 @@ pub async fn keep_votes(
     Ok(())
 }
 
-/// Whether a majority of the voters has the Raft peers that this server knows.
+/// Whether the agent's latest Raft configuration is committed.
 pub fn has_committed_peers(agent: &AgentSelf) -> bool {
     let latest = agent.raft("latest_configuration_index");
     latest.is_some() && latest <= agent.raft("commit_index")
 }
 
-/// Warns once if somebody has deleted this server's PersistentVolumeClaim. Kubernetes deletes the
-/// claim and its data only when the Pod stops.
-async fn warn_of_deletion(context: &Context) {
-    static TOLD: AtomicBool = AtomicBool::new(false);
-    let Some(claim) = context.claim().await.filter(|_| !TOLD.load(Relaxed)) else {
+/// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data
+/// once the Pod stops.
+async fn warn_if_pvc_terminating(context: &Context) {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    let Some(claim) = context.claim().await.filter(|_| !HAS_WARNED.load(Relaxed)) else {
         return;
     };
     let found = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
     let Ok(Some(found)) = found else { return };
-    if found.metadata.deletion_timestamp.is_none() || TOLD.swap(true, Relaxed) {
+    if found.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
         return;
     }
     let volume = found.spec.and_then(|spec| spec.volume_name);
     let message = format!(
-        "PersistentVolumeClaim {} is being deleted, so this server loses its data when its Pod \
-         stops. To keep the volume, run: kubectl patch pv {} --patch='{{\"spec\": \
+        "PersistentVolumeClaim {} is being deleted, so this server will lose its data when its \
+         Pod stops. To keep the volume, run: kubectl patch pv {} --patch='{{\"spec\": \
          {{\"persistentVolumeReclaimPolicy\": \"Retain\"}}}}'",
         claim.name,
         volume.unwrap_or_default()

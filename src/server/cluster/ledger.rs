@@ -1,107 +1,109 @@
-//! What is recorded about each server's data: in the cluster marker, and on the server's volume.
+//! The state machine for what the cluster marker and a server's volume record about its data.
 //!
-//! Only [`Ledger`] changes what they say. It computes, and neither reads nor writes:
-//! [`super::record`] does that. So the model of votes in `tests/votes` runs the same code as a
-//! server.
+//! Every transition is a method of [`Ledger`]. These methods perform no I/O, which is left to
+//! [`super::record`], so the voting model in `tests/votes` runs the same code as a real server.
 //!
-//! Nothing is recorded as done before it is known to be done. A server can be killed between its
-//! two writes, so their order matters ([`WriteFirst`]):
+//! Nothing is recorded as complete until it is known to be. A server can be killed between writing
+//! the marker and writing the volume, so each transition specifies the order ([`WriteFirst`]):
 //!
-//! | what happens | first written | if the server is killed then |
+//! | event | written first | effect of a crash between the writes |
 //! |---|---|---|
-//! | it starts with data | marker | Nothing has changed. |
-//! | it starts empty | volume | The marker still names the earlier data, so that counts if it returns. |
-//! | it archives old data and starts empty | marker | The volume still has the old data, which is old again. |
-//! | it is ready | marker | It is ready again after its next start. But if it kept running through another server's `convene recover`, its volume has missed the new cluster ID, and counts as old. |
-//! | `convene recover` gives up the other servers | volume | Their data still counts, and the recovery goes on at the next start. |
+//! | start with data | marker | None. |
+//! | start with an empty volume | volume | The marker still refers to the previous data, which remains valid if it reappears. |
+//! | archive stale data and start empty | marker | The volume still has the stale data, which is detected as stale again. |
+//! | become ready | marker | Readiness is recorded again after the next start. But if the server kept running through a peer's `convene recover`, its volume lacks the new cluster ID and is considered stale. |
+//! | `convene recover` abandons the other servers | volume | Their data is still valid, and the recovery continues on the next start. |
 //!
-//! Each method of [`Ledger`] is one event. The code that sees the event passes the method to
-//! [`super::record`]: a start `find_empty` and `start`, [`super::confirm`] `ready`, and a stop
-//! `leave` and `left`.
+//! The code that observes an event passes the matching method to [`super::record`]. Startup uses
+//! [`Ledger::find_empty`] and [`Ledger::start`], [`super::confirm`] uses [`Ledger::ready`], and
+//! shutdown uses [`Ledger::leave`] and [`Ledger::left`].
 
 use super::marker::{Marker, MarkerStatus};
 use crate::volume::{PendingRecovery, State};
 use convene_consul::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-/// What the marker and a server's volume say about its data.
+/// An in-memory copy of the cluster marker and of one server's volume, to which transitions are
+/// applied.
 #[derive(Debug, Clone)]
 pub struct Ledger<'a> {
-    /// The server's name in the marker, which is that of its Pod.
+    /// The server's key in the marker, which is its Pod name.
     pub server: &'a str,
-    /// The PersistentVolumeClaim that the server mounts.
+    /// The PVC that the server mounts.
     pub claim: Option<&'a OwnerReference>,
     pub marker: MarkerStatus,
     pub volume: Volume,
 }
 
-/// What a volume says about its data.
+/// The facts on a volume that identify its data.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Volume {
-    /// Whether there is a Raft log.
+    /// Whether the volume has a Raft log.
     pub has_data: bool,
     pub node_id: Option<String>,
-    /// Whether there is a `peers.json`, so that the next start completes a recovery.
+    /// Whether `peers.json` exists, in which case the next start completes a recovery.
     pub has_peers_json: bool,
-    /// The state file. `None` if convene has never started an agent with this volume.
+    /// The state file. `None` if convene has never started an agent on this volume.
     pub state: Option<State>,
 }
 
-/// What to write first.
+/// Which of a transition's two writes must be persisted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteFirst {
     Marker,
     Volume,
 }
 
-/// Where the node ID of an empty server comes from.
+/// How a server with an empty volume gets its node ID.
 #[derive(Debug, Clone)]
 pub enum NodeId {
-    /// The user has configured it.
+    /// Set in the user's config.
     Configured(String),
-    /// Consul derives it from the host.
+    /// Derived from the host by Consul.
     OfHost,
-    /// With a cluster marker, the server gets a `new` one, so that all of its earlier data is old.
-    /// Without a marker, Consul chooses one, unless the server has `inherited` that of a voter.
+    /// Chosen by convene. With a cluster marker, the server gets the `new` ID, which makes all of
+    /// its previous data stale. Without one, it takes the `inherited` ID of a voter if there is
+    /// one, and otherwise Consul generates an ID.
     Chosen {
         new: String,
         inherited: Option<String>,
     },
 }
 
-/// The start of an agent, as the decision allows it: what must be recorded before the agent runs.
+/// The outcome of the startup decision, which must be recorded before the agent starts.
 #[derive(Debug, Clone)]
 pub struct AgentStart {
-    /// Whether the server archives old data first, and so starts empty.
+    /// Whether to archive stale data first, so that the server starts empty.
     pub archive: bool,
-    /// Whether an empty server takes part in the next election: it votes for the only server with
-    /// data, or it bootstraps a cluster.
+    /// Whether an empty server takes part in the next election, either to vote for the only server
+    /// that has data or to bootstrap a cluster.
     pub votes: bool,
     pub node_id: NodeId,
-    /// The cluster's ID, if neither the marker nor the volume has one.
+    /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
-    /// What the state file says about the agent. Its other fields do not count.
+    /// The agent settings to store in the state file. Fields that describe the data are ignored.
     pub settings: State,
 }
 
-/// What a ready server knows of its cluster.
+/// A ready server's view of its cluster.
 #[derive(Debug, Clone, Default)]
 pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
-    /// Whether a majority of the voters has these Raft peers. If not, a removal may still be
-    /// undone.
+    /// Whether `raft_peers` is committed. If not, a removal may still be rolled back.
     pub is_committed: bool,
     /// Whether this server is the leader.
     pub leads: bool,
-    /// The cluster's ID, if neither the marker nor the volume has one.
+    /// The cluster ID to use if neither the marker nor the volume has one.
     pub cluster_id: String,
 }
 
 impl Ledger<'_> {
-    /// This server has found its volume empty. `deleted` is the UID of the claim that had its data,
-    /// if that claim was deleted. Then the data is lost permanently. It is lost too if the volume
-    /// has the node ID that the marker names: the server was interrupted before its agent wrote
-    /// data.
+    /// Handles finding the volume empty at startup. `deleted` is the UID of the PVC that held the
+    /// server's data, if that PVC has been deleted.
+    ///
+    /// The data is recorded as permanently lost if its PVC was deleted. The same applies if the
+    /// volume has the node ID that is in the marker, which means that the server was interrupted
+    /// before its agent wrote any data.
     pub fn find_empty(&mut self, deleted: Option<&str>) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker
             && marker.formed
@@ -117,7 +119,7 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// This server is about to start its agent.
+    /// Records that this server is about to start its agent.
     pub fn start(&mut self, starting: &AgentStart) -> WriteFirst {
         let first = if self.volume.has_data {
             WriteFirst::Marker
@@ -125,14 +127,14 @@ impl Ledger<'_> {
             WriteFirst::Volume
         };
         if starting.archive || !self.volume.has_data {
-            self.begin_anew(starting);
+            self.reset_volume(starting);
         } else if let NodeId::Configured(id) = &starting.node_id {
             self.volume.node_id = Some(id.clone());
         }
         let old = self.volume.state.take().unwrap_or_default();
         let state = old.with_settings_of(&starting.settings);
         let state = self.volume.state.insert(state);
-        // Without `peers.json`, this start does not complete the recovery.
+        // Without `peers.json`, this start does not complete the recovery, so discard it.
         if !self.volume.has_peers_json {
             state.recovery = None;
         }
@@ -148,15 +150,17 @@ impl Ledger<'_> {
         first
     }
 
-    /// Gives up the earlier data. With a new node ID, every earlier volume of this server is old. A
-    /// server that starts to vote keeps its ID, since the voters list that ID. This is safe too:
-    /// the claim of its data was deleted, so an earlier volume on a new claim counts as a copy.
-    fn begin_anew(&mut self, starting: &AgentStart) {
+    /// Abandons the server's previous data. A new node ID makes all of its earlier volumes stale.
+    ///
+    /// A server that starts in order to vote keeps its node ID, because that is the ID in the Raft
+    /// configuration. This is safe: the PVC with its data was deleted, so an earlier volume can
+    /// only reappear on a new PVC, where it is detected as a copy.
+    fn reset_volume(&mut self, starting: &AgentStart) {
         let votes = starting.votes;
         let node_id = match (&starting.node_id, &self.marker) {
             (NodeId::Configured(id), _) => Some(id.clone()),
             (NodeId::Chosen { new, .. }, MarkerStatus::Present(marker)) => {
-                let kept = marker.kept_node_id(self.server).filter(|_| votes);
+                let kept = marker.reusable_node_id(self.server).filter(|_| votes);
                 Some(kept.unwrap_or(new).to_owned())
             }
             (NodeId::Chosen { inherited, .. }, MarkerStatus::Unused) => inherited.clone(),
@@ -174,8 +178,8 @@ impl Ledger<'_> {
         }
     }
 
-    /// Records in the marker that this volume has the server's latest data. A new marker gets the
-    /// cluster's ID from the volume, and where the other servers have their data.
+    /// Records in the marker that this volume holds the server's latest data. A new marker is
+    /// seeded from the volume with the cluster ID and the other servers' PVCs.
     fn record_data(&mut self, cluster_id: &str) {
         let (MarkerStatus::Present(marker), Some(state)) =
             (&mut self.marker, &mut self.volume.state)
@@ -184,7 +188,7 @@ impl Ledger<'_> {
         };
         if state.in_cluster && !marker.formed {
             marker.formed = true;
-            marker.recall(self.server, self.claim, &state.claims);
+            marker.restore_peer_claims(self.server, self.claim, &state.claims);
         }
         if marker.ids.is_empty() {
             let id = state.marker_id.as_deref().unwrap_or(cluster_id);
@@ -194,28 +198,28 @@ impl Ledger<'_> {
         if let Some(claim) = self.claim {
             state.claim_uid = Some(claim.uid.clone());
         }
-        state.join_cluster_of(marker);
+        state.adopt_cluster_id(marker);
     }
 
-    /// The leader lists this server as a voter.
+    /// Records that this server is ready, meaning that the leader lists it as a voter.
     pub fn ready(&mut self, ready: &ReadyView) -> WriteFirst {
         let state = self.volume.state.get_or_insert_default();
         if let Some(peers) = &ready.raft_peers {
             state.raft_peers = Some(peers.clone());
         }
-        // convene tries again later.
+        // The caller retries later.
         if let MarkerStatus::Unreadable(_) = self.marker {
             return WriteFirst::Marker;
         }
         (state.in_cluster, state.restarting) = (true, false);
         let recovery = state.recovery.take();
         if let MarkerStatus::Present(marker) = &mut self.marker {
-            // If another server leads, the others have gone on without the recovery.
+            // If another server is the leader, the cluster continued without the recovery.
             if let Some(recovery) = recovery.filter(|recovery| recovery.unrecorded && ready.leads) {
                 marker.record_recovery(&recovery.id, self.claim);
             }
-            // The server no longer counts as leaving, or as voting without data. `record_data`
-            // records its claim again.
+            // Clear the server's "leaving" and "voting without data" states. `record_data` then
+            // records its PVC again.
             marker.forget_data(self.server);
             match state.advertise.filter(|_| state.outlives_pod) {
                 Some(ip) => marker.addresses.insert(self.server.to_owned(), ip),
@@ -224,7 +228,7 @@ impl Ledger<'_> {
         }
         self.record_data(&ready.cluster_id);
         if ready.is_committed {
-            self.settle(ready.raft_peers.as_deref().unwrap_or_default());
+            self.confirm_removals(ready.raft_peers.as_deref().unwrap_or_default());
         }
         if let (MarkerStatus::Present(marker), Some(state)) = (&self.marker, &mut self.volume.state)
         {
@@ -233,23 +237,25 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// This server is about to ask to leave. From now on, nobody knows whether it has left. First
-    /// it records whether others have left, since perhaps no other server remains that could.
+    /// Records that this server is about to leave, after which its membership is uncertain. First
+    /// confirms the pending removals of other servers, because no peer may remain to do so.
     pub fn leave(&mut self, raft_peers: &[RaftPeer]) -> WriteFirst {
-        self.settle(raft_peers);
+        self.confirm_removals(raft_peers);
         if let Some(id) = self.volume.node_id.clone() {
             self.remove(self.server, &id);
         }
         WriteFirst::Marker
     }
 
-    /// This server has left the cluster, and its own log says so. Unless it `returns`, its claim
-    /// no longer owns the marker. A server that could not leave may have the latest data, so its
-    /// claim stays an owner.
+    /// Records that this server has left the cluster, and that its own log reflects this. Unless it
+    /// `returns`, its PVC stops owning the marker.
+    ///
+    /// Not called if the leave failed: the server may then hold the latest data, so its PVC must
+    /// remain an owner.
     pub fn left(&mut self, returns: bool) -> WriteFirst {
         if let (MarkerStatus::Present(marker), Some(id)) = (&mut self.marker, &self.volume.node_id)
         {
-            // Its data is not old, even if another server has taken it for removed.
+            // The data is not stale, even if a peer has recorded this server as removed.
             marker.leaving.remove(self.server);
             marker.node_ids.insert(self.server.to_owned(), id.clone());
             if !returns {
@@ -259,9 +265,9 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// Records which of the servers that may have left are no Raft peers any more. If not even this
-    /// server is in the list, that says nothing.
-    fn settle(&mut self, raft_peers: &[RaftPeer]) {
+    /// Confirms the removal of each leaving server that is no longer in `raft_peers`. Does nothing
+    /// if the list lacks this server too, because it is then not trustworthy.
+    fn confirm_removals(&mut self, raft_peers: &[RaftPeer]) {
         let is_peer = |id: &String| raft_peers.iter().any(|peer| peer.id == *id);
         let MarkerStatus::Present(marker) = &mut self.marker else {
             return;
@@ -275,7 +281,7 @@ impl Ledger<'_> {
                 .get(&server)
                 .is_some_and(|latest| *latest != id)
             {
-                // The server has begun again with an empty volume.
+                // The server has since restarted with an empty volume and a new node ID.
                 marker.leaving.remove(&server);
             } else if !is_peer(&id) {
                 marker.record_removal(&server);
@@ -283,8 +289,8 @@ impl Ledger<'_> {
         }
     }
 
-    /// The leader is about to remove a server, which may never learn of that. `id` is the node ID
-    /// of its Raft peer.
+    /// Records that the leader is about to remove `server`, which may never find out. `id` is the
+    /// node ID of its Raft peer.
     pub fn remove(&mut self, server: &str, id: &str) -> WriteFirst {
         if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.leaving.insert(server.to_owned(), id.to_owned());
@@ -292,14 +298,14 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
-    /// `convene recover` makes this volume the start of the cluster. If the agent `runs`, the
-    /// recovery counts from its next start.
+    /// Records that `convene recover` restarts the cluster from this volume. If the agent is
+    /// running, the recovery only takes effect on its next start.
     pub fn recover(
         &mut self,
         id: &str,
         node_id: &str,
         raft_peers: &[RaftPeer],
-        runs: bool,
+        is_agent_running: bool,
     ) -> WriteFirst {
         self.volume.has_peers_json = true;
         self.volume.node_id = Some(node_id.to_owned());
@@ -308,21 +314,21 @@ impl Ledger<'_> {
             id: id.to_owned(),
             unrecorded: false,
         });
-        // A server that was never ready with convene has not saved them.
+        // The peers have not been saved yet if the server never became ready under convene.
         state.raft_peers = Some(raft_peers.to_vec());
         if let MarkerStatus::Present(marker) = &mut self.marker
-            && !runs
+            && !is_agent_running
         {
             marker.record_recovery(id, self.claim);
         }
         WriteFirst::Volume
     }
 
-    /// `convene recover --adopt` makes this copy of another server's volume the start of a new
-    /// cluster.
+    /// Records that `convene recover --adopt` starts a new cluster from this copy of another
+    /// server's volume.
     pub fn adopt(&mut self, id: &str) -> WriteFirst {
         self.volume.has_peers_json = true;
-        // Drop what belongs to the original cluster and not to the new one.
+        // Drop the state that is specific to the original cluster.
         let (raft_peers, marker_id, claims, recovery) = Default::default();
         self.volume.state = Some(State {
             adopted: true,
@@ -342,7 +348,7 @@ impl Ledger<'_> {
 }
 
 impl State {
-    /// Returns what this state says about data, with what `settings` say about the agent.
+    /// Combines this state's fields about the data with the agent settings in `settings`.
     fn with_settings_of(self, settings: &Self) -> Self {
         Self {
             claim_uid: self.claim_uid,
@@ -356,8 +362,8 @@ impl State {
         }
     }
 
-    /// Records that this volume has data of the marker's cluster.
-    fn join_cluster_of(&mut self, marker: &Marker) {
+    /// Records that this volume's data belongs to the marker's cluster.
+    fn adopt_cluster_id(&mut self, marker: &Marker) {
         if !self
             .marker_id
             .as_ref()

@@ -1,10 +1,10 @@
-//! The cluster marker: the ConfigMap `<statefulset>-cluster`. It says that a cluster exists, which
-//! cluster that is, and which volume has the latest data of each server.
+//! The cluster marker: the ConfigMap `<statefulset>-cluster`. It records that a cluster exists, the
+//! cluster's ID, and which volume holds each server's latest data.
 //!
-//! The servers' PersistentVolumeClaims own the marker, so Kubernetes deletes the marker together
-//! with the last claim.
+//! The servers' PersistentVolumeClaims (PVCs) own the marker, so Kubernetes garbage-collects it
+//! when the last PVC is deleted.
 //!
-//! [`super::ledger`] decides what the marker says, and [`super::record`] writes it.
+//! [`super::ledger`] computes changes to the marker, and [`super::record`] persists them.
 
 mod config_map;
 
@@ -16,73 +16,73 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use uuid::Uuid;
 
-/// What the marker has instead of the node ID of a server that was removed from the cluster while
-/// it did not run. No volume has this node ID.
+/// The placeholder node ID for a server that was removed from the cluster while it was down. It
+/// matches no volume, so all of that server's data is stale.
 const REMOVED: &str = "removed";
 
-/// Whether the cluster marker exists, and what it says.
+/// The result of reading the cluster marker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MarkerStatus {
-    /// This server uses no marker, since it has no access to the Kubernetes API, or no
-    /// PersistentVolumeClaim.
+    /// This server does not use a marker, because it has no PVC or no Kubernetes API access.
     Unused,
-    /// The marker cannot be read, for this reason.
+    /// Reading the marker failed with this error.
     Unreadable(String),
-    /// What the marker says. An empty marker is treated like a missing one.
+    /// The marker's contents. A missing ConfigMap is represented as an empty marker.
     Present(Marker),
 }
 
-/// Where a server's latest data is.
+/// The location of a server's latest data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LatestData {
+    /// The data is on this PVC.
     On(ClaimId),
-    /// The server started without data, to take part in the next election, and was not ready since.
-    /// Whatever it has by now comes from the others.
+    /// The server started on this PVC without data, in order to vote in the next election, and has
+    /// not become ready since. Any data that it has was replicated from its peers.
     Votes(ClaimId),
-    /// It is lost permanently.
+    /// The data is permanently lost.
     Lost,
 }
 
-/// A PersistentVolumeClaim. A new claim can have the same name, but not the same UID.
+/// The identity of a PVC. A recreated PVC has the same name but a different UID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimId {
     pub name: String,
     pub uid: String,
 }
 
+/// The contents of the cluster marker. The maps are keyed by Pod name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Marker {
     /// Whether a cluster has formed. If false, the servers are still bootstrapping it.
     pub formed: bool,
-    /// The cluster's ID, which `convene recover` changes. Two servers may each have written one,
-    /// and a volume must have one of these.
+    /// The cluster ID, which `convene recover` replaces. There can be several, if two servers each
+    /// wrote one. A volume belongs to the cluster if it has any of them.
     pub ids: BTreeSet<String>,
-    /// For each server's name, the node ID on the volume with the server's latest data.
+    /// The node ID on the volume that holds each server's latest data.
     pub node_ids: BTreeMap<String, String>,
-    /// For each server's name, where its latest data is.
+    /// The location of each server's latest data.
     pub latest_data: BTreeMap<String, LatestData>,
-    /// For each server's name, the address at which Consul listed the server when it was last
-    /// ready, if the server keeps its address when its Pod is replaced.
+    /// Each server's advertised address as of when it was last ready. Only recorded for servers
+    /// whose address survives Pod replacement.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// Further node IDs whose data is old.
+    /// Additional node IDs whose data is stale.
     pub outdated_ids: BTreeSet<String>,
-    /// The servers that may have been removed from the cluster without knowing it, each with the
-    /// node ID of its data. That data still counts, until somebody sees that the server is no Raft
-    /// peer any more.
+    /// The servers that may have been removed from the cluster without knowing it, each with its
+    /// node ID. Their data remains valid until a peer confirms that they are no longer in the Raft
+    /// configuration.
     pub leaving: BTreeMap<String, String>,
-    /// Kubernetes deletes the marker together with its last owner.
+    /// The PVCs that own the marker. Kubernetes deletes the marker with its last owner.
     pub owners: Vec<OwnerReference>,
-    /// The ConfigMap as it was read, including fields that this version of convene does not know.
+    /// The ConfigMap as it was read, which preserves fields unknown to this version of convene.
     pub object: Box<ConfigMap>,
 }
 
-/// Returns a new ID for a cluster or a node.
+/// Generates a random cluster ID or node ID.
 pub fn new_id() -> String {
     Uuid::new_v4().to_string()
 }
 
-/// Whether `owner` is the PersistentVolumeClaim of `server`. The name of such a claim ends with the
-/// name of the server's Pod.
+/// Whether `owner` is the PVC of `server`. A StatefulSet names its PVCs `TEMPLATE-POD`.
 pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
     owner
         .name
@@ -91,8 +91,8 @@ pub fn is_claim_of(owner: &OwnerReference, server: &str) -> bool {
 }
 
 impl Marker {
-    /// Records that a server's latest data is on this volume. Every other volume of this server is
-    /// old from now on. If the server started without data to vote, it stays so.
+    /// Records that this volume holds a server's latest data, which makes all of its other volumes
+    /// stale. Preserves the [`LatestData::Votes`] state.
     pub(in crate::server) fn record_data(
         &mut self,
         server: &str,
@@ -115,13 +115,14 @@ impl Marker {
         self.add_owner(claim);
     }
 
-    /// Forgets where a server's latest data was, since it is elsewhere from now on.
+    /// Clears a server's data location and pending removal, before a new location is recorded.
     pub(super) fn forget_data(&mut self, server: &str) {
         self.latest_data.remove(server);
         self.leaving.remove(server);
     }
 
-    /// Records that a server starts without data, to bootstrap or to vote for the only data.
+    /// Records that a server is starting without data, either to bootstrap or to vote for the only
+    /// server that has data.
     pub fn record_vote(&mut self, server: &str, claim: Option<&OwnerReference>) {
         if let Some(claim) = claim {
             let votes = LatestData::Votes(claim.into());
@@ -130,15 +131,15 @@ impl Marker {
         }
     }
 
-    /// Whether a server has started without data to vote, and was not ready since.
+    /// Whether a server started without data in order to vote, and has not become ready since.
     pub fn started_to_vote(&self, server: &str) -> bool {
         matches!(self.latest_data.get(server), Some(LatestData::Votes(_)))
     }
 
-    /// Adds where the data of the other servers is, as this server's volume remembers it. Without
-    /// that, a new marker would hold back empty servers for data that is lost, and Kubernetes would
-    /// delete it together with this server's claim.
-    pub(super) fn recall(
+    /// Restores the other servers' PVCs from `claims`, the copy kept in this server's state file.
+    /// Without them, a recreated marker would make empty servers wait for data that is lost, and
+    /// would be garbage-collected with this server's PVC.
+    pub(super) fn restore_peer_claims(
         &mut self,
         server: &str,
         claim: Option<&OwnerReference>,
@@ -166,28 +167,29 @@ impl Marker {
         }
     }
 
-    /// Records that a server was removed from the cluster, and may not know it. So its data is old.
+    /// Records that a server was removed from the cluster, possibly without knowing it, which makes
+    /// its data stale.
     pub fn record_removal(&mut self, server: &str) {
         self.node_ids.insert(server.to_owned(), REMOVED.to_owned());
         self.leaving.remove(server);
         self.release_claim(server);
     }
 
-    /// Records that a server's data is lost permanently. Its new, empty volume does not keep the
+    /// Records that a server's data is permanently lost. Its new, empty PVC does not own the
     /// marker.
     pub fn record_loss(&mut self, server: &str) {
         self.latest_data.insert(server.to_owned(), LatestData::Lost);
         self.release_claim(server);
     }
 
-    /// Whether a server's data is recorded as lost permanently. If not, the data can return: an
-    /// empty directory may only be a volume that is not mounted yet.
+    /// Whether a server's data is recorded as permanently lost. If not, it may still reappear: an
+    /// empty directory could be a volume that has not been mounted yet.
     pub fn has_lost(&self, server: &str) -> bool {
         self.latest_data.get(server) == Some(&LatestData::Lost)
     }
 
-    /// Returns the PersistentVolumeClaim with a server's latest data. `None` if the data is lost,
-    /// or if the claim is unknown.
+    /// Returns the PVC that holds a server's latest data. `None` if the data is lost or the PVC is
+    /// unknown.
     pub fn claim_of(&self, server: &str) -> Option<&ClaimId> {
         match self.latest_data.get(server)? {
             LatestData::On(claim) | LatestData::Votes(claim) => Some(claim),
@@ -195,47 +197,50 @@ impl Marker {
         }
     }
 
-    /// Returns the node ID that a server keeps if its data is lost permanently and it starts to
-    /// vote: then it votes at once, in the place that it had. `None` if it needs a new node ID.
-    pub(super) fn kept_node_id(&self, server: &str) -> Option<&str> {
+    /// Returns the node ID that a server can reuse after losing its data, so that it can vote
+    /// immediately under its existing Raft membership. `None` if it needs a new node ID.
+    pub(super) fn reusable_node_id(&self, server: &str) -> Option<&str> {
         let id = self.node_ids.get(server)?;
         (id != REMOVED).then_some(id)
     }
 
-    /// Records that `convene recover` starts the cluster anew from one server's data. All other
-    /// data is old.
+    /// Records that `convene recover` restarts the cluster from one server's data. The new cluster
+    /// ID makes all other data stale.
     pub fn record_recovery(&mut self, id: &str, claim: Option<&OwnerReference>) {
         self.formed = true;
         self.ids = BTreeSet::from([id.to_owned()]);
         self.add_owner(claim);
     }
 
-    /// Records that a server was scaled down, so that its claim no longer keeps the marker. The
-    /// last claim stays, since Kubernetes would never delete a marker without owners.
+    /// Removes a server's PVC from the marker's owners. The last owner is kept, because Kubernetes
+    /// never garbage-collects an object without owners.
     pub(super) fn release_claim(&mut self, server: &str) {
         if self.owners.iter().any(|owner| !is_claim_of(owner, server)) {
             self.owners.retain(|owner| !is_claim_of(owner, server));
         }
     }
 
-    /// Adds a claim to the owners, in place of an earlier claim with the same name.
+    /// Adds a PVC to the owners, replacing any earlier PVC with the same name.
     fn add_owner(&mut self, claim: Option<&OwnerReference>) {
-        if let Some(claim) = claim.filter(|claim| self.owners.iter().all(|o| o.uid != claim.uid)) {
+        if let Some(claim) =
+            claim.filter(|claim| self.owners.iter().all(|owner| owner.uid != claim.uid))
+        {
             self.owners.retain(|owner| owner.name != claim.name);
             self.owners.push(claim.clone());
         }
     }
 
-    /// Whether the cluster went on without a server's volume, so that the volume's data is old:
+    /// Whether the data on a server's volume is stale, because the cluster has moved on without it.
+    /// That is the case if:
     ///
-    /// - The marker has another cluster's ID: the cluster was deleted and formed again, or `convene
-    ///   recover` started it anew from another server's data.
-    /// - The marker has another node ID for this server: it was removed while it did not run, or it
-    ///   began again with an empty volume.
-    /// - The marker or the volume says so outright.
+    /// - The marker has a different cluster ID: the cluster was deleted and bootstrapped again, or
+    ///   `convene recover` restarted it from another server's data.
+    /// - The marker has a different node ID for this server: it was removed while down, or it
+    ///   restarted with an empty volume.
+    /// - The marker or the state file explicitly flags the data as stale.
     ///
-    /// Whatever is unknown makes no data old. Without a state file, plain Consul has written the
-    /// data.
+    /// Missing information never makes data stale. In particular, a volume without a state file was
+    /// written by Consul without convene.
     pub fn went_on_without(
         &self,
         server: &str,
@@ -246,36 +251,40 @@ impl Marker {
             return false;
         };
         let latest = self.node_ids.get(server).map(String::as_str);
-        let has_begun_again = node_id.is_some() && latest.is_some() && node_id != latest;
+        let has_new_node_id = node_id.is_some() && latest.is_some() && node_id != latest;
         let is_outdated =
             state.is_outdated || node_id.is_some_and(|id| self.outdated_ids.contains(id));
-        self.is_of_another_cluster(state) || has_begun_again || is_outdated
+        self.is_of_another_cluster(state) || has_new_node_id || is_outdated
     }
 
-    /// Whether the marker has another cluster's ID than a volume. After `convene recover`, a volume
-    /// has two IDs until its server starts: the recovery may be cancelled.
+    /// Whether the volume's cluster ID differs from the marker's. Between `convene recover` and the
+    /// next start a volume has two IDs, because the recovery can still be cancelled, and either may
+    /// match.
     pub fn is_of_another_cluster(&self, state: &State) -> bool {
         let recovery = state.recovery.iter().map(|recovery| &recovery.id);
         let mut ids = state.marker_id.iter().chain(recovery).peekable();
         !self.ids.is_empty() && ids.peek().is_some() && !ids.any(|id| self.ids.contains(id))
     }
 
-    /// Returns the name of a Raft peer's Pod, if the peer is a server of this StatefulSet. Other
-    /// servers of the cluster are not: a machine, or a server of another namespace, can have a name
+    /// Returns the Pod name of a Raft peer, or `None` if the peer is not in this StatefulSet. The
+    /// node name alone is not enough, because a VM or a server in another namespace can have a name
     /// of the same form.
     pub fn pod_of<'a>(&'a self, peer: &'a RaftServer) -> Option<&'a str> {
         if let Some((pod, _)) = self.node_ids.iter().find(|(_, id)| **id == peer.id) {
             return Some(pod);
         }
-        let is_this = match self.node_ids.get(&peer.node) {
+        let is_sibling = match self.node_ids.get(&peer.node) {
             Some(id) => id == REMOVED,
-            // The marker does not know the node ID of each server.
-            None => self.owners.iter().any(|it| is_claim_of(it, &peer.node)),
+            // The marker may lack a server's node ID, so fall back to the owning PVCs.
+            None => self
+                .owners
+                .iter()
+                .any(|owner| is_claim_of(owner, &peer.node)),
         };
-        is_this.then_some(&peer.node)
+        is_sibling.then_some(&peer.node)
     }
 
-    /// Returns the PersistentVolumeClaims that own the marker: the UID for each name.
+    /// Returns the UIDs of the PVCs that own the marker, by PVC name.
     pub fn owner_uids(&self) -> BTreeMap<String, String> {
         let owners = self.owners.iter();
         owners
@@ -293,7 +302,7 @@ impl MarkerStatus {
         }
     }
 
-    /// Whether the marker says that a cluster exists.
+    /// Whether the marker records that a cluster has formed.
     pub fn has_cluster(&self) -> bool {
         self.content().is_some_and(|marker| marker.formed)
     }

@@ -1,8 +1,8 @@
-//! Consul's file `raft/peers.json`. When a server starts, it replaces its Raft configuration by the
-//! content of this file
+//! Consul's `raft/peers.json` recovery file. On startup, a server replaces its Raft configuration
+//! with the contents of this file
 //! (<https://developer.hashicorp.com/consul/tutorials/operate-consul/recovery-outage>).
 //!
-//! [`super::pending_recovery`] says when the file counts.
+//! [`super::pending_recovery`] decides whether an existing file may be applied.
 
 use crate::settings::Config;
 use crate::volume::{DataDir, Error, PEERS_INFO, PEERS_JSON, RaftPeer};
@@ -10,12 +10,11 @@ use convene_consul::survivors::SNAPSHOT_MARK;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The directory with Consul's snapshots. Each has a directory with the name `TERM-INDEX-TIME`.
+/// Consul's snapshot directory. Each snapshot is a subdirectory named `TERM-INDEX-TIME`.
 pub const SNAPSHOTS: &str = "raft/snapshots";
 
-/// Writes a `peers.json` that lists only this server. A wrong address in the file does no harm: the
-/// server becomes the leader without other votes, and a leader corrects its own address at once
-/// (Consul 1.22.6).
+/// Writes a `peers.json` that lists only this server. A wrong address is harmless: the server
+/// elects itself, and a leader immediately corrects its own address (Consul 1.22.6).
 pub fn write(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error> {
     let ip = config
         .pod_ips
@@ -23,12 +22,12 @@ pub fn write(data: &DataDir, node_id: &str, config: &Config) -> Result<(), Error
         .copied()
         .unwrap_or(Ipv4Addr::LOCALHOST.into());
     let address = SocketAddr::new(ip, config.server_port);
-    let this = RaftPeer {
+    let peer = RaftPeer {
         id: node_id.to_owned(),
         address,
         voter: true,
     };
-    write_peers(data, &[this])
+    write_peers(data, &[peer])
 }
 
 /// Writes a `peers.json` that lists these servers.
@@ -48,7 +47,7 @@ pub fn exists(data: &DataDir) -> Result<bool, Error> {
     Ok(data.read(PEERS_JSON)?.is_some())
 }
 
-/// Returns the directory of the snapshot that was written last.
+/// Returns the directory of the most recently written snapshot.
 pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
     let time = |name: &str| name.rsplit('-').next()?.parse::<u64>().ok();
     Ok(data
@@ -59,23 +58,23 @@ pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
         .map(|(_, name)| format!("{SNAPSHOTS}/{name}")))
 }
 
-/// Whether `convene recover` has put the whole log into a snapshot, so that Consul applies no
-/// entry.
+/// Whether the latest snapshot was built by `convene recover` from the entire log, so that Consul
+/// has no entries to replay.
 pub fn has_snapshot(data: &DataDir) -> Result<bool, Error> {
-    Ok(last_snapshot(data)?.is_some_and(|snapshot| is_marked(data, &snapshot)))
+    Ok(last_snapshot(data)?.is_some_and(|snapshot| is_recovery_snapshot(data, &snapshot)))
 }
 
-/// Deletes the snapshots that were made for a recovery. Consul's own files have all of their data.
+/// Deletes the snapshots that were built for a recovery. Their data is still in Consul's own files.
 pub fn delete_snapshots(data: &DataDir) -> Result<(), Error> {
     for name in data.entries(SNAPSHOTS)? {
         let snapshot = format!("{SNAPSHOTS}/{name}");
-        if is_marked(data, &snapshot) {
+        if is_recovery_snapshot(data, &snapshot) {
             data.delete_directory(&snapshot)?;
         }
     }
     Ok(())
 }
 
-fn is_marked(data: &DataDir, snapshot: &str) -> bool {
+fn is_recovery_snapshot(data: &DataDir, snapshot: &str) -> bool {
     data.path.join(snapshot).join(SNAPSHOT_MARK).exists()
 }

@@ -1,12 +1,12 @@
-//! Decides whether a recovery that was prepared still counts, and cancels it if not.
+//! Decides whether a prepared recovery is still valid, and cancels it if not.
 //!
-//! `convene recover` writes `peers.json`. Then the cluster gets a new ID in the cluster marker, so
-//! that all other data is old: from the command itself if the agent does not run, else at the next
-//! start, or when the server is ready if the Kubernetes API fails then. Until then, nothing has
-//! changed.
+//! `convene recover` writes `peers.json`. The recovery takes effect when the cluster marker gets a
+//! new cluster ID, which makes all other data stale. The command writes that ID itself if the agent
+//! is stopped. Otherwise it is written on the next start or, if the Kubernetes API is unavailable
+//! then, once the server is ready.
 //!
-//! A leader cancels a recovery, at the start and while the agent runs. Without a leader, a
-//! `peers.json` that a person wrote counts too.
+//! A recovery is cancelled if the cluster has a leader, both at startup and while the agent runs.
+//! As long as there is no leader, a `peers.json` written by the operator is applied too.
 
 use super::ledger::Volume;
 use super::marker::Marker;
@@ -19,67 +19,69 @@ use convene_consul::raft_files::{ELECT_INSTEAD, Replay, SPLIT_CRASHES};
 use convene_report::{Failure, Reason, chain};
 use tracing::warn;
 
-/// Returns why the recovery that `peers.json` prepares must not happen: this server would then lead
-/// a second cluster. `None` if it may.
+/// Returns the reason why applying `peers.json` would make this server lead a second cluster, or
+/// `None` if the recovery may proceed.
 pub fn why_void(volume: &Volume, marker: Option<&Marker>, discovery: &Discovery) -> Option<String> {
     let mut views = discovery.in_cluster();
     if let Some((peer, leader)) = views.find_map(|(peer, view)| Some((&peer.name, view.leader?))) {
-        return Some(format!("{peer} sees leader {leader}"));
+        return Some(format!("{peer} reports leader {leader}"));
     }
-    // A `peers.json` that a person wrote counts without a leader.
+    // Only a leader cancels a `peers.json` that the operator wrote.
     let state = volume
         .state
         .as_ref()
         .filter(|state| state.recovery.is_some())?;
     if marker.is_some_and(|marker| marker.is_of_another_cluster(state)) {
-        return Some("there was a later one on another server".to_owned());
+        return Some("a later recovery was run on another server".to_owned());
     }
-    // If the voters are unknown, so is their majority.
+    // Quorum cannot be evaluated if the voters are unknown.
     let can_elect = !is_recorded(state, marker)
         && discovery.can_elect(state.raft_peers.as_ref()?, volume.node_id.as_deref());
     can_elect.then(|| "enough servers have returned to elect a leader".to_owned())
 }
 
-/// Cancels a prepared recovery if the agent sees a leader before its restart. Otherwise the
-/// recovery would still count at a much later start, and undo what the cluster has written since.
+/// Cancels a prepared recovery if the running agent reports a leader. Otherwise the recovery would
+/// be applied on some much later start, and discard everything the cluster has written since.
 pub async fn cancel_if_led(context: &Context) -> Result<(), Error> {
-    // An adopted copy never starts without its `peers.json`.
+    // An adopted volume must never start without its `peers.json`.
     if !peers_json::exists(&context.data)? || context.state().adopted {
         return Ok(());
     }
-    // Ask only now: `convene recover` runs without a leader, so a leader is a new one.
+    // Query the leader after checking for the file: `convene recover` only runs without a leader,
+    // so this one was elected afterwards.
     if let Ok(Some(leader)) = context.config.agent_client.leader().await {
-        cancel(context, &format!("this server sees leader {leader}"))?;
+        cancel(context, &format!("this server reports leader {leader}"))?;
     }
     Ok(())
 }
 
-/// Renames `peers.json`, so that Consul does not read it.
+/// Cancels the recovery by renaming `peers.json`, so that Consul ignores it.
 pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
     remember(context, |volume| volume.has_peers_json = false)?;
     warn!(
         reason = %Reason::RecoveryVoid,
-        "cancelled the last `convene recover` on this volume, since {why}"
+        "cancelled the last `convene recover` on this volume, because {why}"
     );
     Ok(())
 }
 
-/// Returns why the agent must not start while this volume has its `peers.json`. A log that cannot
-/// be read is left to Consul.
+/// Returns a failure if starting with this volume's `peers.json` would crash the agent. An
+/// unreadable log is left for Consul to handle.
 pub fn why_fatal(context: &Context) -> Option<Failure> {
     let data = &context.data;
     let crashes = peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.crashes();
     crashes.then(|| {
         let message = format!(
-            "waiting until you remove raft/peers.json, since this server {SPLIT_CRASHES}. \
+            "waiting until you remove raft/peers.json, because this server {SPLIT_CRASHES}. \
              {ELECT_INSTEAD}"
         );
         Failure::new(Reason::RecoveryWouldCrash, message)
     })
 }
 
-/// Copies the log into the archive if the agent is about to apply it for a `peers.json` without
-/// convene's help. An init container has no Consul that could make a snapshot first.
+/// Archives a copy of the log if the agent is about to replay it for a `peers.json`, and may drop
+/// entries in doing so. An init container cannot build a snapshot to prevent that, because it has
+/// no Consul binary.
 pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
     if !peers_json::exists(data)?
@@ -93,12 +95,12 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     } else {
         match data.archive_copy() {
             Ok(directory) => format!("{} has a copy of the log", directory.display()),
-            Err(error) => format!("There is no copy of the log: {}", chain(&error)),
+            Err(error) => format!("Could not copy the log: {}", chain(&error)),
         }
     };
     let message = format!(
-        "the agent applies peers.json. Consul 1.22 and later then drops the intentions, proxies \
-         and configuration entries since its last snapshot. {copy}. To get them back, see \
+        "the agent is about to apply peers.json. Consul 1.22 and later then drops the intentions, \
+         proxies and config entries written since its last snapshot. {copy}. To restore them, see \
          docs/runbook.md#intentions-are-missing-after-a-recovery"
     );
     let reason = Reason::RecoveryDropsEntries;
@@ -106,7 +108,7 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether the cluster has the new ID of a recovery. Then the data of all other servers is old.
+/// Whether the marker already has the recovery's cluster ID, which makes all peers' data stale.
 fn is_recorded(state: &State, marker: Option<&Marker>) -> bool {
     let recovery = state.recovery.as_ref();
     marker

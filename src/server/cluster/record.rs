@@ -1,5 +1,5 @@
-//! Reads what is recorded, and writes what has changed. Nothing else writes the cluster marker or
-//! the state file.
+//! Applies [`Ledger`] transitions: reads the cluster marker and the volume, and persists what has
+//! changed. No other module writes the marker or the state file.
 
 use super::ledger::{Ledger, Volume, WriteFirst};
 use super::marker::{Marker, MarkerStatus};
@@ -10,15 +10,15 @@ use convene_report::{Failure, Reason};
 use std::sync::Once;
 use tracing::{info, warn};
 
-/// Why something could not be recorded.
+/// A failure to persist a transition.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Volume(#[from] volume::Error),
-    /// Old data could not be moved into the archive.
+    /// Stale data could not be moved to the archive.
     #[error(transparent)]
     Archive(volume::Error),
-    /// A call to the Kubernetes API failed, for this reason.
+    /// A Kubernetes API request failed with this message.
     #[error("{0}")]
     Kubernetes(String),
 }
@@ -34,8 +34,8 @@ impl From<Error> for Failure {
     }
 }
 
-/// Records a change, in the marker and on this server's volume. If the marker cannot be written,
-/// records what concerns only the volume, and fails.
+/// Applies `change` to the marker and to this server's volume. If the marker cannot be written,
+/// persists only the volume's part and returns an error.
 pub async fn record(
     context: &Context,
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
@@ -43,8 +43,8 @@ pub async fn record(
     record_on(context, read_marker(context).await, change).await
 }
 
-/// Records a change like [`record`], but begins with a marker that was read before. If another
-/// server has changed the marker since, makes the change to the newer one.
+/// Like [`record`], but starts from a previously read marker. On a conflict, applies `change` again
+/// to the latest version.
 pub async fn record_on(
     context: &Context,
     mut marker: MarkerStatus,
@@ -59,18 +59,18 @@ pub async fn record_on(
     }
 }
 
-/// The result of [`try_record`], with the marker as it is now.
+/// The outcome of [`try_record`], with the current marker.
 #[must_use]
 pub enum Recorded {
     Done(MarkerStatus),
-    /// The marker was not written: another server has changed it, or the Kubernetes API has failed.
+    /// The marker was not written, because of a conflict or a Kubernetes API error.
     Changed(MarkerStatus),
-    /// Kubernetes has refused to write the marker, for this reason.
+    /// Writing the marker was forbidden, with this message.
     Refused(String),
 }
 
-/// Records a change, unless the marker has changed since it was read. If the marker is unreadable,
-/// records what concerns only the volume, and fails.
+/// Applies `change` unless the marker has been modified since it was read. If the marker is
+/// unreadable, persists only the volume's part and returns an error.
 pub async fn try_record(
     context: &Context,
     mut marker: MarkerStatus,
@@ -95,12 +95,12 @@ pub async fn try_record(
             match new.write(context).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(Recorded::Changed(read_marker(context).await)),
-                Err(error) => return Ok(not_written(context, &volume, &error)),
+                Err(error) => return Ok(handle_write_error(context, &volume, &error)),
             }
         }
         marker = ledger.marker;
         if first == WriteFirst::Marker {
-            // Another process, such as `convene recover`, may have changed the volume meanwhile.
+            // Another process, such as `convene recover`, may have modified the volume meanwhile.
             if read_volume(&context.data)? != volume {
                 continue;
             }
@@ -113,19 +113,23 @@ pub async fn try_record(
     }
 }
 
-fn not_written(context: &Context, volume: &Volume, error: &convene_kubernetes::Error) -> Recorded {
+fn handle_write_error(
+    context: &Context,
+    volume: &Volume,
+    error: &convene_kubernetes::Error,
+) -> Recorded {
     if !error.is_forbidden() {
         return Recorded::Changed(MarkerStatus::Unreadable(error.to_string()));
     }
     let refusal = format!("could not write the cluster marker: {error}");
-    // An empty server reports this as the reason of its wait.
+    // An empty server logs this itself, as the reason that it is waiting.
     if volume.has_data && context.may_log() {
         warn!(reason = %Reason::ClusterMarkerRefused, "{refusal}");
     }
     Recorded::Refused(refusal)
 }
 
-/// Records what concerns only this server's volume.
+/// Applies a change that only affects this server's volume.
 pub fn remember(context: &Context, change: impl FnOnce(&mut Volume)) -> Result<(), Error> {
     let old = read_volume(&context.data)?;
     let mut new = old.clone();
@@ -137,8 +141,9 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
     match Marker::read(context).await {
         Ok(marker) => marker.map_or(MarkerStatus::Unused, MarkerStatus::Present),
         // Without convene's Role, the service account can read neither the marker nor the
-        // StatefulSet. That is not an error: convene then uses DNS. The right to read Pods does not
-        // show that the Role exists, since Consul's own go-discover needs that right too.
+        // StatefulSet. That is a supported setup, in which convene falls back to DNS. Permission to
+        // read Pods would not prove that the Role exists, because Consul's go-discover needs it
+        // too.
         Err(error)
             if error.is_forbidden()
                 && context
@@ -146,8 +151,8 @@ pub async fn read_marker(context: &Context) -> MarkerStatus {
                     .await
                     .is_err_and(|error| error.is_forbidden()) =>
         {
-            static TOLD: Once = Once::new();
-            TOLD.call_once(|| {
+            static LOG_ONCE: Once = Once::new();
+            LOG_ONCE.call_once(|| {
                 info!(
                     reason = %Reason::KubernetesForbidden, %error,
                     "continuing without the cluster marker"
@@ -168,8 +173,8 @@ pub fn read_volume(data: &DataDir) -> Result<Volume, volume::Error> {
     })
 }
 
-/// Writes what has changed. If this is interrupted, `peers.json` never exists without the state
-/// file that belongs to it.
+/// Persists the difference between `old` and `new`. The writes are ordered so that a crash never
+/// leaves `peers.json` without its matching state file.
 fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Error> {
     let data = &context.data;
     if old.has_data && !new.has_data {
@@ -195,9 +200,9 @@ fn write_volume(context: &Context, old: &Volume, new: &Volume) -> Result<(), Err
     Ok(())
 }
 
-/// Moves all data of a server into the archive, so that it starts empty.
+/// Moves all of a server's data to the archive, so that it starts empty.
 pub fn archive(data: &DataDir) -> Result<(), Error> {
     let directory = data.archive().map_err(Error::Archive)?;
-    info!(reason = %Reason::DataArchived, directory = %directory.display(), "archived old data");
+    info!(reason = %Reason::DataArchived, directory = %directory.display(), "archived stale data");
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! Removes Raft peers that do not run any more: the old peer of a server that lost its volume, and
-//! servers that were scaled down.
+//! Removes Raft peers that are no longer running: the old peer of a server that lost its volume,
+//! and servers that were scaled down.
 //!
-//! Such a server does not learn of its removal. If it returned with its data, it could vote. So
-//! convene first records in the cluster marker that the server may be removed. The next server that
-//! is ready sees whether it was.
+//! Such a server never learns of its removal, and could vote if it returned with its data. convene
+//! therefore first records the pending removal in the cluster marker. The next server to record its
+//! readiness confirms whether the removal took place.
 
 use super::marker::Marker;
 use super::record::record;
@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
-/// How long the leader may take to remove a server.
+/// How long to wait for the leader to remove a server.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether convene can remove a Raft peer at the leader, as [`remove_predecessor`] does. With ACLs,
-/// that needs a token, which convene sends to other servers only over verified TLS.
+/// Whether convene can ask the leader to remove a Raft peer, as [`remove_predecessor`] does. With
+/// ACLs this requires a token, which is only sent to peers over verified TLS.
 pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -> bool {
     let sends_token = agent_client.token.is_some()
         && agent_client
@@ -34,8 +34,8 @@ pub fn can_remove_peers(agent_client: &AgentClient, agent: Option<&AgentSelf>) -
     sends_token || agent.is_some_and(|agent| agent.debug_config.acls_enabled == Some(false))
 }
 
-/// Makes the leader remove this server's old Raft peer, by its node ID: another server may have its
-/// address by now. The server joins as an empty one after that.
+/// Has the leader remove this server's old Raft peer, so that the server can join with an empty
+/// volume. The peer is removed by node ID, because its address may have been reassigned.
 pub async fn remove_predecessor(context: &Context, own: &BTreeSet<IpAddr>, leader: IpAddr) {
     match try_remove_predecessor(context, own, leader).await {
         Ok(true) => {
@@ -60,26 +60,26 @@ async fn try_remove_predecessor(
     let name = &context.config.node_name;
     let agent = &context.config.agent_client;
     let leader = SocketAddr::new(leader, context.config.server_port);
-    // First wait until the other servers have noticed, by gossip, that the old server is gone. If
-    // this server joined earlier, the leader could take up to 60 s to notice the new server, and
-    // Consul's catalog would keep the name for the old node ID (1.22.6).
+    // Wait until gossip has detected that the old server is gone. If this server joined before
+    // that, the leader could take up to 60 s to notice it, and the catalog would keep the name
+    // bound to the old node ID (Consul 1.22.6).
     let Some(servers) = port::peers_after_end_of(agent, leader, name).await? else {
         return Ok(false);
     };
-    let is_here = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
-    // If all other servers have restarted since, they no longer know the old peer's name. Then look
-    // for its address.
+    let has_own_address = |server: &RaftServer| server.ip().is_some_and(|ip| own.contains(&ip));
+    // If all peers have restarted since, they cannot resolve the old peer's name, so match it by
+    // address instead.
     let by_name = servers.iter().find(|server| server.node == *name);
     let predecessor = by_name.or_else(|| {
         servers
             .iter()
-            .find(|server| server.is_nameless() && is_here(server))
+            .find(|server| server.is_nameless() && has_own_address(server))
     });
     let Some(predecessor) = predecessor else {
         return Ok(false);
     };
-    // Consul can give this name to a server that has got the old peer's address.
-    if !is_here(predecessor) && answers(agent, predecessor).await {
+    // Consul may report this name for another server that now has the old peer's address.
+    if !has_own_address(predecessor) && reports_leader(agent, predecessor).await {
         return Ok(false);
     }
     let (name, id) = (&context.config.pod_name, &predecessor.id);
@@ -88,23 +88,22 @@ async fn try_remove_predecessor(
     Ok(true)
 }
 
-/// The Raft peers, divided into the servers of this StatefulSet and all others.
-struct DividedPeers {
+/// The Raft peers, partitioned into this StatefulSet's servers and external voters.
+struct PartitionedPeers {
     siblings: Vec<Sibling>,
-    /// Only those that vote.
-    others: Vec<RaftServer>,
+    external_voters: Vec<RaftServer>,
 }
 
-/// A Raft peer that is a server of this StatefulSet.
+/// A Raft peer that belongs to this StatefulSet.
 #[derive(Debug)]
 pub struct Sibling {
-    /// Its Pod's name, which can differ from the name of the node.
+    /// The peer's Pod, whose name may differ from the node name.
     pod: Ordinal,
     peer: RaftServer,
 }
 
-impl DividedPeers {
-    /// The cluster marker tells the peers apart. Without one, their names do.
+impl PartitionedPeers {
+    /// Partitions `peers` using the cluster marker, or by node name if there is no marker.
     fn new(stateful_set: &str, marker: Option<&Marker>, peers: Vec<RaftServer>) -> Self {
         let pod = |peer: &RaftServer| {
             let pod = match marker {
@@ -113,30 +112,33 @@ impl DividedPeers {
             };
             Ordinal::of_pod(pod?).filter(|pod| pod.stateful_set == stateful_set)
         };
-        let (mut siblings, mut others) = (Vec::new(), Vec::new());
+        let (mut siblings, mut external_voters) = (Vec::new(), Vec::new());
         for peer in peers {
             match pod(&peer) {
                 Some(pod) => siblings.push(Sibling { pod, peer }),
-                // A peer without a name has not run since the others restarted.
+                // A nameless peer has been down since before the other servers restarted.
                 None if peer.is_nameless() || !peer.voter => {}
-                None => others.push(peer),
+                None => external_voters.push(peer),
             }
         }
-        Self { siblings, others }
+        Self {
+            siblings,
+            external_voters,
+        }
     }
 
-    /// Whether the external voters need more votes for a quorum as long as the servers of this
-    /// StatefulSet keep theirs, so that these must leave. With one server in each zone's
-    /// StatefulSet, they do not: then all servers may stop at the same time, and return together.
-    fn others_need_fewer_votes(&self) -> bool {
+    /// Whether this StatefulSet's servers must leave, because doing so lowers the quorum for the
+    /// external voters. That is not the case with one single-server StatefulSet per zone, where all
+    /// servers may stop at once and return together.
+    fn leaving_lowers_quorum(&self) -> bool {
         let own = self.siblings.iter().filter(|server| server.peer.voter);
-        leave_lowers_quorum(own.count(), self.others.len())
+        leave_lowers_quorum(own.count(), self.external_voters.len())
     }
 
-    /// Returns the servers that are no longer in the StatefulSet. With 0 replicas, all servers
-    /// stop, and keep their votes for their return, unless others need them to leave.
+    /// Returns the servers whose ordinal is outside the StatefulSet's range. With 0 replicas, all
+    /// servers remain voters so that they can return, unless external voters need them to leave.
     fn scaled_away(mut self, (start, replicas): (u32, u32)) -> Vec<Sibling> {
-        let all_return = replicas == 0 && !self.others_need_fewer_votes();
+        let all_return = replicas == 0 && !self.leaving_lowers_quorum();
         let remaining = start..start + replicas;
         self.siblings
             .retain(|server| !all_return && !remaining.contains(&server.pod.number));
@@ -144,9 +146,8 @@ impl DividedPeers {
     }
 }
 
-/// Returns the Raft peers that are no longer in the StatefulSet, since it was scaled down. Returns
-/// an empty list if convene has no right to find out, and `None` if Kubernetes or the leader does
-/// not answer.
+/// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
+/// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
 pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
     let Some(found) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
@@ -156,7 +157,7 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
         return Some(Vec::new());
     }
     let marker = if_allowed(marker).ok()?.flatten();
-    let peers = DividedPeers::new(
+    let peers = PartitionedPeers::new(
         found.metadata.name.as_ref()?,
         marker.as_ref(),
         servers.ok()?,
@@ -164,38 +165,37 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
     Some(peers.scaled_away(ordinals(&found)))
 }
 
-/// Returns the voters that are not servers of this StatefulSet, if they need its servers to leave.
-/// Returns an empty list otherwise, and if this is unknown.
+/// Returns the voters outside this StatefulSet, if its servers must leave for their sake. Returns
+/// an empty list otherwise, or if that cannot be determined.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
     let Some(ordinal) = &context.config.ordinal else {
         return Vec::new();
     };
     let (marker, servers) = tokio::join!(Marker::read(context), agent.stale_raft_configuration());
-    // While the servers are uninstalled, the marker cannot be read any more.
+    // The marker may already be unreadable during an uninstall.
     let marker = marker.ok().flatten();
-    let peers = DividedPeers::new(
+    let peers = PartitionedPeers::new(
         &ordinal.stateful_set,
         marker.as_ref(),
         servers.unwrap_or_default(),
     );
     let mut siblings = peers.siblings.iter();
-    // If even this server is not found, neither are the others of its StatefulSet.
-    if !siblings.any(|server| server.pod.number == ordinal.number)
-        || !peers.others_need_fewer_votes()
+    // If this server was not recognized, its siblings were misclassified as external too.
+    if !siblings.any(|server| server.pod.number == ordinal.number) || !peers.leaving_lowers_quorum()
     {
         return Vec::new();
     }
-    peers.others
+    peers.external_voters
 }
 
-/// Makes the leader remove servers that were scaled down and do not answer. Such servers cannot
-/// leave by themselves, and would still count for the quorum. If a server is alive after all, it
-/// contradicts its removal by gossip, and stays.
+/// Has the leader remove scaled-down servers that are unresponsive. They cannot leave on their own,
+/// and would still count toward the quorum. A server that is in fact alive refutes its removal
+/// through gossip, and stays.
 pub async fn remove_scaled_away(context: &Context, agent: &AgentClient) {
     let servers = scaled_away(context, agent).await.unwrap_or_default();
     for Sibling { pod, peer } in servers {
         let pod = format!("{}-{}", pod.stateful_set, pod.number);
-        if pod == context.config.pod_name || answers(agent, &peer).await {
+        if pod == context.config.pod_name || reports_leader(agent, &peer).await {
             continue;
         }
         let removed = async {
@@ -205,25 +205,25 @@ pub async fn remove_scaled_away(context: &Context, agent: &AgentClient) {
             } else {
                 agent.force_leave(&peer.node).await?;
             }
-            // The leader removes the server a moment after it has left the gossip.
-            let _ = timeout(REMOVAL_TIMEOUT, until_removed(agent, &peer.id)).await;
+            // The leader removes the Raft peer shortly after the member leaves the gossip pool.
+            let _ = timeout(REMOVAL_TIMEOUT, wait_until_removed(agent, &peer.id)).await;
             Ok::<(), Failure>(())
         };
         match removed.await {
             Ok(()) => info!(
                 server = pod,
-                "removed a server that was scaled down and does not answer"
+                "removed an unresponsive server that was scaled down"
             ),
             Err(failure) => info!(
                 server = pod,
-                "could not remove a server that was scaled down and does not answer: {failure}"
+                "could not remove an unresponsive server that was scaled down: {failure}"
             ),
         }
     }
 }
 
-/// Waits until the leader does not list a Raft peer any more.
-async fn until_removed(agent: &AgentClient, id: &str) {
+/// Waits until the leader no longer lists the Raft peer `id`, or a request fails.
+async fn wait_until_removed(agent: &AgentClient, id: &str) {
     while let Ok(servers) = agent.raft_configuration().await
         && servers.iter().any(|server| server.id == id)
     {
@@ -231,13 +231,14 @@ async fn until_removed(agent: &AgentClient, id: &str) {
     }
 }
 
-async fn answers(agent: &AgentClient, server: &RaftServer) -> bool {
+/// Whether `server` responds on its RPC port and reports a leader.
+async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
     let Some(address) = server.socket() else {
         return false;
     };
     port::report(agent, address, port::ANSWER_TIMEOUT)
         .await
-        .is_some_and(|it| it.leader.is_some())
+        .is_some_and(|report| report.leader.is_some())
 }
 
 #[cfg(test)]
@@ -255,13 +256,13 @@ mod tests {
     }
 
     fn scaled_away(marker: Option<&Marker>, peers: &[RaftServer], replicas: u32) -> Vec<String> {
-        let peers = DividedPeers::new("consul-server", marker, peers.to_vec());
+        let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
         let gone = peers.scaled_away((0, replicas)).into_iter();
         gone.map(|server| server.peer.node).collect()
     }
 
     #[test]
-    fn only_servers_of_the_stateful_set_are_scaled_down() {
+    fn scale_down_only_removes_servers_of_this_stateful_set() {
         let mut marker = Marker::default();
         for number in [0, 1, 2, 3] {
             let server = format!("consul-server-{number}");
@@ -271,30 +272,30 @@ mod tests {
             .map(|number| peer(&format!("consul-server-{number}"), &number.to_string()));
         assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
         assert_eq!(scaled_away(None, &own, 3), ["consul-server-3"]);
-        // All servers return later.
+        // At 0 replicas, all servers are expected to return.
         assert!(scaled_away(Some(&marker), &own, 0).is_empty());
 
-        // A machine, or a server of another namespace.
+        // A VM, or a server in another namespace.
         let other = peer("consul-server-3", "other");
         let peers = [&own[..3], &[other]].concat();
         assert!(scaled_away(Some(&marker), &peers, 3).is_empty());
         assert_eq!(scaled_away(Some(&marker), &peers, 0).len(), 3);
-        // Two of three voters are enough, as two of two, so this server keeps its vote.
+        // Quorum is two for both three and two voters, so this server remains a voter.
         let zones = [&own[..1], &[peer("a", "a"), peer("b", "b")]].concat();
         assert!(scaled_away(Some(&marker), &zones, 0).is_empty());
-        // Three of four are one more than two of three, so it leaves.
+        // Quorum drops from three to two when one of four voters leaves, so this server leaves.
         let moved = [&zones[..], &[peer("c", "c")]].concat();
         assert_eq!(scaled_away(Some(&marker), &moved, 0).len(), 1);
 
-        // A removal that was recorded, but did not happen, is repeated.
+        // A removal that was recorded but did not take place is retried.
         marker.record_removal("consul-server-3");
         assert_eq!(scaled_away(Some(&marker), &own, 3), ["consul-server-3"]);
 
-        // Gossip does not know a server that has not run since the others restarted.
+        // Gossip has no name for a server that has been down since the others restarted.
         let nameless = [peer("(unknown)", "2"), peer("(unknown)", "other")];
         assert_eq!(scaled_away(Some(&marker), &nameless, 1), ["(unknown)"]);
 
-        // Servers may have other names than their Pods.
+        // Node names may differ from Pod names.
         let renamed = [peer("a", "0"), peer("b", "2")];
         assert_eq!(scaled_away(Some(&marker), &renamed, 1), ["b"]);
     }

@@ -1,4 +1,4 @@
-//! Reads the marker from its ConfigMap, and writes it there.
+//! Serializes the cluster marker to and from its ConfigMap.
 
 use super::{ClaimId, LatestData, Marker};
 use crate::formats;
@@ -17,17 +17,17 @@ const CLAIMS: &str = "claims";
 const ADDRESSES: &str = "addresses";
 const OUTDATED_IDS: &str = "outdated_ids";
 const LEAVING: &str = "leaving";
-/// What the ConfigMap has instead of the claim of a server whose data is lost permanently.
+/// The value stored in place of a PVC for a server whose data is permanently lost.
 const LOST: &str = "lost";
-/// What follows the claim of a server that started without data to vote, until it is ready.
-const VOTES: &str = "/votes";
+/// The suffix on the PVC of a server that started without data to vote, until it becomes ready.
+const VOTES_SUFFIX: &str = "/votes";
 
 impl Marker {
-    /// Reads the marker of this server's StatefulSet. A missing marker counts as an empty one.
-    /// After an error, it is unknown whether a cluster exists.
+    /// Reads the marker of this server's StatefulSet. A missing ConfigMap yields an empty marker,
+    /// whereas an error leaves it unknown whether a cluster exists.
     ///
-    /// Returns `None` without access to the Kubernetes API, and for a server without a
-    /// PersistentVolumeClaim: its data is deleted with its Pod.
+    /// Returns `None` without access to the Kubernetes API, or if the server has no PVC, because
+    /// its data is then deleted with its Pod.
     pub async fn read(context: &Context) -> Result<Option<Self>, Error> {
         if let Ok(None) = context.try_claim().await {
             return Ok(None);
@@ -37,7 +37,7 @@ impl Marker {
         Ok(Some(found.map(Self::from).unwrap_or_default()))
     }
 
-    /// Writes the marker. Returns false if another server has changed it since it was read.
+    /// Writes the marker. Returns false on a conflict with another server's write.
     pub(in crate::server::cluster) async fn write(&self, context: &Context) -> Result<bool, Error> {
         let (kube, stateful_set) = context.stateful_set_api()?;
         let mut object = (*self.object).clone();
@@ -46,10 +46,10 @@ impl Marker {
         for (key, value) in [
             (FORMED, self.formed.to_string()),
             (ID, Vec::from_iter(self.ids.clone()).join(" ")),
-            (NODE_IDS, write_pairs(&self.node_ids)),
-            (CLAIMS, write_pairs(&self.latest_data)),
-            (ADDRESSES, write_pairs(&self.addresses)),
-            (LEAVING, write_pairs(&self.leaving)),
+            (NODE_IDS, format_pairs(&self.node_ids)),
+            (CLAIMS, format_pairs(&self.latest_data)),
+            (ADDRESSES, format_pairs(&self.addresses)),
+            (LEAVING, format_pairs(&self.leaving)),
         ] {
             data.insert(key.to_owned(), value);
         }
@@ -64,7 +64,7 @@ impl Display for LatestData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::On(ClaimId { name, uid }) => write!(f, "{name}/{uid}"),
-            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES}"),
+            Self::Votes(ClaimId { name, uid }) => write!(f, "{name}/{uid}{VOTES_SUFFIX}"),
             Self::Lost => f.write_str(LOST),
         }
     }
@@ -77,7 +77,7 @@ impl FromStr for LatestData {
         if text == LOST {
             return Ok(Self::Lost);
         }
-        let (path, votes) = match text.strip_suffix(VOTES) {
+        let (path, votes) = match text.strip_suffix(VOTES_SUFFIX) {
             Some(path) => (path, true),
             None => (text, false),
         };
@@ -100,23 +100,22 @@ impl From<ConfigMap> for Marker {
         let text = |key: &str| data.get(key).map_or("", String::as_str);
         let words = |key: &str| text(key).split_whitespace().map(str::to_owned).collect();
         Self {
-            // Only the exact text "false" allows a new cluster to form. Treat any other text as a
-            // sign that a cluster exists.
+            // Fail safe: only the exact value "false" allows a new cluster to bootstrap.
             formed: text(FORMED) != "false",
             ids: words(ID),
-            node_ids: read_pairs(text(NODE_IDS)),
-            latest_data: read_pairs(text(CLAIMS)),
-            addresses: read_pairs(text(ADDRESSES)),
+            node_ids: parse_pairs(text(NODE_IDS)),
+            latest_data: parse_pairs(text(CLAIMS)),
+            addresses: parse_pairs(text(ADDRESSES)),
             outdated_ids: words(OUTDATED_IDS),
-            leaving: read_pairs(text(LEAVING)),
+            leaving: parse_pairs(text(LEAVING)),
             owners: object.metadata.owner_references.clone().unwrap_or_default(),
             object: Box::new(object),
         }
     }
 }
 
-/// Writes `NAME=VALUE NAME=VALUE …`.
-fn write_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
+/// Formats a map as `NAME=VALUE NAME=VALUE …`.
+fn format_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
     let pairs: Vec<_> = map
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
@@ -124,8 +123,8 @@ fn write_pairs<V: Display>(map: &BTreeMap<String, V>) -> String {
     pairs.join(" ")
 }
 
-/// Reads what [`write_pairs`] writes. Skips a pair that cannot be read.
-fn read_pairs<V: FromStr>(text: &str) -> BTreeMap<String, V> {
+/// Parses the output of [`format_pairs`], skipping malformed pairs.
+fn parse_pairs<V: FromStr>(text: &str) -> BTreeMap<String, V> {
     text.split_whitespace()
         .filter_map(|word| word.split_once('='))
         .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
