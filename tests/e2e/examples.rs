@@ -1,16 +1,15 @@
-//! Tests the plain manifests in `deploy/examples`, whose servers have the addresses of their Pods.
+//! Tests the manifests in `deploy/examples`, first as they are and then after `convene inject`.
 
 use reqwest::Method;
 use serde_json::json;
-use support::agent::ids;
+use support::agent::{Voter, ids};
 use support::command::variable;
-use support::namespace::Servers;
+use support::namespace::{Servers, address};
 
-/// Asserts that the servers form a cluster without findings of `convene doctor`, find each other
-/// again when all have new addresses, also without the first disk, and keep a leader when two of
-/// them leave at once.
-fn survives_a_deletion_and_a_scale_down(manifest: &str) {
-    let servers = Servers::new(&[]);
+/// Takes one cluster through both stages, which saves forming a second one.
+fn check_example(manifest: &str) {
+    let mut servers = Servers::new(&[]);
+    servers.name = "consul".to_owned();
     let mut manifest = manifest.to_owned();
     for (image, name) in [
         ("convene:0.1.0", "CONVENE_IMAGE"),
@@ -21,6 +20,21 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     }
     let file = servers.write("consul.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
+    survives_at_pod_addresses(&servers, &file);
+    let voters = inject(&servers);
+    survives_with_full_protection(&servers, &voters);
+    assert_first_write_kept(&servers);
+    servers.assert_no_findings("");
+}
+
+fn assert_first_write_kept(servers: &Servers) {
+    let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
+    assert_eq!(kept[0]["Key"], "kept");
+}
+
+/// Asserts that the servers form a cluster that passes `convene doctor`, find each other after all
+/// addresses have changed, even without the first disk, and keep a leader while two of them leave.
+fn survives_at_pod_addresses(servers: &Servers, file: &str) {
     let before = ids(&servers.formed(3));
     assert_eq!(
         servers.ask_any(Method::PUT, "/v1/kv/kept", "x"),
@@ -30,8 +44,7 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
 
     servers.kubectl("delete pod --all");
     assert_eq!(ids(&servers.formed(3)), before);
-    let kept = servers.ask_any(Method::GET, "/v1/kv/kept?consistent", "");
-    assert_eq!(kept[0]["Key"], "kept");
+    assert_first_write_kept(servers);
 
     // All servers keep their votes when they stop, so any one disk may be lost.
     servers.kubectl(&format!("delete -f {file} --cascade=foreground"));
@@ -39,25 +52,63 @@ fn survives_a_deletion_and_a_scale_down(manifest: &str) {
     servers.kubectl(&format!("apply -f {file}"));
     let after = ids(&servers.formed(3));
     assert_eq!(after[1..], before[1..]);
-    let before = after;
 
-    // The last server leads, as it often does after a rollout.
-    servers.make_leader(2);
+    let writes = servers.under_writes(|| scale_to_one_and_back(servers, &after));
+    writes.assert_kept();
+}
+
+/// Applies the output of `convene inject` to the running servers. Returns the voters afterwards.
+fn inject(servers: &Servers) -> Vec<Voter> {
+    let before = ids(&servers.formed(3));
+    let (writes, voters) = servers.disturb(3, || {
+        servers.sh("convene inject consul.yaml | kubectl apply --warnings-as-errors -f -");
+    });
+    writes.assert_kept();
+    assert!(writes.fewest_voters() >= 2);
+    assert_eq!(ids(&voters), before);
+    for voter in &voters {
+        let service = &servers.get(&format!("service {}", voter.name))[0];
+        assert_eq!(Some(voter.ip), address(service));
+    }
+    voters
+}
+
+/// Asserts that a rollout keeps all three voters, and that neither a lost disk nor scaling loses a
+/// write.
+fn survives_with_full_protection(servers: &Servers, voters: &[Voter]) {
+    let (writes, after) = servers.disturb(3, || servers.restart());
+    writes.assert_kept();
+    assert_eq!(writes.fewest_voters(), 3);
+    assert_eq!(after, voters);
+
     let writes = servers.under_writes(|| {
-        servers.kubectl("scale statefulset consul --replicas=1");
-        assert_eq!(ids(&servers.formed(1)), before[..1]);
+        servers.kubectl("delete persistentvolumeclaim data-consul-1 --wait=false");
+        servers.kubectl("delete pod consul-1");
+        let (before, after) = (ids(voters), ids(&servers.formed(3)));
+        assert_ne!(after[1], before[1]);
+        assert_eq!([&after[0], &after[2]], [&before[0], &before[2]]);
+        scale_to_one_and_back(servers, &after);
     });
     writes.assert_kept();
 }
 
-#[test]
-fn an_entrypoint_needs_only_dns() {
-    survives_a_deletion_and_a_scale_down(include_str!("../../deploy/examples/entrypoint-dns.yaml"));
+fn scale_to_one_and_back(servers: &Servers, node_ids: &[String]) {
+    // The last server is the leader, as it often is after a rollout.
+    servers.make_leader(2);
+    servers.scale(1);
+    assert_eq!(ids(&servers.formed(1)), node_ids[..1]);
+    servers.scale(3);
+    servers.formed(3);
 }
 
 #[test]
-fn an_init_container_finds_the_servers_by_a_selector() {
-    survives_a_deletion_and_a_scale_down(include_str!(
+fn entrypoint_with_dns_discovery() {
+    check_example(include_str!("../../deploy/examples/entrypoint-dns.yaml"));
+}
+
+#[test]
+fn init_container_with_selector_discovery() {
+    check_example(include_str!(
         "../../deploy/examples/init-container-selector.yaml"
     ));
 }
