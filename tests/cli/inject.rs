@@ -1,5 +1,8 @@
 //! Tests `convene inject`, which adds convene to manifests.
 
+mod access;
+mod wired;
+
 use crate::common::manifests::{check_grace_period, without_lists};
 use convene_report::Reason;
 use convene_tools::inject::{Injected, inject as inject_with};
