@@ -1,6 +1,7 @@
 # Three Consul servers with convene as an init container and a preStop hook. They find each other by a label selector.
 #     kubectl apply -f deploy/examples/init-container-selector.yaml
-# Every Pod can change Consul's data at port 8500. The Helm chart adds ACLs and TLS, and addresses that outlive the Pods.
+# `convene inject` adds the Role and the per-Pod Services that keep three voters through a rollout.
+# There are no ACLs or TLS, so any Pod can write to Consul on port 8500. The Helm chart enables both.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: consul}
@@ -26,7 +27,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul}
 subjects: [{kind: ServiceAccount, name: consul}]
 ---
 apiVersion: v1
-kind: Service # Only for applications.
+kind: Service # For applications. Discovery does not use it.
 metadata: {name: consul}
 spec:
   selector: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
@@ -36,7 +37,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: consul}
 spec:
-  maxUnavailable: 1 # A drain waits until the last server votes again.
+  maxUnavailable: 1 # A drain waits until the previously evicted server is a voter again.
   selector: {matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}}
 ---
 apiVersion: apps/v1
@@ -47,46 +48,46 @@ metadata:
 spec:
   serviceName: consul
   replicas: 3
-  podManagementPolicy: Parallel # The first server is not ready without the others.
+  podManagementPolicy: Parallel # The first server cannot become ready until the others exist.
   selector: {matchLabels: *labels}
   template:
     metadata: {labels: *labels}
     spec:
-      # convene reads the grace period from its Pod. Without that right, give `leave` --grace-period if it is below 30 s.
+      # convene reads the grace period from its Pod. Without that permission, pass --grace-period to `leave` if it is below 30 s.
       serviceAccountName: consul
       securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       affinity:
-        podAntiAffinity: # One server on each node. Remove the next line to try the example on a single node.
+        podAntiAffinity: # One server per node. Remove the next line to try the example on a single node.
           requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: *labels}}]
       initContainers:
         - name: convene
           image: convene:0.1.0
           args: [
-            init, # Ends as soon as the agent can start safely.
-            --install=/shared, # Copies convene there, for the probe and the hook.
+            init, # Exits as soon as the agent can start safely.
+            --install=/shared, # Copies the binary for the probe and the preStop hook.
             "--discover=k8s:app.kubernetes.io/name=consul,app.kubernetes.io/component=server",
-            --expect=3, # A new cluster needs this many servers.
+            --expect=3, # The number of servers to bootstrap with.
             --, consul, agent, -server, -data-dir=/consul/data, -client=0.0.0.0] # The command below, without its last flag.
           securityContext: &restricted {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: convene, mountPath: /shared}, {name: data, mountPath: /consul/data}]
       containers:
         - name: consul
           image: hashicorp/consul:1.22.6
-          # `convene init` writes the file of the last flag, with retry_join and bootstrap_expect.
+          # The last flag loads the config that `convene init` writes, with retry_join and bootstrap_expect.
           command: [consul, agent, -server, -data-dir=/consul/data, -client=0.0.0.0, -config-file=/consul/data/convene/agent.json]
-          # Ready means that the server votes, so a rollout waits for that. Without a leader, the probe also joins the others again.
+          # A server is ready once it is a voter, which paces rollouts. While there is no leader, the probe also rejoins the peers.
           readinessProbe: {exec: {command: [/convene/convene, check, ready]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15}
-          # The next Pod has another address. So each server but the first leaves the cluster, unless all stop.
+          # The replacement Pod gets a new IP, so every server but the first leaves the cluster, unless all of them are stopping.
           lifecycle: {preStop: {exec: {command: [/convene/convene, leave]}}}
           resources: {requests: {cpu: 100m, memory: 256Mi}}
           securityContext: *restricted
           volumeMounts:
             - {name: convene, mountPath: /convene, readOnly: true}
             - {name: data, mountPath: /consul/data}
-            - {name: tmp, mountPath: /tmp} # Consul writes snapshots there.
+            - {name: tmp, mountPath: /tmp} # Consul stages snapshots here.
       volumes:
         - {name: convene, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
-    - metadata: {name: data} # The server's data and its node ID.
+    - metadata: {name: data} # Holds the Raft data and the node ID.
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}

@@ -1,6 +1,6 @@
-//! `convene inject`: prints a manifest with convene in front of each Consul server, and a report to
-//! stderr. Prints no manifest if a person must change it first: exit code 1, or 64 if the manifest
-//! cannot be read.
+//! `convene inject`: prints the manifest with convene added to stdout, and a report to stderr. On
+//! failure it prints no manifest, and exits with 1 if the user must edit the manifest first, or
+//! with 64 if the manifest cannot be read or parsed.
 
 use crate::cli::tools::InjectArgs;
 use convene_report::{Failure, Reason};
@@ -11,16 +11,16 @@ use std::process::ExitCode;
 
 pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
     let file = args.filename.as_ref().unwrap_or(&args.file);
-    let named = |reason, what: &dyn std::fmt::Display| {
-        Failure::new(reason, format!("{}: {what}", file.display()))
+    let with_path = |reason, message: &dyn std::fmt::Display| {
+        Failure::new(reason, format!("{}: {message}", file.display()))
     };
-    let text = read(file).map_err(|error| named(Reason::InvalidConfiguration, &error))?;
-    let injected =
-        inject::inject(&text, &args.image).map_err(|failure| named(failure.reason, &failure))?;
+    let text = read(file).map_err(|error| with_path(Reason::InvalidConfiguration, &error))?;
+    let injected = inject::inject(&text, &args.image)
+        .map_err(|failure| with_path(failure.reason, &failure))?;
     match stdout().write_all(injected.manifest.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            let what = format!("could not write the manifest: {error}");
-            return Err(Failure::new(Reason::VolumeNotWritable, what));
+            let message = format!("could not write the manifest: {error}");
+            return Err(Failure::new(Reason::VolumeNotWritable, message));
         }
         _ => {}
     }
@@ -36,11 +36,11 @@ fn read(file: &Path) -> Result<String, Error> {
     } else {
         std::fs::read(file)?
     };
-    let text = decode(bytes).ok_or_else(|| Error::other("the text is not UTF-8"))?;
+    let text = decode(bytes).ok_or_else(|| Error::other("the manifest is not valid UTF-8"))?;
     if text.trim().is_empty() {
         return Err(Error::other(
-            "the manifest is empty. If the output goes to the same file, the shell has emptied \
-             it: write the output to another file",
+            "the manifest is empty. If you redirected the output to the input file, the shell \
+             truncated it: write the output to another file",
         ));
     }
     Ok(text)
@@ -49,7 +49,7 @@ fn read(file: &Path) -> Result<String, Error> {
 fn read_stdin() -> Result<Vec<u8>, Error> {
     if stdin().is_terminal() {
         return Err(Error::other(
-            "write the manifest to standard input, or name a file",
+            "no manifest given: pass a file, or pipe the manifest to standard input",
         ));
     }
     let mut bytes = Vec::new();
@@ -57,7 +57,7 @@ fn read_stdin() -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Reads UTF-8, and the UTF-16 that PowerShell writes.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which is message PowerShell writes.
 fn decode(bytes: Vec<u8>) -> Option<String> {
     let unit = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,

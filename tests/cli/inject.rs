@@ -21,19 +21,18 @@ fn inject(manifest: &str) -> Injected {
     inject_with(manifest, IMAGE).unwrap()
 }
 
-/// Returns the reason for which a manifest is refused.
+/// Returns the reason why `inject` rejects a manifest.
 #[track_caller]
 fn refused(manifest: &str) -> Reason {
     inject_with(manifest, IMAGE).unwrap_err().reason
 }
 
-/// Counts the fields without a value. Kubernetes refuses those that an object's kind does not have.
+/// Counts null fields. Kubernetes rejects an unknown field even if it is null.
 fn nulls(documents: &[Value]) -> usize {
     json!(documents).to_string().matches("\":null").count()
 }
 
-/// Injects a manifest, checks that no field without a value is added and that a second run changes
-/// nothing, and returns all objects.
+/// Runs `inject` and returns all objects. Asserts that it adds no null fields and is idempotent.
 #[track_caller]
 fn objects(manifest: &str) -> Vec<Value> {
     let first = inject(manifest);
@@ -55,7 +54,7 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
     first
 }
 
-/// A StatefulSet of three servers, with this change of their container.
+/// Returns a StatefulSet of three servers, with a merge patch applied to their container.
 fn stateful_set(change: &Value) -> Value {
     let mounts = json!([{"name": "data", "mountPath": "/consul/data"}]);
     let mut container =
@@ -71,31 +70,31 @@ fn stateful_set(change: &Value) -> Value {
     })
 }
 
-/// A StatefulSet that nothing is wrong with.
+/// Returns a StatefulSet without convene that causes no warnings.
 fn plain() -> Value {
     stateful_set(&json!({"args": ["agent", "-server"]}))
 }
 
-/// Applies a merge patch to the specification of the Pods.
+/// Applies a merge patch to the Pod spec.
 fn with_pods(mut set: Value, change: Value) -> Value {
     merge(&mut set["spec"]["template"]["spec"], &change);
     set
 }
 
-/// The StatefulSet with convene.
+/// Returns the StatefulSet after `inject`.
 #[track_caller]
 fn injected(manifest: &Value) -> Value {
     find(&objects(&manifest.to_string()), "StatefulSet", "consul").clone()
 }
 
-/// The container with convene.
+/// Returns the agent's container after `inject`.
 #[track_caller]
 fn container(manifest: &Value) -> Value {
     injected(manifest)["spec"]["template"]["spec"]["containers"][0].clone()
 }
 
 #[test]
-fn convene_goes_in_front_of_every_command_that_starts_a_server() {
+fn wraps_every_kind_of_server_command() {
     let run = |words: &[&str]| json!([&["/convene/convene", "run", "--"], words].concat());
     let flags = ["-server", "-data-dir=/consul/data"];
     for (given, command, args) in [
@@ -104,7 +103,7 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
             run(&[]),
             json!(["agent", flags[0], flags[1]]),
         ),
-        // Without a command, the image's entrypoint changes the user.
+        // The image's entrypoint must still run, because it switches the user.
         (
             json!({"args": ["consul", "agent", "-server"]}),
             run(&["docker-entrypoint.sh"]),
@@ -148,13 +147,13 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
             ]),
             json!(null),
         ),
-        // The configuration is in the variable.
+        // The configuration is in an environment variable.
         (
             json!({"args": ["agent"], "env": [{"name": "CONSUL_LOCAL_CONFIG", "value": "{\"server\": true}"}]}),
             run(&[]),
             json!(["agent"]),
         ),
-        // The configuration is not in the manifest, but the container has a volume claim.
+        // The configuration is not in the manifest, but the container has a PVC.
         (
             json!({"args": ["agent"], "envFrom": [{"configMapRef": {"name": "settings"}}]}),
             run(&[]),
@@ -167,8 +166,8 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
             (&command, &args),
             "{given}"
         );
-        // Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So the
-        // probe must outlast an election, and a convene that stalls.
+        // Since Kubernetes 1.37, a rollout replaces all unready Pods concurrently, so the probe
+        // must tolerate an election or a stall of convene.
         assert_eq!(changed["readinessProbe"]["httpGet"]["path"], "/serving");
         assert_eq!(changed["readinessProbe"]["timeoutSeconds"], 30);
         assert_eq!(changed["readinessProbe"]["failureThreshold"], 2);
@@ -179,7 +178,7 @@ fn convene_goes_in_front_of_every_command_that_starts_a_server() {
 }
 
 #[test]
-fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
+fn liveness_probe_is_never_added_or_tightened() {
     let changed = |probe: Value| {
         let given = json!({"args": ["agent", "-server"], "livenessProbe": probe});
         container(&stateful_set(&given))["livenessProbe"].clone()
@@ -196,7 +195,7 @@ fn no_liveness_probe_is_added_or_made_to_fail_sooner() {
 }
 
 #[test]
-fn empty_rules_of_an_earlier_version_are_removed() {
+fn null_rules_from_an_earlier_version_are_removed() {
     let manifest = plain();
     let expected = objects(&manifest.to_string());
     let mut earlier = expected.clone();
@@ -210,7 +209,7 @@ fn empty_rules_of_an_earlier_version_are_removed() {
 }
 
 #[test]
-fn a_manifest_that_a_person_must_change_is_refused() {
+fn manifests_that_need_manual_edits_are_refused() {
     for (container, reason) in [
         (
             json!({"args": ["agent", "-dev"]}),
@@ -244,12 +243,12 @@ fn a_manifest_that_a_person_must_change_is_refused() {
             "{container}"
         );
     }
-    // After the user has done what the message says, the manifest is accepted.
+    // The manifest is accepted once the user has followed the error message.
     let env = json!([{"name": "CONVENE_PROBE_PORT", "value": "8510"}]);
-    let by_hand = json!({"command": ["/scripts/start.sh"], "env": env});
+    let hand_wired = json!({"command": ["/scripts/start.sh"], "env": env});
     assert_eq!(
-        container(&stateful_set(&by_hand))["command"],
-        by_hand["command"]
+        container(&stateful_set(&hand_wired))["command"],
+        hand_wired["command"]
     );
 
     let server = plain();
@@ -269,9 +268,9 @@ fn a_manifest_that_a_person_must_change_is_refused() {
 
 /// Consul's configuration is in a ConfigMap that is not in the manifest.
 #[test]
-fn a_client_beside_another_program_is_no_server() {
+fn client_sidecar_is_not_mistaken_for_a_server() {
     let joins = "-retry-join=consul";
-    // The name of the StatefulSet, its programs, the agent's flags, and whether it gets convene.
+    // The StatefulSet's name, its containers, the agent's flags, and whether it is modified.
     for (name, programs, flags, expected) in [
         ("vault", ["vault", "consul"], &[joins][..], Ok(false)),
         ("vault", ["consul", "vault"], &[joins], Ok(false)),
@@ -282,7 +281,7 @@ fn a_client_beside_another_program_is_no_server() {
             &["-server=false"],
             Ok(false),
         ),
-        // Nothing says what this agent is.
+        // Nothing indicates whether this agent is a server.
         (
             "vault",
             ["vault", "consul"],
@@ -290,7 +289,7 @@ fn a_client_beside_another_program_is_no_server() {
             Err(Reason::CommandUnclear),
         ),
         ("vault", ["vault", "consul"], &[joins, "-server"], Ok(true)),
-        // The other program helps Consul.
+        // The other container is a sidecar of Consul.
         ("consul", ["exporter", "consul"], &[joins], Ok(true)),
         ("discovery", ["consul", "exporter"], &[joins], Ok(true)),
     ] {
@@ -311,7 +310,7 @@ fn a_client_beside_another_program_is_no_server() {
 }
 
 #[test]
-fn the_report_says_what_the_manifest_does_not_show() {
+fn report_mentions_assumed_role_and_missing_token() {
     let report = |container: &Value| inject(&stateful_set(container).to_string()).report.concat();
     let assumption = "-server=false";
     let hidden = json!({"args": ["agent", "-config-dir=/consul/config"]});
@@ -345,7 +344,7 @@ fn warnings(manifest: &str) -> Vec<String> {
 }
 
 #[test]
-fn each_warning_has_a_reason_in_the_manifest() {
+fn warnings_appear_only_when_they_apply() {
     let plain = plain();
     assert_eq!(warnings(&plain.to_string()), [""; 0]);
 
@@ -369,7 +368,7 @@ fn each_warning_has_a_reason_in_the_manifest() {
 }
 
 #[test]
-fn other_datacenters_keep_an_address_that_they_reach() {
+fn wan_federated_servers_keep_routable_addresses() {
     let manifest = |flags: &[&str]| {
         let args = [&["agent", "-server"], flags].concat();
         stateful_set(&json!({ "args": args })).to_string()
@@ -394,14 +393,14 @@ fn other_datacenters_keep_an_address_that_they_reach() {
             "{flags:?}"
         );
     }
-    // Servers that run with their Services keep them.
+    // Existing per-Pod Services are kept.
     let earlier = inject(&manifest(&["-retry-join=a"])).manifest;
     let earlier = earlier.replace("-retry-join=a", "-retry-join-wan=a");
     assert_eq!((services(&earlier), warnings(&earlier).len()), (5, 1));
 }
 
 #[test]
-fn a_container_that_ignores_sigterm_delays_no_stop_longer_than_before() {
+fn grace_period_is_kept_if_a_sidecar_ignores_sigterm() {
     let script = |text: &str| json!(["/bin/sh", "-c", text]);
     for (command, seconds) in [
         (script("while true; do date; sleep 5; done\n"), 10),
@@ -431,7 +430,7 @@ fn a_container_that_ignores_sigterm_delays_no_stop_longer_than_before() {
 }
 
 #[test]
-fn a_port_that_a_person_chose_stays() {
+fn custom_probe_port_is_kept() {
     let env = json!([{"name": "CONVENE_PROBE_PORT", "value": "9000"}]);
     let ports = |container: &Value| container["ports"].clone();
     let chosen = json!({"args": ["agent", "-server"], "env": env});
@@ -441,7 +440,7 @@ fn a_port_that_a_person_chose_stays() {
         ports(&changed),
         json!([{"name": "convene", "containerPort": 9000}])
     );
-    // A Service may use the name of a port.
+    // A Service may refer to the port by name, so an existing name stays.
     for (given, expected) in [
         (
             json!([{"containerPort": 8510}]),
@@ -458,34 +457,34 @@ fn a_port_that_a_person_chose_stays() {
 }
 
 #[test]
-fn convene_knows_the_grace_period() {
+fn grace_period_variable_matches_the_pod() {
     for given in [json!(null), json!(10), json!(600)] {
         let set = with_pods(plain(), json!({"terminationGracePeriodSeconds": given}));
         let mut changed = injected(&set);
         check_grace_period(&changed["spec"]["template"]);
-        // The user changes only one of the two values, and runs the command again.
+        // The user changes only `terminationGracePeriodSeconds`, and runs `inject` again.
         changed["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(900);
         check_grace_period(&injected(&changed)["spec"]["template"]);
     }
 }
 
-/// Runs `convene doctor` for a StatefulSet whose agents answer only through convene, and returns the
-/// leader that it finds. Also checks that it mentions once what ACLs hide, and once that there is no
-/// `kubectl` for this cluster.
+/// Runs `convene doctor` against agents that are reachable only through convene's port, and returns
+/// the leader that it reports. Also asserts that `not_checked` has one entry for data hidden by
+/// ACLs, and one for the missing `kubectl`.
 fn leader_for_doctor(set: &Value) -> Value {
     const LEADER: &str = "10.0.0.1:8300";
     let ip = new_ip();
     let kubernetes = Kubernetes::start(SocketAddr::new(ip, 6443));
     kubernetes.apply("statefulsets/consul", set.clone());
     (0..3).for_each(|number| kubernetes.pod(&format!("consul-{number}"), ip));
-    let proxy = kubernetes.at(SocketAddr::new(ip, 6444), |api, asked| {
-        Some(match asked.path.split_once(":8510/proxy/v1/") {
+    let proxy = kubernetes.at(SocketAddr::new(ip, 6444), |api, request| {
+        Some(match request.path.split_once(":8510/proxy/v1/") {
             Some((_, "status/leader")) => (200, json!(LEADER)),
             Some((_, "status/peers")) => (200, json!([LEADER])),
-            // With ACLs, these are the only answers without a token.
+            // With ACLs, all other endpoints require a token.
             Some(_) => (403, json!("Permission denied")),
-            None if asked.path.ends_with("/log") => (200, json!("")),
-            None => api.answer(asked),
+            None if request.path.ends_with("/log") => (200, json!("")),
+            None => api.answer(request),
         })
     });
     let mut machine = Server::new("doctor");
@@ -498,7 +497,7 @@ fn leader_for_doctor(set: &Value) -> Value {
 }
 
 #[test]
-fn doctor_sees_servers_whose_api_is_open_only_to_convene() {
+fn doctor_reaches_loopback_only_agents_through_convene() {
     let server = stateful_set(&json!({"args": ["agent", "-server", "-client=127.0.0.1"]}));
     let mut set = injected(&server);
     assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
@@ -507,7 +506,7 @@ fn doctor_sees_servers_whose_api_is_open_only_to_convene() {
     assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
 }
 
-/// A manifest as people write it, with one StatefulSet between other documents.
+/// A hand-written manifest with one StatefulSet between other documents.
 const MANIFEST: &str = r#"# All of Consul.
 apiVersion: v1
 kind: ConfigMap
@@ -607,7 +606,7 @@ fn only_the_statefulset_changes() {
 }
 
 #[test]
-fn the_servers_get_services_and_rights_of_their_own() {
+fn servers_get_per_pod_services_and_rbac() {
     let objects = objects(MANIFEST);
     for server in 0..7 {
         let service = find(&objects, "Service", &format!("consul-{server}"));
@@ -630,7 +629,7 @@ fn the_servers_get_services_and_rights_of_their_own() {
         find(&objects, "RoleBinding", "consul-convene")["subjects"][0]["name"],
         "consul-convene"
     );
-    // A name that contains the one in `deploy/server`.
+    // A StatefulSet name that contains `consul-server`.
     let manifest = plain();
     let manifest = manifest
         .to_string()
@@ -644,12 +643,16 @@ fn the_servers_get_services_and_rights_of_their_own() {
     let budgets = objects
         .iter()
         .filter(|object| object["kind"] == "PodDisruptionBudget");
-    assert_eq!(budgets.count(), 1, "two would block each drain");
+    assert_eq!(
+        budgets.count(),
+        1,
+        "a second budget would block every eviction"
+    );
 }
 
-/// Kubernetes takes an empty list of names for all names.
+/// An empty `resourceNames` would match every PVC.
 #[test]
-fn a_role_names_only_the_servers_own_claims() {
+fn role_is_restricted_to_the_servers_pvcs() {
     let volume = |source: Value| json!([{"name": "data", "persistentVolumeClaim": source}]);
     for (templates, volumes, claims) in [
         (json!([]), json!([{"name": "data", "emptyDir": {}}]), None),
@@ -683,10 +686,10 @@ fn a_role_names_only_the_servers_own_claims() {
             !rules.is_empty() && rules.iter().all(|rule| rule["resourceNames"] != json!([])),
             "{rules:?}"
         );
-        let of_claims = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
+        let is_pvc_rule = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
         let named = rules
             .iter()
-            .find(of_claims)
+            .find(is_pvc_rule)
             .map(|rule| rule["resourceNames"].clone());
         assert_eq!(named, claims);
     }
@@ -704,7 +707,7 @@ fn a_role_names_only_the_servers_own_claims() {
 }
 
 #[test]
-fn servers_without_a_lasting_volume_are_reported() {
+fn missing_persistent_volume_is_reported() {
     let report = |container: Value, volumes: Value| {
         let set = with_pods(stateful_set(&container), json!({ "volumes": volumes }));
         inject(&set.to_string()).report.concat()
@@ -725,7 +728,7 @@ fn servers_without_a_lasting_volume_are_reported() {
 }
 
 #[test]
-fn servers_with_a_rule_for_hosts_get_one_for_zones() {
+fn host_spread_constraint_gets_a_zone_constraint() {
     const HOST: &str = "kubernetes.io/hostname";
     const ZONE: &str = "topology.kubernetes.io/zone";
     let rule = |key: &str, when: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": when, "labelSelector": {"matchLabels": {"app": "consul"}}});
@@ -736,7 +739,7 @@ fn servers_with_a_rule_for_hosts_get_one_for_zones() {
             pod["affinity"].clone(),
         )
     };
-    // Kubernetes itself spreads these over zones.
+    // The scheduler's default constraints already spread these Pods across zones.
     assert_eq!(spread(json!({})), (json!(null), json!(null)));
     let (hard, soft) = (rule(HOST, "DoNotSchedule"), rule(HOST, "ScheduleAnyway"));
     let zone = rule(ZONE, "ScheduleAnyway");
@@ -746,7 +749,7 @@ fn servers_with_a_rule_for_hosts_get_one_for_zones() {
     let (constraints, affinity) = spread(rules(&[&soft]));
     assert_eq!(constraints, json!([soft, zone]));
     assert!(affinity.to_string().contains(HOST), "{affinity}");
-    // The user's own rule stays alone.
+    // The user's own zone constraint is left unchanged.
     for own in [
         rule(ZONE, "DoNotSchedule"),
         rule("failure-domain.beta.kubernetes.io/zone", "ScheduleAnyway"),
@@ -759,7 +762,7 @@ fn servers_with_a_rule_for_hosts_get_one_for_zones() {
 }
 
 #[test]
-fn with_the_host_network_servers_keep_the_addresses_of_their_nodes() {
+fn host_network_servers_keep_node_addresses() {
     let pods = json!({"hostNetwork": true, "serviceAccountName": "mine"});
     let set = with_pods(plain(), pods);
     let objects = objects(&set.to_string());
@@ -772,7 +775,7 @@ fn with_the_host_network_servers_keep_the_addresses_of_their_nodes() {
 }
 
 #[test]
-fn a_stateful_set_of_a_removed_version_becomes_a_current_one() {
+fn beta_stateful_set_is_converted_to_apps_v1() {
     let mut old = plain();
     let expected = old["spec"]["selector"].take();
     old["apiVersion"] = json!("apps/v1beta1");
@@ -785,7 +788,7 @@ fn a_stateful_set_of_a_removed_version_becomes_a_current_one() {
 }
 
 #[test]
-fn a_running_object_loses_only_what_the_api_server_set() {
+fn exported_object_loses_only_server_generated_fields() {
     let mut set = plain();
     set["metadata"] = json!({
         "annotations": {"mine": "1"}, "creationTimestamp": "2026-01-01T00:00:00Z", "generation": 2, "managedFields": [],
@@ -805,7 +808,7 @@ fn a_running_object_loses_only_what_the_api_server_set() {
 }
 
 #[test]
-fn everything_else_comes_out_byte_by_byte() {
+fn unmodified_documents_are_preserved_byte_for_byte() {
     let client = json!({"args": ["agent", "-retry-join=consul"], "volumeMounts": []});
     let sidecar = stateful_set(&client).to_string();
     for manifest in [
@@ -828,7 +831,7 @@ fn everything_else_comes_out_byte_by_byte() {
 }
 
 #[test]
-fn a_later_version_updates_what_an_earlier_one_added() {
+fn objects_from_an_earlier_version_are_updated() {
     let first = inject(MANIFEST).manifest;
     let older = first
         .replace("  - name: grpc-tls\n    port: 8503\n", "")
@@ -839,7 +842,7 @@ fn a_later_version_updates_what_an_earlier_one_added() {
 }
 
 #[test]
-fn manifests_from_windows_are_read() {
+fn crlf_line_endings_are_preserved() {
     let text = MANIFEST.replace('\n', "\r\n");
     let output = inject(&text);
     assert_eq!(
@@ -848,7 +851,7 @@ fn manifests_from_windows_are_read() {
     );
 }
 
-/// Runs the command with a manifest as standard input. Returns the exit code and the output.
+/// Runs the binary with a manifest on stdin. Returns the exit code and stdout.
 fn run(manifest: &[u8]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
     command.env_clear().args(["inject", "--image", IMAGE]);
@@ -861,19 +864,19 @@ fn run(manifest: &[u8]) -> (i32, String) {
 }
 
 #[test]
-fn the_command_prints_the_whole_manifest_or_nothing() {
+fn command_prints_the_whole_manifest_or_nothing() {
     // PowerShell writes UTF-16.
     let utf16 = format!("\u{feff}{MANIFEST}");
     let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(run(&utf16), (0, inject(MANIFEST).manifest));
     let refused = MANIFEST.replace(":1.22.6", ":1.8");
     assert_eq!(run(refused.as_bytes()), (1, String::new()));
-    // The shell empties a file that is also the output.
+    // The shell truncates the input file if the output is redirected to it.
     assert_eq!(run(b""), (64, String::new()));
 }
 
 #[test]
-fn servers_in_a_deployment_stay_as_they_are_and_get_a_way_on() {
+fn deployment_is_left_unchanged_with_advice() {
     for (flag, is_named) in [("-server", true), ("-dev", true), ("-retry-join=a", false)] {
         let mut deployment = stateful_set(&json!({"args": ["agent", flag]}));
         merge(
@@ -892,7 +895,7 @@ fn servers_in_a_deployment_stay_as_they_are_and_get_a_way_on() {
 }
 
 #[test]
-fn a_node_id_in_the_command_is_warned_of() {
+fn explicit_node_id_causes_a_warning() {
     for (flag, warns) in [("-node-id=$(ID)", true), ("-disable-host-node-id", false)] {
         let set = stateful_set(&json!({"args": ["agent", "-server", flag]}));
         let report = inject(&set.to_string()).report.concat();

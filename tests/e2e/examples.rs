@@ -46,7 +46,7 @@ fn survives_at_pod_addresses(servers: &Servers, file: &str) {
     assert_eq!(ids(&servers.formed(3)), before);
     assert_first_write_kept(servers);
 
-    // All servers keep their votes when they stop, so any one disk may be lost.
+    // All servers remain voters through a full shutdown, so any single disk may be lost.
     servers.kubectl(&format!("delete -f {file} --cascade=foreground"));
     servers.kubectl("delete persistentvolumeclaim data-consul-0");
     servers.kubectl(&format!("apply -f {file}"));

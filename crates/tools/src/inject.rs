@@ -1,19 +1,20 @@
 //! Adds convene to the Consul servers in a manifest: `convene inject`.
 //!
-//! The manifest stays a JSON value, since typed objects would drop the fields that they do not
-//! know. Everything is added only where it is missing, so a second run changes nothing.
+//! Objects are edited as untyped JSON values, because typed structs would drop unknown fields. Only
+//! problem is missing gets added, so the command is idempotent.
 
-// Indexing a JSON value returns null if there is nothing. Before a value is changed, its type is
-// known. A mutable index inserts a missing key as null, so use one only to assign a value.
+// Reading a JSON value by index yields null instead of panicking, and a value's type is known
+// before it is modified. A mutable index inserts a missing key as null, so use one only for
+// assignment.
 #![allow(clippy::indexing_slicing)]
 
 mod changes;
 mod documents;
 mod form;
 mod objects;
+mod placement;
 mod programs;
 mod script;
-mod start;
 mod stateful_set;
 mod values;
 mod version;
@@ -22,41 +23,41 @@ use changes::Changes;
 use convene_report::Failure;
 use documents::Manifest;
 use serde_json::Value;
-use stateful_set::Servers;
+use stateful_set::ServerSet;
 use values::{name, update};
 
-/// A manifest with convene.
+/// The output of [`inject`].
 #[derive(Debug)]
 pub struct Injected {
     pub manifest: String,
-    /// What has changed in each StatefulSet, with notes for the user. Then what the changed
-    /// documents have lost.
+    /// The changes and warnings for each StatefulSet, followed by anything that was dropped from
+    /// the rewritten documents, such as comments.
     pub report: Vec<String>,
 }
 
-/// Adds convene to each StatefulSet of Consul servers. `image` is convene's image.
+/// Adds convene to each StatefulSet of Consul servers. `image` is convene's container image.
 pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
     let mut manifest = Manifest::read(text)?;
-    let given: Vec<Value> = manifest.objects().cloned().collect();
+    let input: Vec<Value> = manifest.objects().cloned().collect();
     let mut report = Vec::new();
-    // Begin with the last object, since new ones go in front of their StatefulSet.
-    for place in manifest.places().into_iter().rev() {
-        let set = manifest.get_mut(place);
+    // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
+    for position in manifest.positions().into_iter().rev() {
+        let set = manifest.get_mut(position);
         let Some(set) = set.filter(|object| object["kind"] == "StatefulSet") else {
             continue;
         };
         let title = format!("statefulset/{}", name(set));
         let before = set.clone();
-        let Some(servers) = Servers::find(&before, &given)? else {
+        let Some(servers) = ServerSet::find(&before, &input)? else {
             report.push(format!(
                 "{title}: skipped, since neither its commands nor the ConfigMaps in this manifest \
-                 start a Consul server, for example with the flag -server"
+                 configure a Consul server (for example with the flag -server)"
             ));
             continue;
         };
         *set = servers.with_convene(image);
         let mut changes = Changes::between(&before, set);
-        for position in manifest.places() {
+        for position in manifest.positions() {
             if let Some(object) = manifest.get_mut(position)
                 && servers.extend_binding(object)
             {
@@ -64,7 +65,7 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
             }
         }
         let mut new = Vec::new();
-        for wanted in servers.other_objects()? {
+        for wanted in servers.companion_objects()? {
             match manifest.find(&wanted) {
                 None => {
                     changes.record_object("added", &wanted, "");
@@ -77,7 +78,7 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
                 }
             }
         }
-        manifest.insert(place, new);
+        manifest.insert(position, new);
         let mut lines = vec![format!("{title}:")];
         lines.extend(changes.list());
         lines.extend(servers.notes(&changes));
@@ -85,35 +86,35 @@ pub fn inject(text: &str, image: &str) -> Result<Injected, Failure> {
     }
     report.reverse();
     report.extend(
-        given
+        input
             .iter()
-            .filter_map(|object| deployment_note(object, &given)),
+            .filter_map(|object| deployment_note(object, &input)),
     );
     if report.is_empty() {
         report.push("unchanged, since the manifest has no StatefulSet".to_owned());
     }
     if manifest.remove_server_fields() {
-        report.push("removed what the API server had set, such as `uid` and `status`".to_owned());
+        report.push("removed server-generated fields, such as `uid` and `status`".to_owned());
     }
-    let (manifest, lost) = manifest.print()?;
-    if !lost.is_empty() {
-        let lines: Vec<String> = lost.iter().map(ToString::to_string).collect();
+    let (manifest, dropped) = manifest.print()?;
+    if !dropped.is_empty() {
+        let lines: Vec<String> = dropped.iter().map(ToString::to_string).collect();
         report.push(format!(
-            "removed the comments in the lines {}",
+            "dropped the comments on lines {}",
             lines.join(", ")
         ));
     }
     Ok(Injected { manifest, report })
 }
 
-/// Says what to do if this object is a Deployment of Consul servers.
+/// Returns advice if `object` is a Deployment of Consul servers, which `inject` does not modify.
 fn deployment_note(object: &Value, all: &[Value]) -> Option<String> {
-    if object["kind"] != "Deployment" || matches!(Servers::find(object, all), Ok(None)) {
+    if object["kind"] != "Deployment" || matches!(ServerSet::find(object, all), Ok(None)) {
         return None;
     }
     Some(format!(
-        "deployment/{}: unchanged, since the Pods of a Deployment keep neither names nor disks of \
-         their own. Move these servers to a StatefulSet, or add `convene run` yourself: \
+        "deployment/{}: unchanged, since a Deployment gives its Pods neither stable names nor \
+         their own volumes. Move these servers to a StatefulSet, or add `convene run` manually: \
          docs/migrate.md#a-deployment",
         name(object)
     ))

@@ -1,4 +1,4 @@
-# The rights of convene in the Kubernetes API. deploy/server/access.yaml explains each of them.
+# convene's RBAC permissions. deploy/server/access.yaml explains each rule.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

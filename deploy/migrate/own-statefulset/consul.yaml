@@ -1,4 +1,4 @@
-# An example of a StatefulSet without convene. Replace the content of this file by your own manifest.
+# An example StatefulSet without convene. Replace this file with your own manifest.
 apiVersion: v1
 kind: Service
 metadata:

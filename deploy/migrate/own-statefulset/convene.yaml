@@ -1,4 +1,4 @@
-# These changes add convene to your StatefulSet in consul.yaml.
+# This patch adds convene to your StatefulSet in consul.yaml.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +8,7 @@ spec:
   template:
     metadata:
       labels: {convene.dev/reachable: "true"}
-      # Without this annotation, the cluster autoscaler would never remove a node that runs a server, because of the emptyDir volume.
+      # Without this annotation, the emptyDir volume would stop the cluster autoscaler from removing a server's node.
       annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: convene}
     spec:
       serviceAccountName: consul
@@ -21,20 +21,18 @@ spec:
           volumeMounts: [{name: convene, mountPath: /shared}]
       containers:
         - name: consul
-          # This command runs convene in front of the image's entrypoint. If your manifest already has a command, such as [consul, agent],
-          # add the words of that command after the --.
+          # Wraps the image's entrypoint. If your manifest already has a command, such as [consul, agent], append it after the --.
           command: [/convene/convene, run, --]
-          # If the agent fails, `kubectl describe pod` shows the end of the container's log.
+          # If the agent fails, `kubectl describe pod` then shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
-          # This line removes your lifecycle hooks, since convene decides whether a server leaves the cluster.
+          # Removes your lifecycle hooks, because convene decides whether a server leaves the cluster.
           lifecycle: null
-          # `convene doctor` and Prometheus look for a port with this name.
+          # `convene doctor` and Prometheus look the port up by this name.
           ports: [{name: convene, containerPort: 8510}]
           env:
-            # convene answers the probes at this port. The two probes below replace yours.
+            # convene serves its HTTP probes on this port. The two probes below replace yours.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
-            # If you change terminationGracePeriodSeconds, change this too. A server uses this value if it cannot read the Pod's own one from the
-            # Kubernetes API.
+            # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: 120s}
           livenessProbe: {exec: null, tcpSocket: null, httpGet: {path: /live, port: 8510, scheme: HTTP}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {exec: null, tcpSocket: null, httpGet: {path: /serving, port: 8510, scheme: HTTP}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}

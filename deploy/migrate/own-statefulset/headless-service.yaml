@@ -1,4 +1,4 @@
-# With this change, your headless Service includes servers that are not ready. Servers must find each other to become ready.
+# Makes your headless Service include unready servers, which must discover each other in order to become ready.
 apiVersion: v1
 kind: Service
 metadata:

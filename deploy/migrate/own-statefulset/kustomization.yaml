@@ -1,6 +1,6 @@
 # Adds convene to Consul servers that already run in your own StatefulSet. The servers keep their data.
-# To start, use `convene inject` instead: it does the same with your own manifest (docs/migrate.md). This directory stays for
-# those who apply it already:
+# For a new migration, use `convene inject`, which makes these changes to your own manifest (docs/migrate.md).
+# This directory remains for existing users:
 #     kubectl apply -k deploy/migrate/own-statefulset
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -1,4 +1,4 @@
-# The Service for applications. It selects only servers that are ready.
+# The Service for applications. It routes only to ready servers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,8 +7,8 @@ spec:
   selector: {app: consul}
   ports: [{name: http, port: 8500}]
 ---
-# Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
+# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the same when the Pod is replaced.
+# Servers prefer IPv4, so on a dual-stack cluster the Service needs both families.
 apiVersion: v1
 kind: Service
 metadata:

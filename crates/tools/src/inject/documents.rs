@@ -1,5 +1,5 @@
-//! The documents of a manifest. They are read as kubectl reads them. A document that does not
-//! change is printed byte by byte.
+//! Parses a manifest the way kubectl does, and prints it again. Unmodified documents are preserved
+//! byte for byte.
 
 use super::values::is_same;
 use convene_report::{Failure, Reason};
@@ -15,13 +15,13 @@ pub struct Manifest {
 
 #[derive(Default)]
 struct Document {
-    /// The document as it was read, with the separator above it.
+    /// The source text, including the preceding `---` separator.
     text: String,
     original: Value,
     value: Value,
 }
 
-/// The place of an object: the number of the document, and the number in the document's `List`.
+/// The index of an object's document, and its index within that document if that is a `List`.
 pub type Position = (usize, usize);
 
 impl Manifest {
@@ -45,8 +45,8 @@ impl Manifest {
         })
     }
 
-    /// Returns the places of all objects, with those in a `List`.
-    pub fn places(&self) -> Vec<Position> {
+    /// Returns the positions of all objects, including the items of each `List`.
+    pub fn positions(&self) -> Vec<Position> {
         let documents = self.documents.iter().enumerate();
         documents
             .flat_map(|(at, document)| (0..document.objects().len()).map(move |item| (at, item)))
@@ -70,21 +70,23 @@ impl Manifest {
         }
     }
 
-    /// Returns the object that is the same one in Kubernetes as `object`.
+    /// Returns the object with the same kind, name and namespace as `object`.
     pub fn find(&mut self, object: &Value) -> Option<&mut Value> {
-        let places = self.places().into_iter();
-        let mut same =
-            places.filter(|place| self.get(*place).is_some_and(|other| is_same(other, object)));
-        let place = same.next()?;
-        self.get_mut(place)
+        let positions = self.positions().into_iter();
+        let mut same = positions.filter(|position| {
+            self.get(*position)
+                .is_some_and(|other| is_same(other, object))
+        });
+        let position = same.next()?;
+        self.get_mut(position)
     }
 
-    /// Puts objects in front of another one, so that they exist first.
+    /// Inserts objects before the given position, so that `kubectl apply` creates them first.
     pub fn insert(&mut self, (document, item): Position, objects: Vec<Value>) {
         let Some(Document { value, .. }) = self.documents.get_mut(document) else {
             return;
         };
-        // A JSON file has only one object.
+        // A JSON file holds a single value, so wrap it in a `List`.
         if self.is_json && !is_list(value) && !objects.is_empty() {
             *value = json!({"apiVersion": "v1", "kind": "List", "items": [value.take()]});
         }
@@ -101,25 +103,25 @@ impl Manifest {
         self.documents.splice(document..document, new);
     }
 
-    /// Removes what the API server has set, from all objects of each changed document. Otherwise
-    /// Kubernetes would refuse to create these objects again. Returns whether there was any.
+    /// Removes server-generated fields from the objects of each modified document, since the API
+    /// server would otherwise refuse to recreate them. Returns whether there were any.
     pub fn remove_server_fields(&mut self) -> bool {
         let mut found = false;
-        for place in self.places() {
+        for position in self.positions() {
             if !self
                 .documents
-                .get(place.0)
+                .get(position.0)
                 .is_some_and(|document| document.value != document.original)
             {
                 continue;
             }
-            let Some(object) = self.get_mut(place).and_then(Value::as_object_mut) else {
+            let Some(object) = self.get_mut(position).and_then(Value::as_object_mut) else {
                 continue;
             };
             let Some(Value::Object(metadata)) = object.get_mut("metadata") else {
                 continue;
             };
-            // Only the API server sets this field.
+            // A `uid` shows that the object was exported from a cluster.
             if metadata.shift_remove("uid").is_some() {
                 for field in [
                     "creationTimestamp",
@@ -137,9 +139,9 @@ impl Manifest {
         found
     }
 
-    /// Returns the manifest's text, and the numbers of the lines with comments that it has lost.
+    /// Returns the manifest's text, and the input line numbers of the comments that were dropped.
     pub fn print(&self) -> Result<(String, Vec<usize>), Failure> {
-        let (mut text, mut lost, mut line) = (String::new(), Vec::new(), 0);
+        let (mut text, mut dropped, mut line) = (String::new(), Vec::new(), 0);
         for document in &self.documents {
             if document.value == document.original {
                 let first = document
@@ -156,7 +158,7 @@ impl Manifest {
                 text += header;
                 text += &document.render()?;
                 let comments = comments(&document.text);
-                lost.extend(
+                dropped.extend(
                     comments
                         .into_iter()
                         .filter(|number| *number > header.lines().count())
@@ -165,18 +167,18 @@ impl Manifest {
             }
             line += document.text.lines().count();
         }
-        // Windows ends each line like this.
-        let given = || {
+        // Keep CRLF line endings if the input used them throughout.
+        let input = || {
             self.documents
                 .iter()
                 .flat_map(|document| document.text.split_inclusive('\n'))
         };
-        if given().any(|line| line.ends_with("\r\n"))
-            && !given().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
+        if input().any(|line| line.ends_with("\r\n"))
+            && !input().any(|line| line.ends_with('\n') && !line.ends_with("\r\n"))
         {
             text = text.replace("\r\n", "\n").replace('\n', "\r\n");
         }
-        Ok((text, lost))
+        Ok((text, dropped))
     }
 }
 
@@ -196,7 +198,7 @@ impl Document {
         }
     }
 
-    /// The separator and the comments above the document's first line.
+    /// Returns the separator and comments that precede the document's content.
     fn header(&self) -> &str {
         let lines = self.text.split_inclusive('\n');
         let length = lines.take_while(|line| !has_content(line)).map(str::len);
@@ -211,13 +213,13 @@ impl Document {
     }
 }
 
-/// Whether a value is a `List`, or for example a `StatefulSetList`.
+/// Whether a value is a `List` or a typed list such as `StatefulSetList`.
 fn is_list(value: &Value) -> bool {
     let kind = value.get("kind").and_then(Value::as_str);
     kind.is_some_and(|kind| kind.ends_with("List")) && value["items"].is_array()
 }
 
-/// Adds what must be between the text so far and the next document.
+/// Appends the newline and separator, if any, that the next document needs.
 fn separate(text: &mut String, has_separator: bool) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
@@ -232,7 +234,7 @@ fn is_separator(line: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace))
 }
 
-/// Whether a line has more than a separator, a directive or a comment.
+/// Whether a line is anything other than blank, a separator, a directive or a comment.
 fn has_content(line: &str) -> bool {
     let line = line.trim_start_matches('\u{feff}');
     let rest = if is_separator(line) {
@@ -243,24 +245,24 @@ fn has_content(line: &str) -> bool {
     !(rest.trim().is_empty() || rest.trim_start().starts_with('#') || line.starts_with('%'))
 }
 
-/// Splits YAML into its documents. Each begins with its separator.
+/// Splits YAML into documents, each including its leading separator.
 fn split(text: &str) -> Vec<&str> {
-    let (mut parts, mut begin, mut at) = (Vec::new(), 0, 0);
+    let (mut parts, mut start, mut at) = (Vec::new(), 0, 0);
     let mut is_complete = false;
     for line in text.split_inclusive('\n') {
         if is_separator(line) && is_complete {
-            parts.extend(text.get(begin..at));
-            (begin, is_complete) = (at, false);
+            parts.extend(text.get(start..at));
+            (start, is_complete) = (at, false);
         }
         is_complete |= is_separator(line) || has_content(line);
         at += line.len();
     }
-    parts.extend(text.get(begin..));
+    parts.extend(text.get(start..));
     parts
 }
 
-/// Reads a document that begins after `line` lines. As in kubectl, `0644` is 420, `yes` is a
-/// boolean, and of equal keys the last one is valid.
+/// Parses a document that starts after `line` lines of the input. As in kubectl, `0644` is octal,
+/// `yes` is a boolean, and the last of several duplicate keys wins.
 fn parse(text: &str, line: usize) -> Result<Value, Failure> {
     if !text.lines().any(has_content) {
         return Ok(Value::Null);
@@ -273,22 +275,22 @@ fn parse(text: &str, line: usize) -> Result<Value, Failure> {
     };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         let at = error.location().map_or(0, |at| at.line() as usize);
-        // Leave out the excerpt of the manifest, which may contain secrets.
-        let what = error
+        // Omit the source snippet, which may contain secrets.
+        let problem = error
             .without_snippet()
             .render_with_formatter(&UserMessageFormatter);
-        let what = what.split(" at line ").next().unwrap_or_default();
+        let problem = problem.split(" at line ").next().unwrap_or_default();
         let hint = if text.contains("{{") {
             ". If this is a Helm template, use the output of `helm template` instead"
         } else {
             ""
         };
-        let message = format!("line {} is not valid YAML: {what}{hint}", line + at);
+        let message = format!("line {} is not valid YAML: {problem}{hint}", line + at);
         Failure::new(Reason::InvalidConfiguration, message)
     })
 }
 
-/// Returns the numbers of the lines that have a comment.
+/// Returns the line numbers of all comments.
 fn comments(text: &str) -> Vec<usize> {
     let options = granit_parser::options! { max_buffered_comment_events: usize::MAX };
     Parser::new_from_str_with_options(text, options)

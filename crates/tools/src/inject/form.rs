@@ -56,7 +56,9 @@ pub fn pre_stop(container: &Value) -> &Value {
 pub fn words(container: &Value) -> Vec<&str> {
     strings(&container["command"])
         .chain(strings(&container["args"]))
-        .flat_map(|text| text.split(|letter: char| letter.is_whitespace() || letter == ';'))
+        .flat_map(|text| {
+            text.split(|character: char| character.is_whitespace() || character == ';')
+        })
         .map(|word| word.trim_matches(['"', '\'', '\\']))
         .filter(|word| !word.is_empty())
         .collect()

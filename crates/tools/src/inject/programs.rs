@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-/// convene's path in the container.
+/// The default path of convene in the agent's container.
 pub const CONVENE: &str = "/convene/convene";
-/// What Consul's image does if a container has no command.
+/// The entrypoint of Consul's image, which runs if a container has no `command`.
 pub const ENTRYPOINT: &str = "docker-entrypoint.sh";
 
 /// Whether a program is Consul or the entrypoint of its image.

@@ -37,20 +37,20 @@ pub fn exec_agent(script: &str) -> Script {
     ensure_exec(script, &find_calls(script, is_consul, "agent"))
 }
 
-fn ensure_exec(script: &str, calls: &[Call]) -> Script {
+fn ensure_exec(script: &str, calls: &[Invocation]) -> Script {
     let forwards_sigterm = script.contains("trap ")
         && script.contains("wait")
         && (script.contains("TERM") || script.contains(" 15"));
     match calls {
         [] => Script::NoAgent,
-        _ if forwards_sigterm || calls.iter().all(Call::replaces_shell) => Script::Unchanged,
+        _ if forwards_sigterm || calls.iter().all(Invocation::replaces_shell) => Script::Unchanged,
         [call] => call.prepend(script, ""),
         _ => Script::NoSigterm,
     }
 }
 
 /// One invocation of a program in a script.
-struct Call {
+struct Invocation {
     /// The byte offset of the command, after `exec`, keywords and variable assignments. `None` if
     /// quoting makes that uncertain.
     start: Option<usize>,
@@ -68,7 +68,7 @@ enum Flow {
     Forked,
 }
 
-impl Call {
+impl Invocation {
     /// Parses the command whose subcommand starts at byte offset `at`.
     fn parse(script: &str, at: usize) -> Self {
         let (before, after) = script.split_at(at);
@@ -111,7 +111,7 @@ impl Call {
 }
 
 /// Finds each `PROGRAM SUBCOMMAND` outside of comments.
-fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> Vec<Call> {
+fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> Vec<Invocation> {
     script
         .match_indices(subcommand)
         .filter(|(at, _)| {
@@ -119,7 +119,7 @@ fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> V
             let line = before.rsplit('\n').next().unwrap_or_default();
             let program = before
                 .trim_end()
-                .rsplit(|letter: char| letter.is_whitespace() || ";&|(".contains(letter))
+                .rsplit(|character: char| character.is_whitespace() || ";&|(".contains(character))
                 .next();
             let next = after[subcommand.len()..].chars().next();
             before.ends_with(char::is_whitespace)
@@ -127,14 +127,14 @@ fn find_calls(script: &str, is_program: fn(&str) -> bool, subcommand: &str) -> V
                 && program.is_some_and(is_program)
                 && !line.trim_start().starts_with('#')
         })
-        .map(|(at, _)| Call::parse(script, at))
+        .map(|(at, _)| Invocation::parse(script, at))
         .collect()
 }
 
 /// Returns the byte offset after the last command separator in `text`.
 fn command_start(text: &str) -> usize {
     text.char_indices()
-        .rfind(|(at, letter)| match letter {
+        .rfind(|(at, character)| match character {
             // A backslash continues the line.
             '\n' => !text[..*at].ends_with('\\'),
             ';' | '&' | '|' => true,
@@ -176,13 +176,13 @@ fn flow_before(text: &str) -> Flow {
 /// Scans the rest of a command for the operator that terminates it.
 fn flow_after(text: &str) -> Flow {
     let (mut quote, mut depth, mut previous) = (None, 0, ' ');
-    let mut letters = text.char_indices();
-    while let Some((at, letter)) = letters.next() {
+    let mut characters = text.char_indices();
+    while let Some((at, character)) = characters.next() {
         let rest = &text[at..];
-        match (quote, letter) {
-            (None | Some('"'), '\\') => _ = letters.next(),
-            (Some(open), _) => quote = Some(open).filter(|open| *open != letter),
-            (None, '"' | '\'' | '`') => quote = Some(letter),
+        match (quote, character) {
+            (None | Some('"'), '\\') => _ = characters.next(),
+            (Some(open), _) => quote = Some(open).filter(|open| *open != character),
+            (None, '"' | '\'' | '`') => quote = Some(character),
             // Operators inside `$(…)` do not terminate this command.
             (None, '(') => depth += 1,
             (None, ')') if depth == 0 => return Flow::Forked,
@@ -198,7 +198,7 @@ fn flow_after(text: &str) -> Flow {
             (None, '\n' | ';' | '#') => return flow_before(rest.trim_start_matches(';')),
             _ => {}
         }
-        previous = letter;
+        previous = character;
     }
     if quote.is_none() {
         Flow::Last

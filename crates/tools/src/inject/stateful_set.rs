@@ -1,54 +1,57 @@
-//! A StatefulSet of Consul servers, and what convene needs there.
+//! Recognizes a StatefulSet of Consul servers, and applies convene's changes to it.
 
+mod agent_config;
 mod binary;
 mod companions;
-mod keep;
+mod exceptions;
 mod lifecycle;
 mod liveness;
 mod network_policy;
 mod notes;
 mod permissions;
-mod role;
 mod volumes;
 mod zones;
 
 use super::form::{Form, init_container, runs_init};
-use super::start::{PROBE_PORT, Placement};
-use super::values::{add, items, items_mut, name, put, remove, strings, within};
+use super::placement::{PROBE_PORT, Placement};
+use super::values::{add, items, items_mut, name, object_at, remove, strings, upsert};
 use super::version;
+use agent_config::AgentRole;
 use binary::VOLUME;
 use convene_kubernetes::pod::REACHABLE;
 use convene_report::{Failure, Reason};
-use role::AgentRole;
 use serde_json::{Value, json};
-use zones::spread_over_zones;
+use zones::spread_across_zones;
 
-/// A restart takes only seconds, but a server may first have to wait for another one.
+/// The minimum grace period. A restart takes seconds, but may first have to wait for the restart
+/// lock.
 const GRACE_PERIOD_S: u64 = 120;
-/// The variable that tells convene the grace period, for when the Kubernetes API does not answer.
+/// The environment variable with the grace period, which convene falls back on if the Kubernetes
+/// API is unavailable.
 const GRACE_PERIOD: &str = "CONVENE_GRACE_PERIOD";
-/// Without this annotation, the cluster autoscaler would never remove the node, because of the
-/// volume.
+/// Without this annotation, convene's `emptyDir` volume would stop the cluster autoscaler from
+/// removing the node.
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 
-pub struct Servers<'a> {
+/// A StatefulSet of Consul servers in the input manifest. Its methods never modify the input.
+pub struct ServerSet<'a> {
     set: &'a Value,
-    /// All objects of the manifest.
+    /// Every object in the input manifest.
     all: &'a [Value],
-    /// The number of the container that runs Consul.
+    /// The index of the agent's container.
     container: usize,
     form: Form,
-    start: Placement,
+    placement: Placement,
 }
 
-impl<'a> Servers<'a> {
+impl<'a> ServerSet<'a> {
     /// Returns `None` if the StatefulSet runs no Consul servers.
     pub fn find(set: &'a Value, all: &'a [Value]) -> Result<Option<Self>, Failure> {
         let pod = &set["spec"]["template"]["spec"];
         let mut servers = Vec::new();
         for (container, value) in items(&pod["containers"]).enumerate() {
             let form = Form::of(pod, value);
-            let Some(start) = Placement::find(value, form) else {
+            let Some(placement) = Placement::find(value, form) else {
                 continue;
             };
             let agent = Self {
@@ -56,7 +59,7 @@ impl<'a> Servers<'a> {
                 all,
                 container,
                 form,
-                start,
+                placement,
             };
             match agent.role() {
                 AgentRole::Server | AgentRole::AssumedServer => servers.push(agent),
@@ -80,24 +83,24 @@ impl<'a> Servers<'a> {
         if !servers.is_empty() {
             return Err(found.refuse(
                 Reason::CommandUnclear,
-                "two containers run a Consul server: use a StatefulSet for each",
+                "two containers run a Consul server: give each its own StatefulSet",
             ));
         }
         found.check().map(|()| Some(found))
     }
 
-    /// Fails if convene cannot run these servers.
+    /// Rejects servers that convene cannot run safely.
     fn check(&self) -> Result<(), Failure> {
         let container = self.container();
         let (name, image) = (
             &container["name"],
             container["image"].as_str().unwrap_or_default(),
         );
-        if self.start == Placement::NoArguments || self.flags().any(|flag| flag == "dev") {
+        if self.placement == Placement::NoArguments || self.flags().any(|flag| flag == "dev") {
             return Err(self.refuse(
                 Reason::ConsulWithoutData,
                 &format!(
-                    "the container {name} runs `consul agent -dev`, which keeps no data: use \
+                    "the container {name} runs `consul agent -dev`, which persists no data: use \
                      -server and -data-dir instead"
                 ),
             ));
@@ -116,7 +119,7 @@ impl<'a> Servers<'a> {
             Form::Exec => "exec /convene/convene run --exec -- consul agent …",
             Form::Init => "exec consul agent …",
         };
-        let problem = match &self.start {
+        let problem = match &self.placement {
             Placement::NoSigterm => format!(
                 "the agent in the container {name} would not receive SIGTERM, because the script \
                  runs it in a pipeline, in a subshell, in the background or before other \
@@ -136,8 +139,8 @@ impl<'a> Servers<'a> {
         Err(self.refuse(Reason::CommandUnclear, &problem))
     }
 
-    fn refuse(&self, reason: Reason, what: &str) -> Failure {
-        Failure::new(reason, format!("statefulset/{}: {what}", name(self.set)))
+    fn refuse(&self, reason: Reason, problem: &str) -> Failure {
+        Failure::new(reason, format!("statefulset/{}: {problem}", name(self.set)))
     }
 
     fn container(&self) -> &'a Value {
@@ -148,7 +151,7 @@ impl<'a> Servers<'a> {
     fn init_container(&self) -> Option<&'a Value> {
         // Another container with Consul's image, such as a backup sidecar, is not that agent.
         init_container(&self.set["spec"]["template"]["spec"])
-            .filter(|_| self.form == Form::Init && self.is_main_program())
+            .filter(|_| self.form == Form::Init && self.is_main_container())
     }
 
     fn labels(&self) -> &'a Value {
@@ -165,18 +168,18 @@ impl<'a> Servers<'a> {
         let flags = words
             .flat_map(str::split_whitespace)
             .filter(|word| word.starts_with('-'));
-        // In a script, the next character may be an operator or a quote.
+        // In a script, a flag may be followed directly by an operator or a quote.
         flags.map(|flag| flag.trim_matches(['-', ';', '&', ')', '"', '\'']))
     }
 
-    /// The selector of the Pods. Without one, Kubernetes used the labels of the template.
+    /// Returns the Pod selector. Before `apps/v1`, it defaulted to the labels of the template.
     fn selector(&self) -> Value {
         let spec = &self.set["spec"];
         if !spec["selector"].is_null() {
             return spec["selector"].clone();
         }
         let mut labels = spec["template"]["metadata"]["labels"].clone();
-        // convene changes this label while a server stops.
+        // convene flips this label during a shutdown, so it must not be part of the selector.
         remove(&mut labels, REACHABLE);
         json!({ "matchLabels": labels })
     }
@@ -185,12 +188,12 @@ impl<'a> Servers<'a> {
         self.set["spec"]["template"]["spec"]["hostNetwork"] == true
     }
 
-    /// Returns the StatefulSet with convene.
+    /// Returns a copy of the StatefulSet with convene added.
     pub fn with_convene(&self, image: &str) -> Value {
         let mut set = self.set.clone();
-        // Kubernetes 1.16 removed the older versions, in which the selector was optional.
+        // Kubernetes 1.16 removed the beta API versions, in which the selector was optional.
         set["apiVersion"] = json!("apps/v1");
-        let spec = within(&mut set, &["spec"]);
+        let spec = object_at(&mut set, &["spec"]);
         if spec["selector"].is_null() {
             spec["selector"] = self.selector();
         }
@@ -200,11 +203,12 @@ impl<'a> Servers<'a> {
             // Without this field, `kubectl rollout status` does not wait.
             spec["updateStrategy"]["rollingUpdate"] = json!({"partition": 0});
         }
-        within(spec, &["template", "metadata", "labels"])[REACHABLE] = json!("true");
-        let pod = within(spec, &["template", "spec"]);
-        self.change_pod(pod, image);
+        object_at(spec, &["template", "metadata", "labels"])[REACHABLE] = json!("true");
+        let pod = object_at(spec, &["template", "spec"]);
+        self.patch_pod(pod, image);
         if items(&pod["volumes"]).any(|volume| volume["name"] == VOLUME) {
-            let safe = &mut within(spec, &["template", "metadata", "annotations"])[SAFE_TO_EVICT];
+            let safe =
+                &mut object_at(spec, &["template", "metadata", "annotations"])[SAFE_TO_EVICT];
             let volumes: Vec<&str> = safe
                 .as_str()
                 .into_iter()
@@ -217,21 +221,21 @@ impl<'a> Servers<'a> {
         set
     }
 
-    fn change_pod(&self, pod: &mut Value, image: &str) {
+    fn patch_pod(&self, pod: &mut Value, image: &str) {
         for field in ["serviceAccountName", "serviceAccount"] {
-            // The API server sets the second field, which is an old name of the first one.
+            // `serviceAccount` is a deprecated alias that appears in exported objects.
             if field == "serviceAccountName" || !pod[field].is_null() {
                 pod[field] = json!(self.account());
             }
         }
         pod["automountServiceAccountToken"] = json!(true);
         pod["terminationGracePeriodSeconds"] = json!(self.grace_period());
-        spread_over_zones(pod, &self.selector());
+        spread_across_zones(pod, &self.selector());
         self.install_binary(pod, image);
         let container = &mut pod["containers"][self.container];
-        self.start.apply(container);
+        self.placement.apply(container);
         self.configure_lifecycle(container);
-        put(
+        upsert(
             container,
             "env",
             json!({"name": GRACE_PERIOD, "value": format!("{}s", self.grace_period())}),

@@ -1,5 +1,5 @@
-//! Reads and changes JSON values without assumptions about their type, since a manifest may have
-//! mistakes.
+//! Helpers that read and edit JSON values without assuming their type, since a manifest may be
+//! malformed.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt};
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// The name of an object.
+/// Returns an object's `metadata.name`.
 pub fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
@@ -40,7 +40,7 @@ pub fn selects(selector: &Value, labels: &Value) -> bool {
         .is_some_and(|selector| selector.matches(&labels))
 }
 
-/// The items of a list in an object. Unlike a mutable index, this does not insert a missing key.
+/// Returns the items of a list field. Unlike a mutable index, this does not insert a missing key.
 pub fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
     let list = object.get_mut(list).and_then(Value::as_array_mut);
     list.into_iter().flatten()
@@ -58,7 +58,7 @@ pub fn is_same_namespace(one: &Value, other: &Value) -> bool {
     one.is_null() || other.is_null() || one == other
 }
 
-/// Whether `value` has everything that `wanted` has. The API server adds defaults to an object.
+/// Whether `value` is a superset of `wanted`, which ignores defaults that the API server added.
 pub fn contains(value: &Value, wanted: &Value) -> bool {
     match (value, wanted) {
         (Value::Object(value), Value::Object(wanted)) => {
@@ -73,10 +73,9 @@ pub fn contains(value: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Updates an object that an earlier version of convene added. Returns whether that changed
-/// anything.
+/// Updates an object that an earlier run generated. Returns whether it changed.
 pub fn update(object: &mut Value, wanted: &Value) -> bool {
-    // The ports of a load balancer are open to others, so leave them as they are.
+    // Adding ports to a load balancer would expose them outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {
         return false;
     }
@@ -84,7 +83,7 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
     for part in ["roleRef", "rules", "subjects"] {
         set(object, part, &wanted[part]);
     }
-    // One version of convene printed `rules: null` in objects that have no rules.
+    // An earlier version of convene emitted `rules: null` on objects other than Roles.
     if wanted["rules"].is_null() {
         remove(object, "rules");
     }
@@ -95,21 +94,21 @@ pub fn update(object: &mut Value, wanted: &Value) -> bool {
             "selector",
             "ports",
         ] {
-            set(within(object, &["spec"]), field, &wanted["spec"][field]);
+            set(object_at(object, &["spec"]), field, &wanted["spec"][field]);
         }
     }
     before != *object
 }
 
-/// Sets a field, unless it has everything that `wanted` has.
+/// Sets a field unless it is already a superset of `wanted`.
 fn set(object: &mut Value, field: &str, wanted: &Value) {
     if !wanted.is_null() && !contains(&object[field], wanted) {
         object[field] = wanted.clone();
     }
 }
 
-/// Returns the object at a path. Creates what is missing.
-pub fn within<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
+/// Returns the object at `path`, creating any missing objects along the way.
+pub fn object_at<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
     for key in path {
         value = &mut value[*key];
         if !value.is_object() {
@@ -119,7 +118,7 @@ pub fn within<'a>(mut value: &'a mut Value, path: &[&str]) -> &'a mut Value {
     value
 }
 
-/// Adds an item to a list, unless the list has one with this name.
+/// Appends an item to a list unless one with the same name exists.
 pub fn add(object: &mut Value, list: &str, new: Value) {
     if !items(&object[list]).any(|item| item["name"] == new["name"]) {
         push(object, list, new);
@@ -134,8 +133,8 @@ pub fn push(object: &mut Value, list: &str, new: Value) {
     }
 }
 
-/// Adds an item to a list, or replaces the one with this name.
-pub fn put(object: &mut Value, list: &str, new: Value) {
+/// Replaces the item with the same name, or appends the item if there is none.
+pub fn upsert(object: &mut Value, list: &str, new: Value) {
     let same = items_mut(object, list).find(|item| item["name"] == new["name"]);
     match same {
         Some(item) => *item = new,

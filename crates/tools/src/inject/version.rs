@@ -1,9 +1,9 @@
-//! Which versions of Consul work with convene.
+//! Checks an image's Consul version against the versions that convene supports.
 
-/// A version's major, minor and patch number.
+/// Major, minor and patch version.
 type Version = (u32, u32, u32);
 
-/// The steps of HashiCorp's upgrade path: from versions before the first one, upgrade to the second
+/// HashiCorp's upgrade path, as pairs of an exclusive upper bound and the next version to install
 /// (<https://developer.hashicorp.com/consul/docs/upgrade/instructions>).
 const UPGRADES: [(Version, &str); 9] = [
     ((0, 8, 5), "0.8.5"),
@@ -17,7 +17,7 @@ const UPGRADES: [(Version, &str); 9] = [
     ((1, 16, 1), "1.16.6"),
 ];
 
-/// Returns the version to upgrade to, if the image has a Consul that is too old for convene.
+/// Returns the next version to upgrade to if the image's Consul is too old for convene.
 pub fn next_upgrade(image: &str) -> Option<&'static str> {
     let version = version(image)?;
     let is_supported = version >= (1, 15, 5) && !((1, 16, 0)..(1, 16, 1)).contains(&version);
@@ -31,7 +31,7 @@ pub fn name(image: &str) -> &str {
     name.split([':', '@']).next().unwrap_or_default()
 }
 
-/// Reads the tag of Consul's own image. The tag `1.8` means the latest version 1.8.
+/// Parses the version in an image's tag. A partial tag such as `1.8` means the latest 1.8 release.
 fn version(image: &str) -> Option<Version> {
     let image = image.split('@').next()?;
     let (_, tag) = image

@@ -1,9 +1,9 @@
 //! Makes the convene binary available in the agent's container.
 
-use super::Servers;
+use super::ServerSet;
 use crate::inject::form::{convene_path, flag, init_container, pre_stop, runs_init, variable};
+use crate::inject::placement::Placement;
 use crate::inject::programs::CONVENE;
-use crate::inject::start::Placement;
 use crate::inject::values::{add, items, items_mut, push};
 use crate::inject::version;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ pub(super) const VOLUME: &str = "convene";
 /// Where the agent's container mounts that volume.
 const MOUNT_PATH: &str = "/convene";
 
-impl Servers<'_> {
+impl ServerSet<'_> {
     /// Returns the path of convene in the agent's container, preferring one that the user chose.
     pub(super) fn binary(&self) -> String {
         if !self.is_wired() {
@@ -36,7 +36,7 @@ impl Servers<'_> {
 
     /// Whether the manifest already starts the agent through convene.
     pub(super) fn is_wired(&self) -> bool {
-        matches!(self.start, Placement::Present | Placement::Exec(_))
+        matches!(self.placement, Placement::Present | Placement::Exec(_))
     }
 
     /// Returns the path at which the agent's container sees the copy from `init --install`.

@@ -1,6 +1,6 @@
 //! Decides which objects accompany the StatefulSet, and how many replicas they cover.
 
-use super::Servers;
+use super::ServerSet;
 use super::permissions::resource_names;
 use crate::inject::objects::{ObjectBuilder, shared_name};
 use crate::inject::values::{is_same, is_same_namespace, name, selects};
@@ -11,9 +11,9 @@ use serde_json::Value;
 /// The Role and the per-Pod Services cover at least this many replicas, to allow scaling up.
 const MIN_COVERED_REPLICAS: usize = 5;
 
-impl Servers<'_> {
+impl ServerSet<'_> {
     /// Returns the objects that convene needs. The manifest may have them from an earlier run.
-    pub fn other_objects(&self) -> Result<Vec<Value>, Failure> {
+    pub fn companion_objects(&self) -> Result<Vec<Value>, Failure> {
         let (stateful_set, account) = (name(self.set), self.account());
         let pods: Vec<String> = self.pod_names().take(self.generated_replicas()).collect();
         let builder = ObjectBuilder {

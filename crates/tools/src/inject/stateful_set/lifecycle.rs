@@ -1,9 +1,9 @@
 //! Configures the probes and the preStop hook of the agent's container for its form.
 
-use super::{Servers, liveness};
+use super::{ServerSet, liveness};
 use crate::inject::form::{Form, calls, flag, pre_stop, variable, words};
-use crate::inject::start::PROBE_PORT;
-use crate::inject::values::{add, items_mut, remove, within};
+use crate::inject::placement::PROBE_PORT;
+use crate::inject::values::{add, items_mut, object_at, remove};
 use serde_json::{Map, Value, json};
 
 /// The default port of convene's probes, as in `deploy/server`.
@@ -11,7 +11,7 @@ const PORT: u16 = 8510;
 /// `convene doctor` and Prometheus look the port up by this name.
 const PORT_NAME: &str = "convene";
 
-impl Servers<'_> {
+impl ServerSet<'_> {
     /// Returns the port of convene's HTTP probes. `None` if the kubelet and the peers have none to
     /// connect to, because convene exits before the agent starts or listens on loopback only.
     pub(super) fn probe_port(&self) -> Option<u16> {
@@ -53,7 +53,7 @@ impl Servers<'_> {
                 remove(container, "lifecycle");
             }
         } else if !calls(pre_stop(container), "leave") && self.opaque_pre_stop().is_none() {
-            within(container, &["lifecycle"])["preStop"] =
+            object_at(container, &["lifecycle"])["preStop"] =
                 json!({"exec": {"command": [binary, "leave"]}});
         }
     }

@@ -4,7 +4,7 @@
 //! in at least one of them. A rule that depends on unknown addresses or namespace labels is assumed
 //! to allow the traffic.
 
-use super::Servers;
+use super::ServerSet;
 use crate::inject::values::{is_same_namespace, items, name, selects, strings};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ enum Direction {
     Egress,
 }
 
-impl Servers<'_> {
+impl ServerSet<'_> {
     pub(super) fn blocked_api(&self) -> Option<String> {
         let policies = self.blocking_policies(Direction::Egress, |rule| {
             // The API server is not a Pod, so only an `ipBlock` can match it.

@@ -1,17 +1,18 @@
-//! What a person must know about the new manifest. Each warning has its reason in the old one.
+//! The notes, warnings and next steps that `inject` prints. A warning appears only if something in
+//! the input calls for it.
 
-use super::{AgentRole, GRACE_PERIOD_S, Servers};
+use super::{AgentRole, GRACE_PERIOD_S, ServerSet};
 use crate::inject::changes::Changes;
 use crate::inject::form::{Form, flag, pre_stop, words};
-use crate::inject::start::AGENT_CONFIG;
+use crate::inject::placement::AGENT_CONFIG;
 use crate::inject::values::{contains, name};
 use serde_json::Value;
 
-/// The port of gossip, which an agent needs to join.
+/// The LAN gossip port, which an agent connects to in order to join.
 const GOSSIP_PORT: u16 = 8301;
 
-impl Servers<'_> {
-    /// Returns the warnings, and what to do next: one line each.
+impl ServerSet<'_> {
+    /// Returns the notes, warnings and next steps, one per line.
     pub fn notes(&self, changes: &Changes) -> Vec<String> {
         let warnings = [
             self.assumed_role(),
@@ -25,10 +26,10 @@ impl Servers<'_> {
             self.stale_grace_period_flag(),
             self.uncovered_replicas(),
             self.other_datacenters(),
-            self.agents_outside(),
-            self.other_containers(),
+            self.external_agents(),
+            self.slow_sidecars(),
             self.missing_volume(),
-            self.own_node_id(),
+            self.explicit_node_id(),
         ];
         let notes = [self.list_permission(), Some(self.coverage())];
         labeled("note", notes.into_iter().flatten())
@@ -124,30 +125,31 @@ impl Servers<'_> {
 
     fn missing_token(&self) -> Option<String> {
         self.lacks_token().then(|| {
-            "ACLs are on, but this manifest shows no token for convene. Without one, writes pause \
-             when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
+            "ACLs are enabled, but this manifest has no ACL token for convene. Without one, writes \
+             pause when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
              docs/security.md#tokens"
                 .to_owned()
         })
     }
 
-    fn own_node_id(&self) -> Option<String> {
+    fn explicit_node_id(&self) -> Option<String> {
         self.flags().any(|flag| flag.starts_with("node-id")).then(|| {
-            "-node-id must differ between the servers, and stay the same at each start. If it does \
-             not, remove it after this rollout: convene keeps the ID on the volume"
+            "-node-id must be unique per server and stable across restarts. If it is not, remove \
+             the flag after this rollout: convene persists the node ID on the volume"
                 .to_owned()
         })
     }
 
     fn missing_volume(&self) -> Option<String> {
-        (!self.keeps_data()).then(|| {
-            "each server loses its data with its Pod, since no lasting volume has the data \
-             directory: add volumeClaimTemplates, as in deploy/server/statefulset.yaml"
+        (!self.has_persistent_data()).then(|| {
+            "the data directory is not on a persistent volume, so each server loses its data with \
+             its Pod: add volumeClaimTemplates, as in deploy/server/statefulset.yaml"
                 .to_owned()
         })
     }
 
-    /// Pods without `imagePullSecrets` get those of their ServiceAccount, which is now another one.
+    /// Pods without `imagePullSecrets` inherit those of their ServiceAccount, which has just
+    /// changed.
     fn lost_pull_secrets(&self, changes: &Changes) -> Option<String> {
         if !changes.has("serviceAccountName") || !self.pod()["imagePullSecrets"].is_null() {
             return None;
@@ -160,7 +162,7 @@ impl Servers<'_> {
         let image = self
             .containers()
             .filter_map(|container| container["image"].as_str())
-            .find(|image| default_has_secrets || names_registry(image))?;
+            .find(|image| default_has_secrets || has_custom_registry(image))?;
         let account = self.account();
         Some(format!(
             "the Pods now use the ServiceAccount {account}: if {image} needs the imagePullSecrets \
@@ -169,14 +171,14 @@ impl Servers<'_> {
     }
 
     fn other_datacenters(&self) -> Option<String> {
-        if !self.shares_address_with_wan() || self.uses_host_network() {
+        if !self.advertises_lan_address_to_wan() || self.uses_host_network() {
             return None;
         }
         let Some(service) = self.first_service() else {
             return Some(
-                "other datacenters cannot reach a ClusterIP, so with retry_join_wan the servers \
-                 get no Services, keep their Pods' addresses, and leave at each restart: set \
-                 advertise_addr_wan to give them Services"
+                "retry_join_wan is set and other datacenters cannot reach a ClusterIP, so no \
+                 per-Pod Services were added, and each server leaves the cluster when it \
+                 restarts: set advertise_addr_wan to get the Services"
                     .to_owned(),
             );
         };
@@ -189,9 +191,9 @@ impl Servers<'_> {
         })
     }
 
-    /// Agents outside of Kubernetes cannot reach the ClusterIPs that the servers advertise from
-    /// now.
-    fn agents_outside(&self) -> Option<String> {
+    /// Warns if there may be agents outside Kubernetes, which cannot reach the ClusterIPs that the
+    /// servers will advertise.
+    fn external_agents(&self) -> Option<String> {
         if !self.needs_services() || self.first_service().is_some() {
             return None;
         }
@@ -201,8 +203,8 @@ impl Servers<'_> {
             .iter()
             .find(|object| exposes_gossip(object) && contains(labels, &object["spec"]["selector"]));
         let reason = match exposed {
-            Some(service) => format!("the Service {} opens port {GOSSIP_PORT}", name(service)),
-            None if self.joins_cloud() => "retry_join names a cloud provider".to_owned(),
+            Some(service) => format!("the Service {} exposes port {GOSSIP_PORT}", name(service)),
+            None if self.uses_cloud_auto_join() => "retry_join uses cloud auto-join".to_owned(),
             None => return None,
         };
         let set = name(self.set);
@@ -213,17 +215,18 @@ impl Servers<'_> {
         ))
     }
 
-    /// Kubernetes waits for each container of a Pod until the grace period ends.
-    fn other_containers(&self) -> Option<String> {
-        let given = self.given_grace_period();
-        if given >= GRACE_PERIOD_S {
+    /// Warns about sidecars, since Kubernetes waits for every container until the grace period
+    /// expires.
+    fn slow_sidecars(&self) -> Option<String> {
+        let original = self.original_grace_period();
+        if original >= GRACE_PERIOD_S {
             return None;
         }
-        if let Some(container) = self.container_that_ignores_sigterm() {
+        if let Some(container) = self.sidecar_ignoring_sigterm() {
             return Some(format!(
                 "the container {container} ignores SIGTERM, so terminationGracePeriodSeconds \
-                 stays {given}, and a server may not wait long enough for another one's restart: \
-                 let it end on SIGTERM, and run `convene inject` again"
+                 stays at {original}, which may be too short to wait for another server's restart: \
+                 make the container exit on SIGTERM, and run `convene inject` again"
             ));
         }
         let names: Vec<&str> = self
@@ -233,7 +236,7 @@ impl Servers<'_> {
         (!names.is_empty()).then(|| {
             format!(
                 "terminationGracePeriodSeconds is now {GRACE_PERIOD_S}: if the container {} \
-                 ignores SIGTERM, each stop takes {GRACE_PERIOD_S} s instead of {given} s",
+                 ignores SIGTERM, each shutdown takes {GRACE_PERIOD_S} s instead of {original} s",
                 names.join(" or ")
             )
         })
@@ -246,8 +249,8 @@ impl Servers<'_> {
                 .as_str()
                 .map(|name| format!(" -n {name}"))
                 .unwrap_or_default();
-            // Kubernetes cannot change podManagementPolicy. `kubectl apply` does not remove the
-            // fields of an object that another program created, such as Helm.
+            // `podManagementPolicy` is immutable. Also, `kubectl apply` does not remove fields from
+            // an object that another tool, such as Helm, created.
             steps.push(format!(
                 "if the StatefulSet exists, first delete it without its Pods: kubectl delete \
                  statefulset {} --cascade=orphan{namespace}",
@@ -271,8 +274,8 @@ fn labeled(label: &str, lines: impl IntoIterator<Item = String>) -> impl Iterato
         .map(move |line| format!("{label}: {line}"))
 }
 
-/// Whether an image is from another registry than Docker Hub.
-fn names_registry(image: &str) -> bool {
+/// Whether an image comes from a registry other than Docker Hub.
+fn has_custom_registry(image: &str) -> bool {
     image
         .split_once('/')
         .is_some_and(|(host, _)| host.contains(['.', ':']) && host != "docker.io")

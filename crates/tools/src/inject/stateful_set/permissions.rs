@@ -1,12 +1,12 @@
 //! Chooses the Pods' ServiceAccount, and preserves the permissions that they had before.
 
-use super::Servers;
+use super::ServerSet;
 use crate::inject::objects::shared_name;
 use crate::inject::values::{is_same_namespace, items, name, nested_strings, strings};
 use convene_kubernetes::stateful_set::marker_name;
 use serde_json::{Value, json};
 
-impl<'a> Servers<'a> {
+impl<'a> ServerSet<'a> {
     /// Returns the ServiceAccount for the Pods. Those that use `default` get a dedicated one, since
     /// every other Pod in the namespace would otherwise gain convene's permissions too.
     pub(super) fn account(&self) -> String {
@@ -106,7 +106,7 @@ impl<'a> Servers<'a> {
                 let (_, value) = line.split_once(" namespace=")?;
                 value
                     .trim_start_matches(['\\', '"', '\''])
-                    .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-')
+                    .split(|character: char| !character.is_ascii_alphanumeric() && character != '-')
                     .next()
             })
             .find(|name| !name.is_empty() && self.set["metadata"]["namespace"] != *name)

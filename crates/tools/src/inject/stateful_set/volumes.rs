@@ -1,13 +1,13 @@
-//! The volumes of a StatefulSet of Consul servers.
+//! Finds the servers' PVCs, and checks whether the data directory is persistent.
 
-use super::Servers;
+use super::ServerSet;
 use crate::inject::values::{items, strings};
 use convene_kubernetes::pod::TEMPORARY_VOLUMES;
 use serde_json::Value;
 use std::path::Path;
 
-impl Servers<'_> {
-    /// The volume claim templates that the container mounts.
+impl ServerSet<'_> {
+    /// Returns the names of the `volumeClaimTemplates` that the agent's container mounts.
     pub fn claim_templates(&self) -> Vec<&str> {
         let templates = items(&self.set["spec"]["volumeClaimTemplates"]);
         let names = templates.filter_map(|claim| claim["metadata"]["name"].as_str());
@@ -16,20 +16,20 @@ impl Servers<'_> {
             .collect()
     }
 
-    /// The PersistentVolumeClaims that the containers of these Pods mount.
+    /// Returns the names of the PVCs that the agents in these Pods mount.
     pub fn claims(&self, pods: &[String]) -> Vec<String> {
         let templates = self.claim_templates().into_iter();
-        let of_pods =
+        let per_pod =
             templates.flat_map(|claim| pods.iter().map(move |pod| format!("{claim}-{pod}")));
         let shared = self
             .mounted_volumes()
             .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
-        of_pods.chain(shared.map(str::to_owned)).collect()
+        per_pod.chain(shared.map(str::to_owned)).collect()
     }
 
-    /// Whether the agent's data outlives the Pods. If the manifest does not show the data
-    /// directory, any lasting volume may have it.
-    pub fn keeps_data(&self) -> bool {
+    /// Whether the data directory outlives the Pod. If its path is unknown, any persistent volume
+    /// counts.
+    pub fn has_persistent_data(&self) -> bool {
         let directory = self.data_directory();
         let has_data = |volume: &str| {
             self.mounts(volume).any(|path| {
@@ -51,14 +51,14 @@ impl Servers<'_> {
         })
     }
 
-    /// The paths at which the container mounts a volume.
+    /// Returns the paths at which the agent's container mounts a volume.
     fn mounts(&self, volume: &str) -> impl Iterator<Item = &str> {
         let mounts = items(&self.container()["volumeMounts"]);
         let mounts = mounts.filter(move |mount| mount["name"] == volume);
         mounts.map(|mount| mount["mountPath"].as_str().unwrap_or_default())
     }
 
-    /// The value of the flag `-data-dir`, if it is a path.
+    /// Returns the value of `-data-dir` if it is an absolute path.
     fn data_directory(&self) -> Option<&str> {
         let container = self.container();
         let words = ["command", "args"]
@@ -72,7 +72,7 @@ impl Servers<'_> {
             .split_once('=')
             .map_or_else(|| after.next(), |(_, value)| Some(value))?;
         let value = value.trim_matches(['"', '\'', ';']);
-        // The value may also be a variable.
+        // The value may be a variable reference.
         value.starts_with('/').then_some(value)
     }
 }

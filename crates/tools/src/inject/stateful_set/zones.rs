@@ -1,24 +1,24 @@
-//! Spreads the servers over zones.
+//! Spreads the servers across zones.
 
-use crate::inject::values::within;
+use crate::inject::values::object_at;
 use crate::zones::constraint;
 use serde_json::{Value, json};
 
-/// Adds a rule for zones if the Pods have a topologySpreadConstraint, for example by host name:
-/// with any constraint, Kubernetes does not spread them over zones by itself. Changes nothing if
-/// the user has a rule for zones.
-pub fn spread_over_zones(pod: &mut Value, selector: &Value) {
+/// Adds a zone constraint if the Pods have other `topologySpreadConstraints`, since any explicit
+/// constraint disables the scheduler's default zone spreading. Does nothing if the user already has
+/// a constraint or an affinity for zones.
+pub fn spread_across_zones(pod: &mut Value, selector: &Value) {
     let affinity = pod["affinity"].to_string();
     let rules = pod.get_mut("topologySpreadConstraints");
     let Some(rules) = rules.and_then(Value::as_array_mut) else {
         return;
     };
-    let is_about_zones = |rules: &str| rules.contains("/zone\"");
-    if rules.is_empty() || is_about_zones(&affinity) || is_about_zones(&json!(rules).to_string()) {
+    let mentions_zone = |rules: &str| rules.contains("/zone\"");
+    if rules.is_empty() || mentions_zone(&affinity) || mentions_zone(&json!(rules).to_string()) {
         return;
     }
-    // If the nodes have no zones, Kubernetes ignores all constraints with ScheduleAnyway because of
-    // the one for zones. So an anti-affinity repeats them.
+    // On nodes without a zone label, the zone constraint makes the scheduler ignore all
+    // `ScheduleAnyway` constraints, so duplicate those as anti-affinity.
     let soft: Vec<Value> = rules
         .iter()
         .filter(|rule| {
@@ -29,7 +29,7 @@ pub fn spread_over_zones(pod: &mut Value, selector: &Value) {
         .collect();
     rules.push(constraint(selector));
     if !soft.is_empty() {
-        let anti_affinity = within(pod, &["affinity", "podAntiAffinity"]);
+        let anti_affinity = object_at(pod, &["affinity", "podAntiAffinity"]);
         let preferred = &mut anti_affinity["preferredDuringSchedulingIgnoredDuringExecution"];
         match preferred {
             Value::Array(terms) => terms.extend(soft),
@@ -38,7 +38,7 @@ pub fn spread_over_zones(pod: &mut Value, selector: &Value) {
     }
 }
 
-/// Returns a preferred anti-affinity that spreads Pods as a topology spread constraint does.
+/// Converts a topology spread constraint into a preferred anti-affinity term.
 fn as_anti_affinity(rule: &Value) -> Value {
     let mut term = json!({"topologyKey": rule["topologyKey"]});
     if let Some(selector) = rule.get("labelSelector") {

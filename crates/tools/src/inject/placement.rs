@@ -1,4 +1,4 @@
-//! Finds out how a container starts Consul's agent, and puts convene in front of that command.
+//! Detects how a container starts the Consul agent, and wraps that command in `convene run`.
 
 use super::form::{Form, calls, pre_stop};
 use super::programs::{CONVENE, ENTRYPOINT, is_consul, is_convene, is_shell};
@@ -7,17 +7,17 @@ use super::values::{items, strings};
 use super::version;
 use serde_json::{Value, json};
 
-/// The variable that turns on convene's probes. It also says that a person has put convene into a
-/// script.
+/// The environment variable that enables convene's HTTP probes. Users also set it to declare that a
+/// script which `inject` cannot read already calls convene.
 pub const PROBE_PORT: &str = "CONVENE_PROBE_PORT";
 /// The end of the path of the config file that `convene init` writes.
 pub const AGENT_CONFIG: &str = "convene/agent.json";
-/// What convene writes in front of a container's command.
+/// The prefix for a container's command.
 const RUN: [&str; 3] = [CONVENE, "run", "--"];
-/// The command of Bitnami's image. It starts Consul by its path, so the script below takes its
-/// place.
+/// The default command of Bitnami's image. It starts Consul by absolute path and cannot be wrapped,
+/// so [`BITNAMI_SCRIPT`] replaces it.
 const BITNAMI_RUN: &str = "/opt/bitnami/scripts/consul/run.sh";
-const BITNAMI: &str = r#". /opt/bitnami/scripts/consul-env.sh
+const BITNAMI_SCRIPT: &str = r#". /opt/bitnami/scripts/consul-env.sh
 /opt/bitnami/scripts/consul/setup.sh
 [ "$CONSUL_AGENT_MODE" = client ] || set -- -server
 exec /convene/convene run -- "$CONSUL_BASE_DIR/bin/consul" agent "$@" -config-dir="$CONSUL_CONF_DIR" \
@@ -32,14 +32,14 @@ pub enum Placement {
     Present,
     /// The container already uses convene, but its script lacked `exec`.
     Exec(ScriptEdit),
-    /// These words go in front of the container's command.
+    /// These arguments are prepended to the container's command.
     Command(Vec<&'static str>),
     /// convene goes in front of the agent in the inline script.
     Script(ScriptEdit),
     Bitnami,
-    /// Without arguments, Consul's image starts an agent that keeps no data.
+    /// Without arguments, Consul's image runs `agent -dev`, which persists nothing.
     NoArguments,
-    /// Only a person can write convene there. The text says where.
+    /// The user must edit the script that this text describes.
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
     NoSigterm,
@@ -109,16 +109,17 @@ impl Placement {
     }
 
     fn in_command(container: &Value, command: &[&str]) -> Option<Self> {
-        let is_image = strings(&container["command"]).next().is_none();
+        let uses_entrypoint = strings(&container["command"]).next().is_none();
         if command
             .windows(2)
             .any(|pair| matches!(pair, [program, "agent"] if is_consul(program)))
         {
-            let entrypoint = (is_image && runs_consul_image(container)).then_some(ENTRYPOINT);
+            let entrypoint =
+                (uses_entrypoint && runs_consul_image(container)).then_some(ENTRYPOINT);
             return Some(Self::Command(RUN.into_iter().chain(entrypoint).collect()));
         }
         match command {
-            ["agent", ..] if is_image => Some(Self::Command(RUN.to_vec())),
+            ["agent", ..] if uses_entrypoint => Some(Self::Command(RUN.to_vec())),
             [] | [.., BITNAMI_RUN] if is_bitnami(container) => Some(Self::Bitnami),
             [] if runs_consul_image(container) => Some(Self::NoArguments),
             _ if runs_consul_image(container) => {
@@ -140,7 +141,7 @@ impl Placement {
             }
             Self::Bitnami => {
                 container["command"] = json!(["/bin/bash", "-ec"]);
-                container["args"] = json!([BITNAMI]);
+                container["args"] = json!([BITNAMI_SCRIPT]);
             }
             Self::Present | Self::NoArguments | Self::Unclear(_) | Self::NoSigterm => {}
         }
@@ -161,13 +162,13 @@ fn inline_script(container: &Value) -> Option<(&'static str, usize, &str)> {
         .nth(1)
 }
 
-/// Whether the image is Consul's own, or a copy of it.
+/// Whether the image is Consul's official one, possibly from a mirror.
 fn runs_consul_image(container: &Value) -> bool {
     let image = container["image"].as_str().unwrap_or_default();
     ["consul", "consul-enterprise"].contains(&version::name(image))
 }
 
-/// Whether the container runs a server in Bitnami's image, also if the image is a copy.
+/// Whether the container runs a server from Bitnami's image, possibly from a mirror.
 fn is_bitnami(container: &Value) -> bool {
     runs_consul_image(container)
         && container.to_string().contains("bitnami")

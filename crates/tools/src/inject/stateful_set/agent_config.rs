@@ -1,7 +1,8 @@
-//! What a manifest says about the configuration of Consul's agents.
+//! Infers the agent's configuration from the manifest, by matching text in its command, environment
+//! and ConfigMaps.
 
-use super::Servers;
-use crate::inject::start::{PROBE_PORT, Placement};
+use super::ServerSet;
+use crate::inject::placement::{PROBE_PORT, Placement};
 use crate::inject::values::name;
 use crate::inject::version;
 use serde_json::Value;
@@ -9,25 +10,25 @@ use serde_json::Value;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentRole {
     Server,
-    /// The configuration is not in the manifest. But Consul is the Pod's main program, and has a
-    /// volume of its own.
+    /// The configuration is not in the manifest, but Consul is the Pod's main container and has a
+    /// PVC.
     AssumedServer,
     Client,
-    /// Only a person can say whether this is a server.
+    /// The user must state whether this is a server.
     Unclear,
 }
 
-impl Servers<'_> {
+impl ServerSet<'_> {
     pub fn role(&self) -> AgentRole {
         if self.flags().any(|flag| flag == "server=false") {
             return AgentRole::Client;
         }
-        if self.flags().any(makes_a_server)
-            || matches!(self.start, Placement::Bitnami | Placement::NoArguments)
+        if self.flags().any(implies_server)
+            || matches!(self.placement, Placement::Bitnami | Placement::NoArguments)
         {
             return AgentRole::Server;
         }
-        let known = self.known_settings();
+        let known = self.normalized_config();
         let has = |setting: &str| known.contains(setting);
         if has("bootstrap_expect") || has("server=true") {
             return AgentRole::Server;
@@ -35,10 +36,10 @@ impl Servers<'_> {
         let is_hidden = self.has_hidden_config()
             || self.config_maps().next().is_none()
                 && self.container().to_string().contains(PROBE_PORT);
-        // Only servers have a volume of their own, except beside another program.
+        // A PVC suggests a server, unless the agent is a sidecar of another application.
         if !is_hidden || self.claim_templates().is_empty() {
             AgentRole::Client
-        } else if self.is_main_program() {
+        } else if self.is_main_container() {
             AgentRole::AssumedServer
         } else if has("retry-join") || has("retry_join") {
             AgentRole::Client
@@ -57,45 +58,44 @@ impl Servers<'_> {
 
     /// Whether Consul or convene finds the peers by listing Pods.
     pub fn discovers_by_selector(&self) -> bool {
-        let known = self.known_settings();
+        let known = self.normalized_config();
         known.contains("provider=k8s") || known.contains("discover") && known.contains("k8s=")
     }
 
     /// Whether the way in which the servers find each other is configured outside the manifest.
     pub fn has_unknown_discovery(&self) -> bool {
-        let known = self.known_settings().replace('-', "_");
+        let known = self.normalized_config().replace('-', "_");
         let is_visible = ["retry_join", "__discover", "convene_discover"]
             .iter()
             .any(|setting| known.contains(setting));
         !is_visible && self.has_hidden_config()
     }
 
-    /// Whether the agent needs a token that the manifest does not show.
+    /// Whether ACLs deny by default while the manifest gives convene no token.
     pub fn lacks_token(&self) -> bool {
-        let known = self.known_settings();
+        let known = self.normalized_config();
         known.contains("default_policy=deny") && !known.contains("consul_http_token")
     }
 
-    /// Whether the servers join other datacenters, and tell them the address that they have in
-    /// their own.
-    pub fn shares_address_with_wan(&self) -> bool {
-        let known = self.known_settings().replace('-', "_");
+    /// Whether the servers join the WAN pool and advertise their LAN address there.
+    pub fn advertises_lan_address_to_wan(&self) -> bool {
+        let known = self.normalized_config().replace('-', "_");
         known.replace("join_wan=[]", "").contains("join_wan")
             && !known.contains("advertise_wan")
             && !known.contains("advertise_addr_wan")
     }
 
-    /// Whether the servers look for agents on the machines of a cloud.
-    pub fn joins_cloud(&self) -> bool {
-        let known = self.known_settings();
+    /// Whether `retry_join` uses cloud auto-join, which suggests agents on VMs.
+    pub fn uses_cloud_auto_join(&self) -> bool {
+        let known = self.normalized_config();
         ["aws", "azure", "gce"]
             .iter()
             .any(|cloud| known.contains(&format!("provider={cloud}")))
     }
 
-    /// Whether the other containers serve Consul, and not the other way round. The main program is
-    /// the one after which the StatefulSet is named, or else that of the first container.
-    pub(super) fn is_main_program(&self) -> bool {
+    /// Whether the agent is the Pod's main container and not a sidecar. The main container is the
+    /// one that the StatefulSet is named after, or else the first one.
+    pub(super) fn is_main_container(&self) -> bool {
         let containers = self.set["spec"]["template"]["spec"]["containers"].as_array();
         let named = containers.and_then(|all| {
             all.iter()
@@ -104,9 +104,9 @@ impl Servers<'_> {
         named.unwrap_or(0) == self.container
     }
 
-    /// The container and its ConfigMaps as one text, in which each setting looks like
-    /// `server=true`.
-    fn known_settings(&self) -> String {
+    /// Returns all visible configuration as one string, normalized so that a setting reads like
+    /// `server=true` in both JSON and HCL.
+    fn normalized_config(&self) -> String {
         let text: String = self.config_sources().map(Value::to_string).collect();
         let text = text.replace([' ', '\\', '"'], "").replace(':', "=");
         text.to_lowercase()
@@ -120,7 +120,7 @@ impl Servers<'_> {
             .chain(self.init_container())
     }
 
-    /// The ConfigMaps in the manifest that the container or a volume of its Pod names.
+    /// Returns the ConfigMaps in the manifest that the containers or the Pod's volumes reference.
     fn config_maps(&self) -> impl Iterator<Item = &Value> {
         let volumes = &self.set["spec"]["template"]["spec"]["volumes"];
         let init = self.init_container().unwrap_or(&Value::Null);
@@ -132,12 +132,12 @@ impl Servers<'_> {
     }
 }
 
-/// Whether a flag of Consul, without its dashes, makes the agent a server.
-fn makes_a_server(flag: &str) -> bool {
+/// Whether a Consul flag, without its leading hyphens, implies server mode.
+fn implies_server(flag: &str) -> bool {
     ["dev", "server", "server=true"].contains(&flag) || flag.starts_with("bootstrap")
 }
 
-/// Whether a StatefulSet's name contains that of a container, or of its image.
+/// Whether the StatefulSet's name contains the name of the container or of its image.
 fn is_named_after(set: &Value, container: &Value) -> bool {
     let text = |field: &str| container[field].as_str().unwrap_or_default();
     let mut names = [text("name"), version::name(text("image"))].into_iter();

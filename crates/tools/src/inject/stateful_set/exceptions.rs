@@ -1,26 +1,26 @@
-//! Where convene's usual changes would break what works: the servers' addresses, and their grace
-//! period.
+//! Exceptions for setups that the usual changes would break: servers whose addresses must stay
+//! routable, and sidecars that a longer grace period would delay.
 
-use super::{GRACE_PERIOD_S, Servers};
+use super::{GRACE_PERIOD_S, ServerSet};
 use crate::inject::programs::is_shell;
 use crate::inject::values::{name, strings};
 use serde_json::Value;
 
-/// Kubernetes' default of `terminationGracePeriodSeconds`.
+/// Kubernetes' default `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_PERIOD_S: u64 = 30;
 
-impl Servers<'_> {
-    /// Whether each server gets a Service, whose address it then advertises.
+impl ServerSet<'_> {
+    /// Whether to add per-Pod Services, whose ClusterIPs the servers then advertise.
     pub(super) fn needs_services(&self) -> bool {
-        // With `hostNetwork`, clients outside of Kubernetes need the addresses of the nodes.
+        // With `hostNetwork`, clients outside Kubernetes rely on the node addresses.
         if self.uses_host_network() {
             return false;
         }
-        // Other datacenters cannot reach a ClusterIP. But servers keep the Services that they have.
-        !self.shares_address_with_wan() || self.first_service().is_some()
+        // Other datacenters cannot reach a ClusterIP, but existing per-Pod Services are kept.
+        !self.advertises_lan_address_to_wan() || self.first_service().is_some()
     }
 
-    /// The Service of the first server, if the manifest has it already.
+    /// Returns the first server's per-Pod Service if the manifest already has it.
     pub(super) fn first_service(&self) -> Option<&Value> {
         let server = self.pod_names().next()?;
         self.all
@@ -28,32 +28,33 @@ impl Servers<'_> {
             .find(|object| object["kind"] == "Service" && name(object) == server)
     }
 
-    /// The seconds of `terminationGracePeriodSeconds` without convene.
-    pub(super) fn given_grace_period(&self) -> u64 {
+    /// Returns the input's `terminationGracePeriodSeconds`.
+    pub(super) fn original_grace_period(&self) -> u64 {
         self.pod()["terminationGracePeriodSeconds"]
             .as_u64()
             .unwrap_or(DEFAULT_GRACE_PERIOD_S)
     }
 
-    /// Returns the Pods' grace period with convene, in seconds.
+    /// Returns the `terminationGracePeriodSeconds` to set.
     pub(super) fn grace_period(&self) -> u64 {
-        // Such a container would delay each stop by the whole grace period.
-        if self.container_that_ignores_sigterm().is_some() {
-            return self.given_grace_period();
+        // Such a sidecar delays every Pod deletion by the full grace period.
+        if self.sidecar_ignoring_sigterm().is_some() {
+            return self.original_grace_period();
         }
-        self.given_grace_period().max(GRACE_PERIOD_S)
+        self.original_grace_period().max(GRACE_PERIOD_S)
     }
 
-    /// The name of a container beside Consul that runs until Kubernetes kills it.
-    pub(super) fn container_that_ignores_sigterm(&self) -> Option<&str> {
-        // Then no container's program is PID 1.
+    /// Returns the name of a sidecar that keeps running until SIGKILL.
+    pub(super) fn sidecar_ignoring_sigterm(&self) -> Option<&str> {
+        // With a shared PID namespace, the pause container is PID 1 and default signal handling
+        // applies.
         if self.pod()["shareProcessNamespace"] == true {
             return None;
         }
         self.sidecars().find(|sidecar| ignores_sigterm(sidecar))?["name"].as_str()
     }
 
-    /// The containers that run beside Consul, also native sidecars.
+    /// Returns the containers that run alongside the agent, including native sidecars.
     pub(super) fn sidecars(&self) -> impl Iterator<Item = &Value> {
         let native = self.pod()["initContainers"]
             .as_array()
@@ -74,8 +75,8 @@ impl Servers<'_> {
     }
 }
 
-/// Whether a container's command shows that it ignores SIGTERM. PID 1 gets only the signals that it
-/// handles, and `sleep`, `tail` and a shell in a loop handle none.
+/// Whether a container's command evidently ignores SIGTERM. PID 1 receives only signals for which
+/// it has a handler, and `sleep`, `tail` and shell loops install none.
 fn ignores_sigterm(container: &Value) -> bool {
     let words: Vec<&str> = strings(&container["command"])
         .chain(strings(&container["args"]))
