@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use support::server::Server;
 
-/// Returns three servers that do not run yet, and the flags by which they find each other.
+/// Returns three servers that are not started yet, and the flags they need to discover each other.
 pub fn three() -> ([Server; 3], [String; 2]) {
     let servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
     let ips: Vec<String> = servers.iter().map(|server| server.ip.to_string()).collect();
@@ -22,7 +22,7 @@ pub fn start(server: &mut Server, consul: &Path, options: &[String]) {
     start_with(server, consul, options, &[]);
 }
 
-/// Starts a server with a real agent that has these flags too.
+/// Starts a server with a real agent and extra agent flags.
 pub fn start_with(server: &mut Server, consul: &Path, options: &[String], flags: &[&str]) {
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
     let command = server.consul(consul, &[&["-server"], flags].concat());
@@ -38,13 +38,13 @@ pub fn start_plain(server: &mut Server, consul: &Path, flags: &[String]) {
     server.spawn(command);
 }
 
-/// Returns the flags with which an agent joins these servers.
+/// Returns a `-retry-join` flag for each of these servers.
 pub fn retry_joins(servers: &[Server]) -> Vec<String> {
     let flags = servers.iter().map(|it| format!("-retry-join={}", it.ip));
     flags.collect()
 }
 
-/// Changes the order of the servers, so that the first one is the leader.
+/// Rotates the servers so that the leader comes first.
 pub fn sort_leader_first(servers: &mut [Server]) {
     let leader = servers[0].until("a leader", || servers[0].leader());
     let at = servers.iter().position(|server| server.ip == leader);
@@ -60,11 +60,13 @@ pub fn until_all_ready(servers: &[Server]) {
 
 /// Waits until a server is ready for the second time.
 pub fn until_returned(server: &Server) {
-    server.until("its return", || (server.count("Ready") == 2).then_some(()));
+    server.until("a second Ready", || {
+        (server.count("Ready") == 2).then_some(())
+    });
 }
 
-/// Forms a cluster of three servers with real agents. Returns the servers, and the flags by which
-/// they find each other.
+/// Forms a cluster of three servers with real agents. Returns the servers and their discovery
+/// flags.
 pub fn three_formed(consul: &Path) -> ([Server; 3], [String; 2]) {
     let (mut servers, options) = three();
     servers
@@ -74,7 +76,7 @@ pub fn three_formed(consul: &Path) -> ([Server; 3], [String; 2]) {
     (servers, options)
 }
 
-/// Waits until a server knows a leader and this number of voters.
+/// Waits until a server reports a leader and exactly this many voters.
 pub fn until_voters(server: &Server, voters: usize) {
     server.until(&format!("{voters} voters"), || {
         (server.leader().is_some() && server.voters().len() == voters).then_some(())
@@ -93,7 +95,7 @@ pub fn until_probe(server: &Server, probe: &str) {
     });
 }
 
-/// Creates a certificate authority in `directory`, and a certificate for servers.
+/// Creates a CA and a server certificate in `directory`.
 pub fn certificates(consul: &Path, directory: &Path) {
     for words in [&["ca", "create"][..], &["cert", "create", "-server"]] {
         let created = Command::new(consul)

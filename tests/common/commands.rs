@@ -17,13 +17,13 @@ pub fn begin_init(server: &mut Server, options: &[&str], agent: &[String]) {
     );
 }
 
-/// Runs `convene init OPTIONS -- AGENT` until the command ends, and returns the exit code.
+/// Runs `convene init OPTIONS -- AGENT` to completion and returns the exit code.
 pub fn init(server: &mut Server, options: &[&str], agent: &[String]) -> i32 {
     begin_init(server, options, agent);
     server.end()
 }
 
-/// Starts an agent with the file that `convene init` wrote, as its own container does.
+/// Starts an agent with the config file that `convene init` rendered, as the agent container does.
 pub fn start_agent(server: &mut Server, agent: &[String]) {
     let rendered = server.data.join("convene/agent.json");
     let mut command = Command::new(&agent[0]);
@@ -33,8 +33,7 @@ pub fn start_agent(server: &mut Server, agent: &[String]) {
     server.spawn(command);
 }
 
-/// Runs `convene recover`. Returns the exit code, and the names of the preconditions that do not
-/// hold.
+/// Runs `convene recover`. Returns the exit code and the names of the failed preconditions.
 pub fn recover(server: &Server, arguments: &[&str]) -> (i32, Vec<String>) {
     let output = server
         .convene(["recover"].iter().chain(arguments))

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use support::server::Server;
 
-/// With these flags a server bootstraps alone, so its agent starts at once.
+/// Flags for a single-server cluster, whose agent starts without waiting for peers.
 pub const ALONE: [&str; 2] = ["--expect=1", "--discover=static:127.0.0.1"];
 
 /// Returns a server whose agent is this shell script.
@@ -27,12 +27,12 @@ pub fn agent(server: &Server) -> Vec<String> {
 /// A fake agent that runs until it gets SIGTERM.
 pub const RUNS: &str = "trap 'exit 1' TERM; echo up; while :; do sleep 0.05; done";
 
-/// Returns a server whose fake agent sets these `traps`, prints `up`, and keeps running.
+/// Returns a server whose fake agent installs these signal `traps`, prints `up` and keeps running.
 pub fn trapping(traps: &str) -> Server {
     fake(&format!("{traps}; echo up; while :; do sleep 0.05; done"))
 }
 
-/// Returns the command that starts a server's agent, with these flags too.
+/// Returns the command that starts a server's agent, with extra flags.
 pub fn agent_with(server: &Server, flags: &[&str]) -> Vec<String> {
     let mut command = agent(server);
     command.extend(flags.iter().map(ToString::to_string));
@@ -70,7 +70,7 @@ pub fn run_unshared(server: &mut Server, words: &[&str], options: &[&str], agent
     server.spawn(command);
 }
 
-/// Writes a file onto a server's volume, and creates its directory.
+/// Writes a file into a server's data directory, creating parent directories as needed.
 pub fn write_file(server: &Server, name: &str, content: impl AsRef<[u8]>) {
     let path = server.data.join(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();

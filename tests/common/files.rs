@@ -1,9 +1,9 @@
-//! Lists files of the repository.
+//! Finds files in the repository.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Collects all files below a directory whose names end with one of `ends`.
+/// Recursively collects the files in `directory` whose names end with one of `ends`.
 pub fn find(directory: &Path, ends: &[&str], found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// Replaces each `List` by its items.
+/// Replaces each `List` with its items.
 pub fn without_lists(documents: Vec<Value>) -> Vec<Value> {
     let items = |document: Value| {
         document["items"]
@@ -13,7 +13,8 @@ pub fn without_lists(documents: Vec<Value>) -> Vec<Value> {
     documents.into_iter().flat_map(items).collect()
 }
 
-/// Checks that convene knows the grace period of a Pod template, also without the Kubernetes API.
+/// Asserts that every convene container gets the Pod's grace period in `CONVENE_GRACE_PERIOD`, so
+/// that it does not depend on the Kubernetes API for it.
 #[track_caller]
 pub fn check_grace_period(template: &Value) {
     let pod = &template["spec"];

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use support::http::serve;
 use support::server::Server;
 
-/// Returns what a healthy server's agent answers: the JSON for each path of the HTTP API.
+/// Returns the responses of a healthy server agent, as a JSON object keyed by HTTP API path.
 pub fn healthy(server: &Server) -> Value {
     let address = format!("{}:8300", server.ip);
     let raft_server =
@@ -22,8 +22,8 @@ pub fn healthy(server: &Server) -> Value {
     })
 }
 
-/// Starts an HTTP server at `address` that answers like an agent. `answers` has the JSON for each
-/// path.
+/// Starts a mock agent at `address` that serves `answers`, a JSON object keyed by path. Other paths
+/// return 404.
 pub fn serve_agent(address: SocketAddr, answers: Value) {
     serve(address, move |request| match answers.get(&request.path) {
         Some(answer) => Some((200, answer.clone())),

@@ -1,4 +1,4 @@
-//! Helpers that several integration tests share.
+//! Helpers shared by the integration tests.
 
 pub mod cluster;
 pub mod commands;

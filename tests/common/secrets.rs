@@ -27,7 +27,7 @@ pub struct Cluster {
     pub kubernetes: Kubernetes,
     pub secrets: Server,
     pub server: Server,
-    /// Whether the server's API demands a certificate of its callers.
+    /// Whether the server's HTTPS API requires a client certificate.
     pub verifies_callers: bool,
 }
 
@@ -60,7 +60,7 @@ impl Cluster {
         self.secrets.file(name)
     }
 
-    /// Starts convene with an empty log. If it runs, restarts it.
+    /// Starts or restarts `convene secrets` with an empty log.
     pub fn secure(&mut self) {
         self.secrets.kill();
         fs::write(self.path("stderr"), "").unwrap();
@@ -74,7 +74,7 @@ impl Cluster {
         ]));
     }
 
-    /// Waits until a whole round has begun and ended.
+    /// Waits until a full reconciliation has run from start to finish.
     pub fn round(&self) {
         for _ in 0..2 {
             let _ = fs::remove_file(self.path("tmp/complete"));
@@ -84,7 +84,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a value of a Secret or ConfigMap, or an empty text.
+    /// Returns a value of a Secret or ConfigMap, or an empty string if it is missing.
     pub fn value(&self, name: &str, key: &str) -> String {
         let object = self.kubernetes.get(name);
         let value = object["data"][key].clone();
@@ -102,13 +102,13 @@ impl Cluster {
         })
     }
 
-    /// Creates or changes a Secret, as a person would.
+    /// Creates or updates a Secret, as an operator would.
     pub fn write(&self, name: &str, key: &str, text: &str) {
         let value = ByteString(text.into());
         self.kubernetes.apply(name, json!({"data": {key: value}}));
     }
 
-    /// Starts the server with the present Secrets. If it runs, restarts it.
+    /// Starts or restarts the server with the current Secrets.
     pub fn restart(&mut self, consul: &Path) {
         self.server.kill();
         let mounted = self.server.file("config");
@@ -137,26 +137,26 @@ impl Cluster {
         self.server.run_plain(consul, &more);
     }
 
-    /// Sends a request to Consul with a token, until Consul has a leader. Returns the answer, or
-    /// `None` if Consul refuses the token.
+    /// Sends a request to the ACL token API, retrying until Consul has a leader. Returns the
+    /// response, or `None` if Consul rejects the token.
     pub fn ask(&self, method: &str, path: &str, token: &str) -> Option<Value> {
         let url = format!("/v1/acl/token/{path}?token={token}");
         let address = SocketAddr::new(self.server.ip, 8500);
-        until("an answer", || match request(address, method, &url, "")? {
+        until("a response", || match request(address, method, &url, "")? {
             (200, body) => Some(serde_json::from_str(&body).ok()),
             (403, _) => Some(None),
             _ => None,
         })
     }
 
-    /// Returns the accessor ID of a token, or `None` if Consul does not know the token.
+    /// Returns the accessor ID of a token, or `None` if the token does not exist.
     pub fn id(&self, token: &str) -> Option<String> {
         let own = self.ask("GET", "self", token)?;
         Some(own["AccessorID"].as_str().unwrap().to_owned())
     }
 
-    /// Waits until Consul knows a new management token, and the servers' Secret has it too.
-    /// Returns the new token.
+    /// Waits until the management token is rotated in both Consul and the servers' Secret. Returns
+    /// the new token.
     pub fn replaced(&self, old: &str) -> String {
         until("a new management token", || {
             let token = self.value(MANAGEMENT, "token").trim().to_owned();

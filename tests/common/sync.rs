@@ -11,7 +11,7 @@ pub const NODE: &str = "node1";
 
 const GATE: &str = "convene.dev/registered";
 
-/// A node with `convene sync` and an agent. The agent is a server that forms a cluster alone.
+/// A node running `convene sync` and an agent. The agent is a single-server cluster.
 pub struct Node {
     pub kubernetes: Kubernetes,
     pub agent: Server,
@@ -24,7 +24,7 @@ impl Node {
         Self::with(consul, &[])
     }
 
-    /// Does the same with more arguments for the agent.
+    /// Like `new`, with extra agent flags.
     pub fn with(consul: &Path, more: &[&str]) -> Self {
         let mut agent = Server::new("agent");
         start(&mut agent, consul, more);
@@ -53,7 +53,7 @@ impl Node {
         self.sync.spawn(command);
     }
 
-    /// Creates or changes a running Pod that has these annotations and the readiness gate.
+    /// Creates or updates a running Pod with these annotations and the readiness gate.
     pub fn pod(&self, name: &str, is_ready: bool, annotations: Value) {
         let status = json!({"name": "app", "ready": is_ready, "restartCount": 0, "image": "", "imageID": ""});
         self.kubernetes.apply(&format!("pods/{name}"), json!({
@@ -71,8 +71,7 @@ impl Node {
         );
     }
 
-    /// Returns the Pods that Consul's catalog lists for a service, and the status of each Pod's
-    /// check.
+    /// Returns the Pod name and check status of each instance of a service in Consul's catalog.
     pub fn instances(&self, service: &str) -> Vec<(String, String)> {
         let found = self.agent.get(&format!("/v1/health/checks/{service}"));
         let text = |value: &Value| {
@@ -112,7 +111,7 @@ impl Node {
             .until("an open gate", || self.gate_is_open(pod).then_some(()));
     }
 
-    /// Registers a service, as another program would.
+    /// Registers a service directly with the agent, as a third party would.
     pub fn register(&self, service: &Value) {
         let (address, path) = (
             SocketAddr::new(self.agent.ip, 8500),
@@ -142,7 +141,7 @@ impl Node {
     }
 }
 
-/// Starts a server that forms a cluster alone.
+/// Starts a single-server cluster and waits for its leader.
 pub fn start(agent: &mut Server, consul: &Path, more: &[&str]) {
     let own = ["-server", "-bootstrap-expect=1", "-node=agent"];
     agent.run_plain(consul, &[&own, more].concat());

@@ -1,5 +1,5 @@
-//! Tests the scripts of `deploy/components/backup` with a real Consul and a real rclone. On
-//! Kubernetes, each script is a step of a Job.
+//! Tests the scripts in `deploy/components/backup` with a real Consul and a real rclone. On
+//! Kubernetes, each script is one step of a Job.
 
 use serde_json::json;
 use std::fs::{self, Permissions};
@@ -20,11 +20,11 @@ const RESTORE: [&str; 4] = ["save.sh before.snap", "fetch.sh", "test.sh", "resto
 /// A bucket, and a directory that the steps of a Job share.
 struct Job {
     consul: PathBuf,
-    /// Runs `rclone serve`. Its volume is the shared directory.
+    /// Runs `rclone serve`. Its data directory is the shared directory.
     bucket: Server,
-    /// Restores only keys that begin like this, unless it is empty.
+    /// The prefix of the KV keys to restore. Empty restores everything.
     keys: &'static str,
-    /// Restores this backup, or the newest if it is empty.
+    /// The backup to restore. Empty selects the newest.
     name: String,
 }
 
@@ -53,7 +53,7 @@ impl Job {
         format!("{}:8333", self.bucket.ip)
     }
 
-    /// Writes the configuration of rclone, with the type of the remote `backup`.
+    /// Writes the rclone config. `backup` is the type of the remote of that name.
     fn configure(&self, key: &str, backup: &str) {
         let address = self.address();
         let text = format!(
@@ -63,7 +63,7 @@ impl Job {
         fs::write(self.file("rclone.conf"), text).unwrap();
     }
 
-    /// Uses the bucket with this key.
+    /// Accesses the bucket with this secret key.
     fn use_key(&self, key: &str) {
         self.configure(key, "alias");
     }
@@ -74,7 +74,7 @@ impl Job {
         self.configure("right-secret", &format!("crypt\npassword = {obscured}"));
     }
 
-    /// Returns what rclone prints.
+    /// Runs rclone and returns its output.
     fn rclone(&self, words: &[&str]) -> String {
         let config = self.file("rclone.conf");
         run(Command::new("rclone")
@@ -83,14 +83,14 @@ impl Job {
         .unwrap()
     }
 
-    /// Replaces the command `consul` by a script, for which `$consul` is the real command.
+    /// Replaces the `consul` command with a script, in which `$consul` is the real binary.
     fn replace_consul(&self, script: &str) {
         fs::remove_file(self.file("consul")).unwrap();
         let real = self.consul.display();
         self.command("consul", &format!("consul={real}\n{script}"));
     }
 
-    /// Creates a command that the steps find before the machine's own.
+    /// Installs a script that shadows the system command `name` on the steps' PATH.
     fn command(&self, name: &str, script: &str) {
         let file = self.file(name);
         fs::write(&file, format!("#!/bin/sh\n{script}")).unwrap();
@@ -101,14 +101,14 @@ impl Job {
         self.bucket.data.join(name)
     }
 
-    /// Starts a server without convene, with this flag more.
+    /// Starts a server without convene, with one extra flag.
     fn server(&self, name: &str, flag: &str) -> Server {
         let mut server = Server::new(name);
         server.run_plain(&self.consul, &["-server", &format!("-node={name}"), flag]);
         server
     }
 
-    /// Starts a server that is a cluster of its own, and writes a key.
+    /// Starts a single-server cluster and writes a KV entry.
     fn cluster(&self, key: &str) -> Server {
         let server = self.server("server", "-bootstrap");
         server.put(key, "value");
@@ -145,7 +145,7 @@ impl Job {
         output
     }
 
-    /// Returns the names of all backups, the newest last.
+    /// Returns the names of all backups, oldest first.
     fn backups(&self) -> Vec<String> {
         let files = fs::read_dir(self.file("bucket/consul/dc1")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -157,7 +157,7 @@ impl Job {
 
 #[test]
 #[ignore = "needs consul, rclone"]
-fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
+fn empty_cluster_is_restored_and_never_replaces_a_backup() {
     let job = Job::new();
     let mut old = job.cluster("a");
     let state = old.store_whole_state();
@@ -167,12 +167,12 @@ fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
     fs::rename(job.file("backup.snap"), job.file("old.snap")).unwrap();
     old.kill();
 
-    // The new server has the name of the old one.
+    // The new server has the same name as the old one.
     let new = job.cluster("b");
     assert!(!job.run(&BACKUP, &new));
     assert_eq!(job.backups(), backups);
 
-    // Somebody restores the old data while a Job saves the new data.
+    // The old data is restored while a Job is taking a snapshot of the new data.
     job.replace_consul(
         r#"$consul "$@" && if [ "$1 $2" = "snapshot save" ]; then $consul snapshot restore old.snap; fi"#,
     );
@@ -203,7 +203,7 @@ fn an_empty_consul_gets_the_data_back_and_never_replaces_a_backup() {
 
 #[test]
 #[ignore = "needs consul, rclone"]
-fn some_keys_return_and_all_others_stay() {
+fn partial_restore_leaves_other_keys_untouched() {
     let mut job = Job::new();
     let server = job.cluster("app/a");
     server.put("other", "old");
@@ -215,12 +215,12 @@ fn some_keys_return_and_all_others_stay() {
     assert!(!job.run(&RESTORE, &server));
     job.keys = "app/";
     assert!(job.run(&RESTORE, &server));
-    // In Base64: "value" and twice "new".
+    // Base64 for "value", "new" and "new".
     let value = |key: &str| server.get(&format!("/v1/kv/{key}"))[0]["Value"].clone();
     let values = ["app/a", "app/b", "other"].map(value);
     assert_eq!(values, ["dmFsdWU=", "bmV3", "bmV3"]);
 
-    // A wrong name gets the right ones. The last of them undoes the restore.
+    // An unknown name fails and lists the valid ones. The last of them undoes the restore.
     job.name = "typo.snap".to_owned();
     let refusal = job.output("fetch.sh", &server);
     let names = String::from_utf8(refusal.stderr).unwrap();
@@ -235,7 +235,7 @@ fn some_keys_return_and_all_others_stay() {
 
 #[test]
 #[ignore = "needs consul, rclone"]
-fn whatever_fails_the_backups_stay() {
+fn failed_steps_keep_existing_backups() {
     let job = Job::new();
     let server = job.cluster("a");
     assert!(!job.run(&RESTORE, &server), "there is no backup yet");
@@ -260,10 +260,11 @@ fn whatever_fails_the_backups_stay() {
     assert_eq!(job.backups(), backups);
 }
 
-/// An agent that still ends deletes files too. If `rm` then misses one, it fails, and the backup with it.
+/// An agent deletes files while it shuts down. If `rm` races with it, `rm` fails, and so does the
+/// backup.
 #[test]
 #[ignore = "needs consul, rclone"]
-fn the_agent_of_the_test_has_ended_before_its_files_are_deleted() {
+fn verification_agent_exits_before_its_files_are_deleted() {
     let job = Job::new();
     let server = job.cluster("a");
     job.replace_consul(r#"[ "$1" != agent ] || echo $$ >agent.pid; exec "$consul" "$@""#);
@@ -274,10 +275,10 @@ fn the_agent_of_the_test_has_ended_before_its_files_are_deleted() {
     assert!(job.run(&BACKUP, &server));
 }
 
-/// So a lower KEEP helps if a volume is full.
+/// Pruning comes first so that lowering KEEP frees space on a full volume.
 #[test]
 #[ignore = "needs consul, rclone"]
-fn old_backups_are_deleted_before_a_new_one_needs_space() {
+fn old_backups_are_pruned_before_the_upload() {
     let job = Job::new();
     let name = |number: u8| format!("{number:012}_2026-01-0{number}T00-00Z_1-keys_id.snap");
     fs::create_dir(job.file("bucket/consul/dc1")).unwrap();
@@ -285,15 +286,15 @@ fn old_backups_are_deleted_before_a_new_one_needs_space() {
         fs::write(job.file("bucket/consul/dc1").join(name(number)), "").unwrap();
     }
     fs::write(job.file("name"), name(5)).unwrap();
-    // The copy fails, since there is no snapshot. KEEP is 2.
+    // The upload fails because there is no snapshot. KEEP is 2.
     assert!(!job.succeeds("upload.sh", &Server::new("unused")));
     assert_eq!(job.backups(), [name(3), name(4)]);
 }
 
-/// One name of 256 has no error if a wrong password decrypts it.
+/// With a wrong password, 1 in 256 file names decrypts to garbage without an error.
 #[test]
 #[ignore = "needs consul, rclone"]
-fn a_name_of_random_bytes_is_no_empty_bucket() {
+fn garbled_file_name_is_not_mistaken_for_an_empty_bucket() {
     let job = Job::new();
     fs::write(
         job.file("name"),
@@ -310,7 +311,7 @@ fn a_name_of_random_bytes_is_no_empty_bucket() {
 
 #[test]
 #[ignore = "needs consul, rclone"]
-fn a_wrong_password_does_not_look_like_an_empty_bucket() {
+fn wrong_password_is_not_mistaken_for_an_empty_bucket() {
     let job = Job::new();
     let server = job.cluster("a");
     job.use_password("right");
@@ -318,7 +319,7 @@ fn a_wrong_password_does_not_look_like_an_empty_bucket() {
     job.use_password("wrong");
     assert!(!job.run(&["upload.sh"], &server));
 
-    // With the right password, other files in the same directory do no harm.
+    // With the right password, unrelated files in the same directory are ignored.
     job.use_password("right");
     job.rclone(&["touch", "bucket:consul/dc1/README"]);
     assert!(job.run(&BACKUP, &server));
@@ -327,7 +328,7 @@ fn a_wrong_password_does_not_look_like_an_empty_bucket() {
 
 #[test]
 #[ignore = "needs consul, rclone"]
-fn backups_at_the_same_time_do_not_disturb_each_other() {
+fn concurrent_backups_do_not_interfere() {
     let job = Job::new();
     let server = job.cluster("a");
     let files = ["backup.snap", "name"];
@@ -345,7 +346,7 @@ fn backups_at_the_same_time_do_not_disturb_each_other() {
     assert!(job.succeeds("upload.sh", &server));
     assert_eq!(job.backups(), backups);
 
-    // A later snapshot with a lower index is from a Consul that lost its data.
+    // A later snapshot with a lower index comes from a cluster that has lost its data.
     let (_, id) = backups[0].rsplit_once('_').unwrap();
     let name = format!("000000000001_2999-01-01T00-00Z_1-keys_{id}");
     fs::write(job.file("name"), name).unwrap();

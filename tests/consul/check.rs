@@ -4,10 +4,10 @@ use std::process::Command;
 use support::command::consul_binary;
 use support::server::Server;
 
-/// `kubectl exec POD -- convene check live` has none of the agent's settings.
+/// `kubectl exec POD -- convene check live` runs without any of the agent's flags.
 #[test]
 #[ignore = "needs consul, root, unshare"]
-fn the_agent_of_this_container_is_found() {
+fn finds_the_agent_in_the_same_container() {
     let consul = consul_binary();
     let convene = env!("CARGO_BIN_EXE_convene");
     for start in ["", "$CONVENE run --expect=1 --discover=static:127.0.0.1 --"] {

@@ -1,4 +1,4 @@
-//! Tests that the recovery which `convene doctor` recommends works on servers without convene.
+//! Tests that the recovery that `convene doctor` recommends works on servers without convene.
 
 use crate::common::cluster::until_voters;
 use crate::common::commands::recover;
@@ -10,8 +10,7 @@ use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
 use support::server::{Server, new_ip};
 
-/// Starts Consul without convene, as the child of another process. In Consul's image, that one is
-/// dumb-init.
+/// Starts Consul without convene, under a parent process that stands in for the image's dumb-init.
 fn start(server: &mut Server, consul: &Path, join: &[String]) {
     let name = format!("-node={}", server.name);
     let mut options = vec!["-server", "-bootstrap-expect=3", &name];
@@ -22,13 +21,13 @@ fn start(server: &mut Server, consul: &Path, join: &[String]) {
     server.spawn(command);
 }
 
-/// People who never ran convene copy it into the container.
+/// Users who don't run convene copy the binary into the container for the recovery.
 #[test]
 #[ignore = "needs consul"]
-fn recover_also_works_on_servers_that_run_without_convene() {
+fn recover_works_on_servers_without_convene() {
     let consul = consul_binary();
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    // Such servers have no rights.
+    // Such servers have no RBAC permissions.
     ["GET", "POST", "PUT", "PATCH"]
         .into_iter()
         .for_each(|method| kubernetes.fail(method, "", 403));
@@ -50,10 +49,14 @@ fn recover_also_works_on_servers_that_run_without_convene() {
     first.until_no_leader();
     let names = "--stopped=consul-server-1,consul-server-2";
     assert_eq!(recover(first, &["--yes", names]), (0, vec![]));
-    assert_eq!(first.end(), 3, "the agent has ended, and not by itself");
-    assert_eq!(recover(first, &["--yes", names]), (0, vec![]), "again");
+    assert_eq!(first.end(), 3, "recover must have terminated the agent");
+    assert_eq!(
+        recover(first, &["--yes", names]),
+        (0, vec![]),
+        "recover is idempotent"
+    );
 
-    // Without the agent and convene's files, only Raft's own files say that this volume has data.
+    // Without the agent and convene's state, only the Raft files show that this volume has data.
     fs::remove_file(first.data.join("raft/peers.json")).unwrap();
     fs::remove_dir_all(first.data.join("convene")).unwrap();
     let addresses = format!("--stopped={},{}", lost[0].ip, lost[1].ip);

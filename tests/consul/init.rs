@@ -9,9 +9,9 @@ use support::server::Server;
 
 #[test]
 #[ignore = "needs consul"]
-fn files_that_only_the_agents_container_has_count_for_the_probe() {
+fn probe_reads_config_files_mounted_only_in_the_agent_container() {
     let consul = consul_binary();
-    /// What the init container knows of the agent's directory of files.
+    /// How the agent's config directory appears to the init container.
     #[derive(Debug, PartialEq)]
     enum Directory {
         Missing,

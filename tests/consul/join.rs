@@ -10,11 +10,11 @@ use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
 use support::server::{Server, new_ip};
 
-/// No server knows another one at its start, so only the probe can bring them together. It also records
-/// that a server is ready, although it may not read its Pod.
+/// Neither server discovers the other at startup, so only the probe can join them. The probe also
+/// records that the server is in the cluster, even without permission to read its Pod.
 #[test]
 #[ignore = "needs consul"]
-fn the_probe_joins_servers_that_missed_each_other() {
+fn probe_joins_servers_that_did_not_discover_each_other() {
     let consul = consul_binary();
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.fail("GET", "pods/", 403);
@@ -22,7 +22,7 @@ fn the_probe_joins_servers_that_missed_each_other() {
     for server in &mut servers {
         server.in_kubernetes(&kubernetes);
     }
-    // Both wait in vain for the address of the other one.
+    // Both time out waiting for the other's address.
     std::thread::scope(|scope| {
         for server in &mut servers {
             let command = server.consul(&consul, &["-server"]);
@@ -35,7 +35,7 @@ fn the_probe_joins_servers_that_missed_each_other() {
         let rendered = format!("-config-file={}/convene/agent.json", server.data.display());
         let mut agent = Command::new(&consul);
         agent.args(&server.consul(&consul, &["-server", &rendered])[1..]);
-        // Consul's own search for Pods must not find a Kubernetes cluster.
+        // Consul's own cloud auto-join must not find a real Kubernetes cluster.
         agent.env_clear().env("HOME", &server.data);
         server.spawn(agent);
     }

@@ -1,4 +1,5 @@
-//! Real servers at their Pods' addresses that stop at the same time, without the restart lock.
+//! Tests real servers that advertise their Pod IPs and shut down concurrently, without the restart
+//! lock.
 
 use super::run::pods::{Pods, TOKEN, make_leader, status};
 use crate::common::cluster::{start, three, until_all_ready, until_ready, until_voters};
@@ -14,7 +15,7 @@ use support::server::{Server, descendants};
 
 const ACLS: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 
-/// As by default, the agent first leaves the WAN, which takes 5 s.
+/// Enables the WAN pool, as Consul does by default. The agent leaves it first, which takes 5 s.
 const WAN: &str = "-hcl=ports { serf_wan = 8302 }";
 
 fn raft_peers(server: &Server) -> Value {
@@ -23,10 +24,11 @@ fn raft_peers(server: &Server) -> Value {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_scale_down_after_a_rollout_leaves_a_leader() {
+fn scale_down_after_a_rollout_keeps_a_leader() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 3, &[]);
-    // After a rollout, the first server can be the last Raft peer, so Consul chooses another one.
+    // After a rollout, server 0 can be last in the Raft configuration, so Consul picks another
+    // server as the next leader.
     make_leader(&pods.servers[1]);
     let hook = pods.servers[0]
         .convene(["leave", "--leave=always"])
@@ -46,10 +48,10 @@ fn a_scale_down_after_a_rollout_leaves_a_leader() {
     first.put("key", "value");
 }
 
-/// With `--leave=always`, the first ordinal is nothing special.
+/// With `--leave=always`, the first ordinal is not exempt from leaving.
 #[test]
 #[ignore = "needs consul"]
-fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
+fn first_server_keeps_the_cluster_when_all_must_leave() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     for server in &mut servers {
@@ -73,10 +75,10 @@ fn if_all_servers_must_leave_the_first_one_keeps_the_cluster() {
     first.until_key("key");
 }
 
-/// With two servers, the agent needs longer for the WAN than convene waits for its removal.
+/// With two servers, leaving the WAN pool takes longer than convene waits for the Raft removal.
 #[test]
 #[ignore = "needs consul"]
-fn a_leave_ends_only_when_gossip_knows_it() {
+fn leave_completes_only_after_gossip_has_propagated_it() {
     let consul = consul_binary();
     const LEFT: u8 = 3;
     let slow_wan = r#"-hcl=gossip_wan { gossip_interval = "2s" }"#;
@@ -88,10 +90,10 @@ fn a_leave_ends_only_when_gossip_knows_it() {
     assert_eq!(status(first, &second.name), LEFT);
 }
 
-/// Consul gets SIGPIPE when a client gives up a request.
+/// Consul gets SIGPIPE when an HTTP client aborts a request.
 #[test]
 #[ignore = "needs consul"]
-fn run_completes_a_leave_that_breaks_off() {
+fn run_completes_an_interrupted_leave() {
     let consul = consul_binary();
     let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
     let mut pods = Pods::formed(consul, 3, &[ACLS, &token, WAN]);
@@ -116,7 +118,7 @@ fn run_completes_a_leave_that_breaks_off() {
     stays.put(&key, "another");
 }
 
-/// Starts three agents with ACLs after `convene init`, which has no token.
+/// Starts three agents with ACLs enabled, each after a `convene init` that has no token.
 fn three_without_token(consul: &Path, more: &[&str]) -> [Server; 3] {
     let (mut servers, options) = three();
     let options = options.each_ref().map(String::as_str);
@@ -138,7 +140,7 @@ fn three_without_token(consul: &Path, more: &[&str]) -> [Server; 3] {
     servers
 }
 
-/// Runs the preStop hooks of servers at the same time.
+/// Runs the preStop hooks of these servers concurrently.
 fn hooks(servers: &[Server]) -> Vec<Output> {
     let hooks: Vec<_> = servers
         .iter()
@@ -158,23 +160,23 @@ fn hooks(servers: &[Server]) -> Vec<Output> {
 
 #[test]
 #[ignore = "needs consul"]
-fn without_a_token_the_hooks_leave_by_a_signal_and_the_leader_last() {
+fn hooks_without_a_token_leave_by_signal_with_the_leader_last() {
     let consul = consul_binary();
     let servers = three_without_token(&consul, &[]);
     let [stays, others @ ..] = &servers;
     for hook in hooks(others) {
         assert_eq!(hook.status.code(), Some(0), "{hook:?}");
     }
-    // kubelet would end the agents now.
+    // At this point the kubelet would terminate the agents.
     assert_eq!(raft_peers(stays), json!([format!("{}:8300", stays.ip)]));
-    stays.until("its leadership", || {
+    stays.until("leadership", || {
         stays.leader().filter(|leader| *leader == stays.ip)
     });
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn an_agent_that_would_not_leave_gets_no_signal() {
+fn agent_that_skips_leave_on_interrupt_is_not_signalled() {
     let consul = consul_binary();
     let mut servers = three_without_token(&consul, &["-hcl=skip_leave_on_interrupt = true"]);
     let leader = servers[0].until("a leader", || servers[0].leader());

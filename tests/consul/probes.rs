@@ -12,7 +12,7 @@ use support::http::serve;
 use support::rpc::serve_peer;
 use support::server::{Server, new_ip};
 
-/// Returns a server that was ready, and has lost its leader. `others` are its two Raft peers.
+/// Returns a server that was ready and has since lost its leader. `others` are its two Raft peers.
 fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
     let (server, probes) = start(&ALONE, &[]);
     let answers = Arc::new(Mutex::new(healthy(&server)));
@@ -20,13 +20,13 @@ fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         Some((200, served.lock().unwrap()[&request.path].clone()))
     });
-    server.until("that it serves", || {
+    server.until("/serving to pass", || {
         (ask(probes, "/serving").0 == 200).then_some(())
     });
     let peers = [server.ip, others[0], others[1]].map(|ip| SocketAddr::new(ip, 8300));
     answers.lock().unwrap()["/v1/status/peers"] = json!(peers);
     answers.lock().unwrap()["/v1/status/leader"] = json!("");
-    server.until("that it is not ready", || {
+    server.until("/ready to fail", || {
         (ask(probes, "/ready") == (503, "NoLeader".to_owned())).then_some(())
     });
     (server, probes)
@@ -34,13 +34,13 @@ fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_without_a_leader_serves_until_a_follower_hears_one() {
+fn leaderless_server_serves_until_a_peer_reports_leader_contact() {
     let consul = consul_binary();
     let (cluster, _) = three_formed(&consul);
     let in_election = [
         ("the leader has died", true, "1.2s"),
         ("the other server has voted", false, "12ms"),
-        ("the leader may not know yet that it is alone", true, "0"),
+        ("the leader may be isolated and not know it", true, "0"),
     ]
     .map(|(case, names_leader, contact)| {
         let (other, silent) = (new_ip(), new_ip());
@@ -55,11 +55,11 @@ fn a_server_without_a_leader_serves_until_a_follower_hears_one() {
     // At least one of two real servers is a follower.
     let (cut_off, probes) = without_leader([cluster[0].ip, cluster[1].ip]);
     let mut answers = 0;
-    cut_off.until("that it does not serve", || {
+    cut_off.until("/serving to fail", || {
         for (case, (_, probes)) in &in_election {
             assert_eq!(ask(*probes, "/serving").0, 200, "{case}");
         }
-        // The others get some more probes, and had their first one earlier.
+        // Repeat so that the other servers are probed a few more times. They also started earlier.
         answers += usize::from(ask(probes, "/serving") == (503, "NoLeader".to_owned()));
         (answers == 3).then_some(())
     });

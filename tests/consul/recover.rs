@@ -1,4 +1,4 @@
-//! Tests `convene recover` with real Consul servers: after a permanent loss of the quorum, and on a
+//! Tests `convene recover` with real Consul servers, after a permanent loss of quorum and on a
 //! restored volume.
 
 mod entries;
@@ -16,7 +16,7 @@ use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
 use support::server::{Server, new_ip};
 
-/// Follows HashiCorp's guide.
+/// Writes a `peers.json` that lists only this server, as in HashiCorp's outage recovery guide.
 fn write_peers_json(server: &Server) {
     let id = fs::read_to_string(server.data.join("node-id")).unwrap();
     let alone = json!([{"id": id, "address": format!("{}:8300", server.ip)}]);
@@ -25,7 +25,7 @@ fn write_peers_json(server: &Server) {
 
 #[test]
 #[ignore = "needs consul"]
-fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
+fn last_server_with_data_recovers_and_empty_servers_join() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     servers
@@ -41,8 +41,8 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
         lost.kill();
         lost.wipe();
     }
-    // One of the lost servers runs again with an empty volume. Its address may have belonged to
-    // another server before, so convene cannot know whose data is lost, and must refuse.
+    // One lost server comes back with an empty volume. Its address may have belonged to another
+    // server before, so convene cannot tell whose data is lost and must refuse.
     start(&mut servers[1], &consul, &options);
     servers[0].until_no_leader();
     let stopped = format!("--stopped={},{}", servers[1].ip, servers[2].ip);
@@ -51,7 +51,7 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     assert_eq!(recover(&servers[0], &[&stopped]), (0, vec![]));
     assert!(
         !servers[0].data.join("raft/peers.json").exists(),
-        "nothing was changed"
+        "a dry run must change nothing"
     );
     assert_eq!(
         recover(&servers[1], &["--yes", &stopped]),
@@ -65,7 +65,7 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
             .any(|file| file.path().extension().is_some_and(|end| end == "snap"))
     );
 
-    // Restart the agent here, since `convene recover` can restart an agent only in a container.
+    // Restart the agent manually: `convene recover` can only restart an agent in a container.
     servers[0].kill();
     start(&mut servers[0], &consul, &options);
     start(&mut servers[2], &consul, &options);
@@ -74,13 +74,13 @@ fn the_last_server_with_data_leads_again_and_empty_ones_join_it() {
     assert_eq!(
         recover(&servers[0], &["--yes", &stopped]),
         (0, vec![]),
-        "it is done already"
+        "recover is idempotent"
     );
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
+fn server_with_configured_node_id_recovers_with_or_without_a_running_agent() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     let options = options.each_ref().map(String::as_str);
@@ -115,9 +115,9 @@ fn a_server_with_a_configured_node_id_recovers_with_and_without_its_agent() {
 #[test]
 #[ignore = "needs consul"]
 fn a_recovery_is_void_once_another_server_leads() {
-    // The two remaining servers must report a leader at the moment the first one restarts. With
-    // fast elections, a busy machine makes them lose it again and again. Autopilot must not remove
-    // the stopped server either.
+    // The two remaining servers must report a leader when the first one restarts. With short
+    // election timeouts, they keep losing it on a busy machine. Autopilot must not remove the
+    // stopped server either.
     const FLAGS: [&str; 2] = [
         "-hcl=performance { raft_multiplier = 10 }",
         "-hcl=autopilot { cleanup_dead_servers = false }",
@@ -138,7 +138,7 @@ fn a_recovery_is_void_once_another_server_leads() {
     second.until("another leader", || {
         second.leader().filter(|leader| *leader != first.ip)
     });
-    // Every attempt must be refused. If a peer times out, it is for another reason.
+    // Every attempt must be refused, although the reason differs if a peer times out.
     first.until("a refusal because of the leader", || {
         let (code, names) = recover(first, &["--yes"]);
         assert_eq!(code, 1, "{names:?}");
@@ -155,11 +155,11 @@ fn a_recovery_is_void_once_another_server_leads() {
     assert_eq!(second.voters().len(), 3);
 }
 
-/// Nobody restarts the agent after `convene recover --yes`, and then the lost servers return. The
-/// recovery must not count at a later start.
+/// The agent is not restarted after `convene recover --yes`, and then the lost servers return. The
+/// pending recovery must not take effect at a later start.
 #[test]
 #[ignore = "needs consul"]
-fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
+fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
     let consul = consul_binary();
     let (mut servers, options) = three_formed(&consul);
     let [first, others @ ..] = &mut servers;
@@ -168,13 +168,13 @@ fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
     let stopped = format!("--stopped={},{}", others[0].ip, others[1].ip);
     assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
     let prepared = fs::read(first.data.join("raft/peers.json")).unwrap();
-    // Without a leader, the recovery stays prepared.
+    // The recovery stays pending as long as there is no leader.
     let searches = || {
         let log = first.log();
         log.iter().filter(|line| line["waited_s"].is_u64()).count()
     };
     let before = searches();
-    first.until("a search for servers", || {
+    first.until("a discovery attempt", || {
         (searches() > before).then_some(())
     });
     assert!(first.data.join("raft/peers.json").exists());
@@ -185,7 +185,7 @@ fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
     let cancelled = fs::read(first.data.join("raft/peers.json.void")).unwrap();
     assert_eq!(cancelled, prepared);
     assert!(!first.data.join("raft/peers.json").exists());
-    first.until("the end of the recovery", || {
+    first.until("the recovery to be cleared", || {
         first.json("convene/state.json")["recovery"]
             .is_null()
             .then_some(())
@@ -195,11 +195,11 @@ fn a_recovery_without_its_restart_is_void_once_the_agent_sees_a_leader() {
 
 #[test]
 #[ignore = "needs consul"]
-fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
+fn adopted_copy_leads_alone_and_never_contacts_the_original() {
     let consul = consul_binary();
     let (mut original, options) = three();
     let options = options.each_ref().map(String::as_str);
-    // With the setting of the other tests, a leader on a busy machine can lose its term by itself.
+    // With the other tests' short election timeouts, a busy machine can cause spurious elections.
     let slow_elections = "-hcl=performance { raft_multiplier = 10 }";
     let start = |server: &mut Server| {
         server.run(
@@ -225,7 +225,7 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
         .status();
     assert!(copied.unwrap().success());
     start(&mut original[0]);
-    original[0].until("its return", || {
+    original[0].until("a second Ready", || {
         (original[0].count("Ready") == 2).then_some(())
     });
     let terms = || {
@@ -242,12 +242,15 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
         "another server's volume is refused"
     );
     assert_eq!(recover(&copy, &["--adopt"]), (0, vec![]));
-    assert!(copy.data.join("serf").exists(), "nothing was changed");
+    assert!(
+        copy.data.join("serf").exists(),
+        "a dry run must change nothing"
+    );
     assert_eq!(recover(&copy, &["--adopt", "--yes"]), (0, vec![]));
     assert_eq!(
         recover(&copy, &["--adopt", "--yes"]),
         (0, vec![]),
-        "it is done already"
+        "recover is idempotent"
     );
     copy.run(&["--expect=3"], &command);
     until_voters(&copy, 1);
@@ -257,11 +260,11 @@ fn an_adopted_copy_leads_alone_and_never_contacts_the_original() {
         (members(&copy), original.each_ref().map(members)),
         (1, [3, 3, 3])
     );
-    assert_eq!(terms(), before, "no vote disturbed the original");
+    assert_eq!(terms(), before, "the original held an election");
     assert!(
         original
             .iter()
             .all(|server| !server.output().contains(&copy.ip.to_string())),
-        "a server saw the copy"
+        "the copy contacted an original server"
     );
 }

@@ -6,10 +6,10 @@ use std::fs;
 use support::command::consul_binary;
 use support::server::Server;
 
-/// The simulated agents refuse a snapshot, as with ACLs.
+/// The mock agents deny snapshot requests, as real ones do with ACLs enabled.
 #[test]
 #[ignore = "needs consul"]
-fn a_split_write_in_the_saved_log_stops_a_rescue_without_a_token() {
+fn chunked_entry_in_the_saved_log_blocks_a_rescue_without_a_token() {
     let consul = consul_binary();
     for backend in ["wal", "boltdb"] {
         let (cluster, mut server) = (Cluster::without_majority(), Server::new("consul-0"));

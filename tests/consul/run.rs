@@ -23,11 +23,11 @@ use std::time::Duration;
 use support::command::consul_binary;
 use support::server::Server;
 
-/// systemd accepts this message only from the main process of a service. Consul sends it when it
-/// has joined a cluster.
+/// Consul sends `READY=1` once it has joined a cluster, but systemd accepts the notification only
+/// from a service's main process.
 #[test]
 #[ignore = "needs consul"]
-fn systemd_is_told_when_the_agent_has_joined() {
+fn notifies_systemd_when_the_agent_has_joined() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     let path = server.file("notify");

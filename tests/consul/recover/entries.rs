@@ -31,7 +31,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three servers have stored the whole state, and then two have stopped.
+    /// Writes every kind of data to three servers, then kills two of them.
     fn without_quorum(consul: &Path, way: Way) -> Self {
         let (servers, options) = three();
         let consul = consul.to_owned();
@@ -74,7 +74,7 @@ impl Cluster {
         assert_eq!(recover(first, &["--yes", &lost]), (0, vec![]));
     }
 
-    /// Starts the lost servers without data. Asserts that each server gets the whole state.
+    /// Starts the lost servers with empty volumes, and asserts that every server has all the data.
     #[track_caller]
     fn assert_whole(&mut self) {
         until_voters(&self.servers[0], 1);
@@ -88,14 +88,14 @@ impl Cluster {
         }
     }
 
-    /// Returns the names in a directory of the first server's volume.
+    /// Lists a directory on the first server's volume.
     fn files(&self, directory: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.servers[0].data.join(directory));
         let entries = entries.into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).collect()
     }
 
-    /// Puts a program `consul` on the first server's PATH.
+    /// Sets the first server's PATH to a directory that holds only `program`, named `consul`.
     fn set_consul_on_path(&mut self, program: Option<&Path>) {
         let directory = self.servers[0].file("bin");
         fs::create_dir_all(&directory).unwrap();
@@ -108,7 +108,7 @@ impl Cluster {
 
 #[test]
 #[ignore = "needs consul"]
-fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() {
+fn run_keeps_all_entries_and_restores_the_users_environment() {
     let consul = consul_binary();
     for way in [Way::Run, Way::Exec] {
         let mut cluster = Cluster::without_quorum(&consul, way);
@@ -116,7 +116,7 @@ fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() 
         assert_eq!(notices, usize::from(matches!(way, Way::Exec)));
         cluster.servers[0].kill();
         cluster.recover();
-        // With this variable, Consul's own client fails before it sends a request.
+        // This environment variable makes Consul's own API client fail before it sends a request.
         cluster.servers[0].set("CONSUL_CAPATH", "/missing");
         cluster.start(0);
         cluster.assert_whole();
@@ -131,10 +131,11 @@ fn run_keeps_all_entries_and_then_starts_the_agent_with_the_users_environment() 
 
 #[test]
 #[ignore = "needs consul"]
-fn after_init_a_restart_of_the_container_keeps_all_entries() {
+fn container_restart_after_init_keeps_all_entries() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
-    // An agent that starts without a leader does not apply its log, so its own snapshot lacks it.
+    // An agent that starts without a leader does not apply its log, so its own snapshot would lack
+    // those entries.
     cluster.servers[0].kill();
     cluster.start(0);
     let first = &cluster.servers[0];
@@ -152,12 +153,12 @@ fn after_init_a_restart_of_the_container_keeps_all_entries() {
 
 #[test]
 #[ignore = "needs consul"]
-fn after_init_a_server_that_does_not_run_keeps_all_entries() {
+fn offline_recovery_after_init_keeps_all_entries() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(&consul));
-    // The probe saves the Raft peers only every five minutes. The log has those of today.
+    // The probe saves the Raft peers only every five minutes. The log has the current ones.
     let first = &cluster.servers[0];
     let mut state = first.json("convene/state.json");
     let id = fs::read_to_string(first.data.join("node-id")).unwrap();
@@ -172,7 +173,7 @@ fn after_init_a_server_that_does_not_run_keeps_all_entries() {
 
 #[test]
 #[ignore = "needs consul"]
-fn without_consul_beside_recover_init_warns_and_archives_the_log() {
+fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.servers[0].kill();
@@ -182,7 +183,7 @@ fn without_consul_beside_recover_init_warns_and_archives_the_log() {
     assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 1);
     until_voters(&cluster.servers[0], 1);
 
-    // The archive has everything.
+    // The archive still has all entries.
     cluster.servers[0].kill();
     let [archive] = cluster.files("convene/archive").try_into().unwrap();
     let raft = cluster.servers[0].data.join("raft");
@@ -195,7 +196,7 @@ fn without_consul_beside_recover_init_warns_and_archives_the_log() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_snapshot_that_fails_changes_nothing() {
+fn failed_snapshot_changes_nothing() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.servers[0].kill();
@@ -209,21 +210,21 @@ fn a_snapshot_that_fails_changes_nothing() {
     assert!(!first.data.join("convene/log-copy").exists());
 }
 
-/// That snapshot can have entries which the next leader replaces.
+/// The snapshot can contain entries that the next leader overwrites.
 #[test]
 #[ignore = "needs consul"]
-fn a_cancelled_recovery_takes_its_snapshot_with_it() {
+fn cancelled_recovery_deletes_its_snapshot() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     cluster.recover();
     let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
-    // The agent's own snapshot would be newer, and can lack entries.
+    // A snapshot taken by the agent itself would be newer, and could lack entries.
     let [snapshot] = cluster.files("raft/snapshots").try_into().unwrap();
     assert!(is_marked(&snapshot));
     cluster.servers[0].kill();
     (1..3).for_each(|number| cluster.start(number));
     until_voters(&cluster.servers[1], 3);
-    // Only `convene run` keeps an agent that joins a leader from dropping entries.
+    // Only `convene run` prevents an agent from dropping entries when it joins a leader.
     cluster.way = Way::Run;
     cluster.start(0);
     cluster.servers[0].until_logged("RecoveryVoid");
@@ -233,7 +234,7 @@ fn a_cancelled_recovery_takes_its_snapshot_with_it() {
 
 #[test]
 #[ignore = "needs consul, root, unshare"]
-fn in_a_small_container_the_agent_makes_the_snapshot_itself() {
+fn running_agent_takes_the_snapshot_when_memory_is_low() {
     let consul = consul_binary();
     let mut cluster = Cluster::without_quorum(&consul, Way::Init);
     let [first, second, third] = &cluster.servers;
@@ -266,7 +267,7 @@ fn in_a_small_container_the_agent_makes_the_snapshot_itself() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_recovery_keeps_all_entries_behind_a_wrapper() {
+fn recovery_keeps_all_entries_behind_a_wrapper() {
     let consul = consul_binary();
     for (script, warnings) in [
         (
@@ -289,10 +290,10 @@ fn a_recovery_keeps_all_entries_behind_a_wrapper() {
     }
 }
 
-/// A leader's log often ends with a registration when it loses its quorum.
+/// The last log entry is often a registration when a leader loses quorum.
 #[test]
 #[ignore = "needs consul"]
-fn only_a_service_of_the_mesh_needs_a_copy_of_the_log() {
+fn only_mesh_service_registrations_need_a_log_copy() {
     let consul = consul_binary();
     let mut server = Server::new("consul-0");
     server.run_plain(&consul, &["-server", "-bootstrap"]);
@@ -306,7 +307,7 @@ fn only_a_service_of_the_mesh_needs_a_copy_of_the_log() {
             server.get(&format!("/v1/catalog/service/{name}"))[0]["CreateIndex"].as_u64()
         });
         let last = Replay::read(&server.data).unwrap().last_droppable.unwrap();
-        // A new cluster deletes all intentions once, which can come later.
+        // A new cluster deletes all intentions once, and that entry can follow the registration.
         assert!(if is_native {
             last >= index
         } else {

@@ -1,4 +1,4 @@
-//! Tests the ways on for a log with a split write, at which Consul's recovery crashes.
+//! Tests the alternatives for a log that contains a chunked entry, which crashes Consul's recovery.
 
 use super::write_peers_json;
 use crate::common::cluster::until_voters;
@@ -15,7 +15,7 @@ const RECOVER: [&str; 2] = ["--yes", "--lost=consul-server-1,consul-server-2"];
 
 #[test]
 #[ignore = "needs consul"]
-fn a_survivor_that_has_restarted_is_not_recovered_but_elected() {
+fn restarted_survivor_is_elected_instead_of_recovered() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, "60s");
     let state = servers[0].store_whole_state();
@@ -48,10 +48,10 @@ fn a_survivor_that_has_restarted_is_not_recovered_but_elected() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_running_survivor_makes_its_own_snapshot_and_its_saved_log_stays_usable() {
+fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     let consul = consul_binary();
     let (_kubernetes, mut servers) = installed::<3>("60s");
-    // The other tests have a WAL.
+    // Use BoltDB, since the other tests cover the WAL backend.
     form(
         &mut servers,
         &consul,

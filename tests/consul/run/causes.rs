@@ -1,4 +1,4 @@
-//! Tests that a start names the setting or the refusal that is in its way.
+//! Tests that a blocked start reports the setting or the rejection that blocks it.
 
 use crate::common::cluster::{start_with, until_voters};
 use crate::common::fake_agent::{ALONE, agent_with, fake};
@@ -13,7 +13,7 @@ const OTHER_ID: &str = "-node-id=11111111-e0bd-dbaf-b45e-1706f3382a69";
 
 #[test]
 #[ignore = "needs consul"]
-fn data_returns_when_a_changed_node_id_is_removed() {
+fn data_is_used_again_after_a_changed_node_id_is_reverted() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<1>("30s");
     form(&mut servers, &consul, &[ID]);
@@ -29,7 +29,7 @@ fn data_returns_when_a_changed_node_id_is_removed() {
     server.until_key("kept");
     server.kill();
 
-    // Data of an earlier cluster is old with any ID.
+    // Data from an earlier cluster is stale regardless of the node ID.
     kubernetes.apply(MARKER, json!({"data": {"id": "another"}}));
     start_with(server, &consul, &[], &[OTHER_ID]);
     server.until_logged("VolumeOutdated");
@@ -37,7 +37,7 @@ fn data_returns_when_a_changed_node_id_is_removed() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_running_server_with_the_same_flag_is_no_predecessor() {
+fn running_server_with_the_same_id_or_name_is_not_a_predecessor() {
     let consul = consul_binary();
     let mut first = Server::new("first");
     first.run(&ALONE, &first.consul(&consul, &["-server", "-node=a", ID]));

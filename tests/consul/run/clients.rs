@@ -1,4 +1,4 @@
-//! Tests that real clients leave the cluster, and return to it.
+//! Tests that real clients leave and rejoin the cluster.
 
 use crate::common::cluster::start;
 use crate::common::fake_agent::{ALONE, until_printed};
@@ -10,23 +10,23 @@ use support::server::Server;
 /// Serf's status of a member that is alive.
 const ALIVE: u64 = 1;
 
-/// Serf's status of a member that has announced its leave, but is still there.
+/// Serf's status of a member that has announced its leave but has not finished it.
 const LEAVING: u64 = 2;
 
 /// Serf's status of a member that has left.
 const LEFT: u64 = 3;
 
-/// Returns Serf's status of the member `client`, as a server sees it.
+/// Returns the Serf status of the member `client`, as reported by `server`.
 fn status(server: &Server) -> Option<u64> {
     let members = server.get("/v1/agent/members");
     let mut members = members.as_array()?.iter();
     members.find(|member| member["Name"] == "client")?["Status"].as_u64()
 }
 
-/// An agent gets SIGPIPE if its TLS connection leads to a server that has restarted.
+/// An agent gets SIGPIPE when it writes to a TLS connection whose server has restarted.
 #[test]
 #[ignore = "needs consul"]
-fn a_client_leaves_although_another_signal_arrives() {
+fn client_leaves_despite_a_second_signal() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     start(&mut server, &consul, &ALONE.map(str::to_owned));
@@ -34,7 +34,7 @@ fn a_client_leaves_although_another_signal_arrives() {
     let command = client.consul(&consul, &[&format!("-retry-join={}", server.ip)]);
     client.run(&[], &command);
     server.until("the client", || status(&server));
-    // A client that does not know the server yet cannot tell it that it leaves.
+    // The client can announce its leave only to a server that is in its member list.
     client.until("the server", || {
         let members = client.get("/v1/agent/members");
         (members.as_array()?.len() == 2).then_some(())
@@ -43,18 +43,18 @@ fn a_client_leaves_although_another_signal_arrives() {
     until_printed(&client, "starting leave");
     client.signal_all(Signal::SIGPIPE);
     assert_eq!(client.end(), 0);
-    // The server may learn of the leave after the client has ended.
-    let last = server.until("the client's end", || {
+    // The leave may reach the server after the client has exited.
+    let last = server.until("the client's final status", || {
         status(&server).filter(|status| ![ALIVE, LEAVING].contains(status))
     });
     assert_eq!(last, LEFT);
 }
 
-/// The servers take the new client for a second agent with the same name, so the new agent ends its
-/// gossip. But it still reaches the leader.
+/// The servers treat the new client as a name conflict, so the new agent shuts down its gossip
+/// layer. It can still reach the leader over RPC.
 #[test]
 #[ignore = "needs consul"]
-fn a_client_returns_after_one_that_could_not_leave() {
+fn client_rejoins_after_its_predecessor_failed_to_leave() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     let (mut old, mut new) = (Server::new("client"), Server::new("client"));
@@ -68,7 +68,7 @@ fn a_client_returns_after_one_that_could_not_leave() {
     }
     until_printed(&new, "minority in name conflict");
     old.kill();
-    // convene asks the servers once a minute.
+    // convene queries the servers once a minute.
     std::thread::sleep(Duration::from_secs(60));
     new.until_logged("AgentRestarted");
     server.until("the new client", || {

@@ -16,7 +16,7 @@ use support::command::consul_binary;
 use support::http::request;
 use support::server::{Server, new_ip};
 
-/// The reasons for which an empty server without a marker can wait.
+/// The reasons that an empty server can log while it waits, if there is no cluster marker.
 const WAITS: [&str; 5] = [
     "PeerUnknown",
     "DiscoveryFailed",
@@ -27,7 +27,7 @@ const WAITS: [&str; 5] = [
 
 #[test]
 #[ignore = "needs consul"]
-fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
+fn two_empty_servers_vote_for_the_one_with_data() {
     let consul = consul_binary();
     let (mut servers, options) = three_formed(&consul);
     let [last, lost @ ..] = &mut servers;
@@ -46,14 +46,14 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
     until_voters(last, 3);
     last.assert_has(&state);
     lost.iter().for_each(|server| server.assert_has(&state));
-    // With a new ID beside its old Raft peer, a server would wait for a minute until Consul accepts
-    // it. convene removes that peer, or waits until Consul has done so itself.
+    // A server with a new ID is rejected for a minute while its old Raft peer is still listed.
+    // convene removes that peer, or waits until Consul has removed it.
     for (server, before) in lost.iter().zip(&before) {
         let knew_it =
             ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
         assert!(id(server) == *before || knew_it != [0, 0]);
     }
-    // At its second start, each of them saw that the other one has no data either. Otherwise it
+    // On its second start, each server must have detected that the other is empty too. Otherwise it
     // would have waited for a minute.
     for server in lost {
         let log = server.log();
@@ -72,12 +72,12 @@ fn two_of_three_servers_without_their_data_vote_for_the_last_one() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_cluster_forms_and_keeps_its_voters_through_a_restart() {
+fn cluster_forms_and_keeps_its_voters_across_a_restart() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     for server in &mut servers {
-        // If a server waited for others that stop too, it would do so for the whole grace period,
-        // and the test would fail.
+        // A server that wrongly waited for other stopping servers would use the whole grace period,
+        // and the test would time out.
         server.set("CONVENE_GRACE_PERIOD", "600s");
         start(server, &consul, &options);
     }
@@ -95,18 +95,18 @@ fn a_cluster_forms_and_keeps_its_voters_through_a_restart() {
         ),
         (3, node_id)
     );
-    // Stop all servers, as `docker compose stop` does. None of them starts again, so no server may
-    // wait until another one has restarted.
+    // Stop all servers, as `docker compose stop` does. None of them comes back, so no server may
+    // wait for another to restart.
     assert_eq!(first.stop(), 0);
     stop_all(&mut servers[1..]);
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_whose_volume_is_lost_joins_the_living_cluster_again() {
+fn server_with_a_lost_volume_rejoins_the_running_cluster() {
     let consul = consul_binary();
     let (mut servers, options) = three();
-    // Otherwise autopilot could be faster than convene.
+    // Otherwise autopilot could remove the old peer before convene does.
     let start = |server: &mut Server| start_with(server, &consul, &options, &[KEEPS_VOTERS]);
     servers.iter_mut().for_each(start);
     until_all_ready(&servers);
@@ -123,7 +123,7 @@ fn a_server_whose_volume_is_lost_joins_the_living_cluster_again() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_that_left_returns_with_its_data() {
+fn server_that_left_rejoins_with_its_data() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     let exec = [&options[..], &["--exec".to_owned()]].concat();
@@ -144,7 +144,7 @@ fn a_server_that_left_returns_with_its_data() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_client_finds_servers_at_new_addresses() {
+fn client_discovers_servers_at_new_addresses() {
     let consul = consul_binary();
     let kubernetes = api();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
@@ -163,11 +163,11 @@ fn a_client_finds_servers_at_new_addresses() {
     });
 }
 
-/// A client's Pod is deleted by force, so it cannot leave the cluster. The next Pod on the node has
-/// the same name and address, but an empty volume.
+/// A client Pod is force-deleted, so it cannot leave the cluster. The next Pod on the node has the
+/// same name and address, but an empty volume.
 #[test]
 #[ignore = "needs consul"]
-fn the_next_client_on_a_node_replaces_one_that_failed() {
+fn next_client_on_a_node_replaces_a_failed_one() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     start(&mut server, &consul, &ALONE.map(str::to_owned));
@@ -197,7 +197,7 @@ fn the_next_client_on_a_node_replaces_one_that_failed() {
 
 #[test]
 #[ignore = "needs consul"]
-fn servers_are_asked_whatever_their_http_api_is() {
+fn peers_are_queried_regardless_of_their_http_api_config() {
     let consul = consul_binary();
     let directory = tempfile::tempdir().unwrap();
     certificates(&consul, directory.path());
@@ -216,11 +216,11 @@ fn servers_are_asked_whatever_their_http_api_is() {
     ] {
         let (mut servers, options) = three();
         for server in &mut servers {
-            // The other servers do not know the address of this server's HTTP API. So they can
-            // query the server only at the server port.
+            // The peers don't know the address of this server's HTTP API, so they can query it only
+            // on the server RPC port.
             let (client, more) = (format!("-client={}", new_ip()), format!("-hcl={setting}"));
-            // If a server could not query the others, its restart would wait until the grace period
-            // ends, and the test would fail.
+            // A server that could not query its peers would wait out the grace period before it
+            // restarts, and the test would time out.
             server.set("CONVENE_GRACE_PERIOD", "600s");
             start_with(server, &consul, &options, &[&client, &more]);
             // Wait until this server has started, so that the next one finds it running.
@@ -239,7 +239,7 @@ fn servers_are_asked_whatever_their_http_api_is() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_client_with_auto_encryption_is_joined() {
+fn client_with_auto_encrypt_reports_joined() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     certificates(&consul, &server.file(""));
@@ -269,7 +269,7 @@ fn a_client_with_auto_encryption_is_joined() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_changed_gossip_key_is_named() {
+fn mismatched_gossip_key_is_reported() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     let [old, new] = ["b2xkb2xkb2xkb2xkb2xkMQ==", "bmV3bmV3bmV3bmV3bmV3MQ=="]
@@ -283,7 +283,7 @@ fn a_changed_gossip_key_is_named() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_rotated_certificate_counts_at_the_next_call() {
+fn rotated_certificate_is_used_for_the_next_request() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     let (ours, others) = (server.file("ours"), server.file("others"));
@@ -320,7 +320,7 @@ fn a_rotated_certificate_counts_at_the_next_call() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_token_that_does_not_exist_yet_is_no_mistake() {
+fn token_that_does_not_exist_yet_causes_no_warning() {
     let consul = consul_binary();
     for (variable, value) in [
         ("CONSUL_HTTP_TOKEN_FILE", "/not/yet"),
@@ -337,7 +337,7 @@ fn a_token_that_does_not_exist_yet_is_no_mistake() {
         server.set(variable, value);
         server.run(&ALONE, &command);
         server.until_logged("Ready");
-        // If Consul needs more than 5 s to open its API, convene rightly warns about that.
+        // The warning is legitimate if Consul takes more than 5 s to open its API.
         let is_about_start = |line: &Value| {
             line["reason"] == "AgentUnavailable" && line.to_string().contains("refused")
         };

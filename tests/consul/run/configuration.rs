@@ -1,5 +1,4 @@
-//! Tests that convene keeps the user's settings, and starts the agent unchanged if it cannot read
-//! them.
+//! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
 use crate::common::cluster::until_voters;
 use crate::common::fake_agent::{ALONE, run_unshared};
@@ -9,7 +8,7 @@ use support::server::Server;
 
 #[test]
 #[ignore = "needs consul, root, unshare"]
-fn a_name_in_the_hosts_file_leads_to_its_cluster() {
+fn retry_join_name_is_resolved_through_the_hosts_file() {
     let consul = consul_binary();
     let (mut old, mut new) = (Server::new("old"), Server::new("new"));
     old.run(&ALONE, &old.consul(&consul, &["-server"]));

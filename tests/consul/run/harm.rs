@@ -1,4 +1,4 @@
-//! Real agents that work, while convene cannot ask them as usual. convene must do them no harm.
+//! Tests that convene does not disrupt working agents when it cannot query them as usual.
 
 use super::pods::{KEEPS_VOTERS, Pods, make_leader};
 use crate::cli::run::kubernetes::event_type;
@@ -20,12 +20,12 @@ use support::wait::{in_parallel, repeat_during, runtime};
 
 pub const PROBE_PORT: u16 = 8510;
 
-/// With slow elections, leadership stays where it is, also on a busy machine.
+/// Long election timeouts, which keep leadership stable even on a busy machine.
 pub const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
 
 const FEW_CONNECTIONS: &str = "-hcl=limits { http_max_conns_per_client = 10 }";
 
-/// convene calls from the first address, and after a failure from the second.
+/// convene connects from the first source address, and falls back to the second.
 const SOURCES: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 85]];
 
 pub fn with_probes(server: &mut Server) {
@@ -33,7 +33,7 @@ pub fn with_probes(server: &mut Server) {
     server.set("CONVENE_PROBE_PORT", &probes.to_string());
 }
 
-/// Returns the status of a probe, and the first word of its answer.
+/// Returns the HTTP status of a probe and the reason at the start of its body.
 pub fn probe(server: &Server, path: &str) -> Option<(u16, String)> {
     let (status, body) = request(SocketAddr::new(server.ip, PROBE_PORT), "GET", path, "")?;
     Some((status, body.split(':').next()?.to_owned()))
@@ -52,7 +52,7 @@ fn until_check_passes(server: &Server, what: &str) {
     });
 }
 
-/// Waits for a new warning that convene cannot ask the agent, with this cause.
+/// Waits for a new `AgentUnavailable` warning that mentions `cause`.
 fn until_blind(server: &Server, cause: &str) {
     let before = server.count_naming("AgentUnavailable", cause);
     server.until(cause, || {
@@ -60,11 +60,11 @@ fn until_blind(server: &Server, cause: &str) {
     });
 }
 
-/// Uses up the agent's connections from these addresses while `work` runs.
+/// Exhausts the agent's connection limit for these source addresses while `work` runs.
 fn without_connections<T>(ip: IpAddr, sources: &[[u8; 4]], work: impl FnOnce() -> T) -> T {
     let mut held: Vec<TcpStream> = Vec::new();
     let mut fill = || {
-        // Only a connection that Consul has refused has something to read.
+        // A connection is readable only if Consul has rejected it.
         held.retain(|stream| stream.peek(&mut [0]).is_err());
         runtime().block_on(async {
             for source in sources {
@@ -91,15 +91,15 @@ fn client_of(server: &Server, consul: &Path, flags: &[&str]) -> Server {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_stays_ready_if_its_certificate_files_become_unusable() {
+fn server_stays_ready_if_its_certificate_files_become_unusable() {
     let consul = consul_binary();
     const FILES: [&str; 3] = [
         "dc1-server-consul-0-key.pem",
         "dc1-server-consul-0.pem",
         "consul-agent-ca.pem",
     ];
-    // The files that are deleted, those that come from another authority, and whether the API
-    // demands a certificate.
+    // The number of files deleted, the number replaced with those of another CA, and whether the
+    // API requires a client certificate.
     let cases = [(2, 0, false), (0, 1, true), (0, 3, true)];
     in_parallel(cases, |(deleted, replaced, is_demanded)| {
         let mut server = Server::new("consul-server-0");
@@ -118,7 +118,7 @@ fn a_server_stays_ready_if_its_certificate_files_become_unusable() {
         );
         server.run(&ALONE, &command);
         server.until_logged("Ready");
-        // This answer needs the server port.
+        // This endpoint queries the server RPC port.
         until_passes(&server, "/disk");
         for name in &FILES[..deleted] {
             fs::remove_file(server.file(name)).unwrap();
@@ -139,7 +139,7 @@ fn a_server_stays_ready_if_its_certificate_files_become_unusable() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_leader_without_free_connections_still_transfers_leadership_and_leaves() {
+fn leader_at_its_connection_limit_still_transfers_leadership_and_leaves() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 2, &[FEW_CONNECTIONS, CALM]);
     let [stays, leaves] = &mut pods.servers[..] else {
@@ -153,7 +153,7 @@ fn a_leader_without_free_connections_still_transfers_leadership_and_leaves() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_without_its_api_stays_ready_and_its_stop_waits_for_the_others() {
+fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>("1h");
     servers.iter_mut().for_each(with_probes);
@@ -173,7 +173,7 @@ fn a_server_without_its_api_stays_ready_and_its_stop_waits_for_the_others() {
             assert!(limited.runs());
             (kubernetes.get(LOCK)["spec"]["holderIdentity"] == limited.name).then_some(())
         });
-        // A server that could not ask at all would give up after 10 s.
+        // A server that could not query its agent at all would stop waiting after 10 s.
         sleep(Duration::from_secs(12));
         assert!(limited.runs());
         leader.put("accepted", "value");
@@ -185,7 +185,7 @@ fn a_server_without_its_api_stays_ready_and_its_stop_waits_for_the_others() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_client_beyond_its_rate_limit_stays_joined() {
+fn rate_limited_client_stays_joined() {
     let consul = consul_binary();
     let pods = Pods::formed(consul.clone(), 1, &[]);
     let limit = "-hcl=limits { rpc_rate = 0.001, rpc_max_burst = 100 }";
@@ -196,7 +196,7 @@ fn a_client_beyond_its_rate_limit_stays_joined() {
     });
     assert_eq!(probe(&client, "/joined").unwrap().0, 200);
     until_blind(&client, "429");
-    // A search would begin within 25 s, and only a search leads to a restart.
+    // Rediscovery would start within 25 s, and it is the only path to a restart.
     sleep(Duration::from_secs(25));
     until_passes(&client, "/joined");
     until_check_passes(&client, "joined");
@@ -205,16 +205,16 @@ fn a_client_beyond_its_rate_limit_stays_joined() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_client_does_not_join_servers_that_have_no_leader() {
+fn client_does_not_rejoin_leaderless_servers() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul.clone(), 2, &[]);
     let client = client_of(&pods.servers[0], &consul, &[]);
     pods.servers[1].kill();
     let searches = client.count("NoLeader");
-    client.until("three searches", || {
+    client.until("three discovery attempts", || {
         (client.count("NoLeader") >= searches + 3).then_some(())
     });
-    // One join is right if a server was too slow to say that it has no leader.
+    // One join is legitimate if a server was too slow to report that it has no leader.
     let joins = client
         .log()
         .iter()
@@ -225,9 +225,9 @@ fn a_client_does_not_join_servers_that_have_no_leader() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_frozen_agent_leaves_the_service_before_its_30_s() {
+fn frozen_agent_is_removed_from_the_service_in_under_30_s() {
     let consul = consul_binary();
-    // Nobody works without the single server, so it has the 30 s.
+    // A single server has no replacement, so it gets the full 30 s.
     let pods = in_parallel([1, 3], |size| {
         Pods::formed_with(consul.clone(), size, &[KEEPS_VOTERS, CALM], with_probes)
     });
@@ -238,16 +238,16 @@ fn a_frozen_agent_leaves_the_service_before_its_30_s() {
         sleep(Duration::from_secs(3));
     }
     let (single, one_of_three) = (&pods[0].servers[0], &pods[1].servers[0]);
-    one_of_three.until("that it is unready", || {
+    one_of_three.until("/serving to fail", || {
         probe(one_of_three, "/serving").filter(|it| it.0 == 503)
     });
     assert_eq!(probe(single, "/serving").unwrap().0, 200);
 }
 
-/// As by default, an agent first leaves the WAN, which takes 5 s.
+/// The WAN pool is enabled, as it is by default. An agent leaves it first, which takes 5 s.
 #[test]
 #[ignore = "needs consul"]
-fn ten_seconds_are_enough_for_a_stop_of_all_servers_and_for_a_scale_down() {
+fn ten_second_grace_period_suffices_for_full_stop_and_scale_down() {
     let consul = consul_binary();
     let flags = ["-hcl=ports { serf_wan = 8302 }", KEEPS_VOTERS, CALM];
     let mut pods = Pods::formed_with(consul, 3, &flags, |server| {
@@ -276,7 +276,7 @@ fn ten_seconds_are_enough_for_a_stop_of_all_servers_and_for_a_scale_down() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_stop_whose_wait_runs_out_is_a_warning() {
+fn shutdown_warns_when_its_wait_times_out() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>("12s");
     form(&mut servers, &consul, &[]);
@@ -286,10 +286,10 @@ fn a_stop_whose_wait_runs_out_is_a_warning() {
     assert_eq!(event_type(&kubernetes, "Restarting"), "Warning");
 }
 
-/// Somebody deletes the Pod to end an outage, so a wait for the grace period would prolong it.
+/// An operator deletes the Pod to end an outage, which waiting out the grace period would prolong.
 #[test]
 #[ignore = "needs consul"]
-fn the_stop_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
+fn shutdown_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>("1h");
     form(&mut servers, &consul, &[]);
@@ -302,7 +302,7 @@ fn the_stop_of_a_frozen_agent_does_not_wait_out_the_grace_period() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_log_that_cannot_be_written_ends_nothing() {
+fn unwritable_stderr_is_not_fatal() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     let mut convene = server.convene(["run"]);
@@ -322,7 +322,7 @@ fn a_log_that_cannot_be_written_ends_nothing() {
                 .filter_map(|(name, value)| Some((name, value?))),
         );
     server.spawn(shell);
-    server.until("that it is recorded as ready", || {
+    server.until("in_cluster in the state file", || {
         assert!(server.runs());
         (server.json("convene/state.json")["in_cluster"] == true).then_some(())
     });

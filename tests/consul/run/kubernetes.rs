@@ -1,5 +1,5 @@
 //! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
-//! finds out why it stops.
+//! determines its shutdown mode.
 
 use crate::cli::run::kubernetes::event_type;
 use crate::common::cluster::{until_returned, until_voters};
@@ -12,15 +12,16 @@ use support::command::consul_binary;
 use support::kubernetes::Kubernetes;
 use support::server::{descendants, new_ip};
 
-/// Whether the cluster marker says that a cluster exists.
+/// Whether the cluster marker records a formed cluster.
 fn has_formed(kubernetes: &Kubernetes) -> bool {
     kubernetes.get(MARKER)["data"]["formed"] == "true"
 }
 
-/// Only the state file and the agent's command say that a server has the address of its Service.
+/// Only the state file and the agent's command line show that a server advertises its per-Pod
+/// Service address.
 #[test]
 #[ignore = "needs consul"]
-fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
+fn server_with_a_corrupt_or_missing_state_file_restarts_normally() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, "30s");
     let [first, others @ ..] = &mut servers;
@@ -47,9 +48,9 @@ fn a_server_whose_state_file_is_damaged_or_deleted_restarts_like_any_other() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
+fn deleted_pod_restarts_and_scaled_down_pod_leaves() {
     let consul = consul_binary();
-    // The grace period must be long enough for gossip to notice a dead server, even on a busy
+    // The grace period must be long enough for gossip to detect a dead server, even on a busy
     // machine.
     let (kubernetes, mut servers) = formed(&consul, "80s");
     assert!(has_formed(&kubernetes));
@@ -69,13 +70,13 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
     assert_eq!(first.voters().len(), 3);
     kubernetes.pod(&second.name, second.ip);
     start(second, &consul);
-    second.until("the lock's return", || {
+    second.until("the lock's release", || {
         (holder() == Value::Null).then_some(())
     });
     assert_eq!(reachable(&second.name), "true");
 
-    // Scale to one server while the second one does not run, and so cannot leave. If it stayed a
-    // voter, the remaining server would have no quorum.
+    // Scale to one server while the second is down and cannot leave. If it stayed a voter, the
+    // remaining server would have no quorum.
     second.kill();
     scale(&kubernetes, 1);
     delete(&kubernetes, last);
@@ -86,7 +87,7 @@ fn a_deleted_pod_restarts_and_a_scaled_down_one_leaves() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_whose_agent_is_slow_waits_for_the_lock() {
+fn server_with_a_slow_agent_waits_for_the_lock() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>("1h");
     for server in &mut servers {
@@ -101,7 +102,7 @@ fn a_server_whose_agent_is_slow_waits_for_the_lock() {
     kubernetes.terminate(&slow.name);
     slow.signal(Signal::SIGTERM);
     slow.until_logged("RestartLockHeld");
-    // After 10 s without a leader, a server would go on without the lock.
+    // A server that had no leader for 10 s would proceed without the lock.
     std::thread::sleep(Duration::from_secs(15));
     kill(agent, Signal::SIGCONT).unwrap();
     kubernetes.apply(LOCK, holder(Value::Null));
@@ -128,11 +129,11 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
     assert!(has_formed(&kubernetes));
 }
 
-/// A new Role counts only after some seconds. Without an owner, Kubernetes never deletes the
-/// marker.
+/// A new Role takes a few seconds to become effective. Without an owner, the marker would never be
+/// garbage-collected.
 #[test]
 #[ignore = "needs consul"]
-fn a_right_that_comes_late_counts() {
+fn marker_gets_its_owner_when_permissions_arrive_late() {
     let consul = consul_binary();
     let (kubernetes, mut server) = one();
     kubernetes.fail("GET", "persistentvolumeclaims", 403);
@@ -149,7 +150,7 @@ fn a_right_that_comes_late_counts() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_moves_to_the_new_address_of_its_service() {
+fn server_restarts_when_its_service_address_changes() {
     let consul = consul_binary();
     let (kubernetes, mut server) = one();
     start(&mut server, &consul);
@@ -160,7 +161,7 @@ fn a_server_moves_to_the_new_address_of_its_service() {
         json!({"spec": {"clusterIPs": [new]}}),
     );
     server.until_logged("AddressChanged");
-    // This address leads nowhere in the test, so the server keeps that of its Pod.
+    // The new address is unreachable in this test, so the server keeps advertising its Pod IP.
     until_returned(&server);
     assert_eq!(
         server.json("convene/state.json")["advertise"],

@@ -5,8 +5,8 @@
 //! 2. B loses its disk, and A stops.
 //! 3. C returns with its disk, and B returns at its old address with an empty disk.
 //!
-//! Plain Consul elects C with the vote of B. So the cluster has lost X, and A deletes X too when A
-//! returns. With convene, B does not start until A is back. So no server without X can become the
+//! Plain Consul elects C with B's vote. The cluster has then lost X, and A discards X too when it
+//! returns. With convene, B does not start until A is back, so no server without X can become the
 //! leader.
 
 use crate::common::cluster::{
@@ -18,8 +18,8 @@ use support::server::Server;
 /// A function that starts a server, with convene or without it.
 type Start<'a> = &'a dyn Fn(&mut Server);
 
-/// Runs the failures up to the moment before B returns. Then A is down, C runs, and B has an empty
-/// disk.
+/// Injects the failures up to the point just before B returns: A is down, C is running, and B has
+/// an empty disk.
 fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
     servers.iter_mut().for_each(start);
     servers.iter().for_each(|server| until_voters(server, 3));
@@ -37,7 +37,7 @@ fn until_b_returns(mut servers: [Server; 3], start: Start<'_>) -> [Server; 3] {
     servers
 }
 
-/// Waits until A and C agree whether X exists, and returns their answer.
+/// Waits until A and C agree on whether X exists, and returns the result.
 fn keeps_x(a: &Server, c: &Server) -> bool {
     let has_x = |server: &Server| {
         let address = std::net::SocketAddr::new(server.ip, 8500);
@@ -84,7 +84,7 @@ fn with_convene_no_acknowledged_write_is_lost() {
     convene(&mut b);
     b.until_logged("NoLeader");
     let before = c.output().matches("pre-vote campaign failed").count();
-    c.until("two more campaigns", || {
+    c.until("two more failed pre-votes", || {
         (c.output().matches("pre-vote campaign failed").count() >= before + 2).then_some(())
     });
     assert!(c.leader().is_none() && b.get("/v1/agent/self").is_null());

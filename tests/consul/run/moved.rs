@@ -1,5 +1,5 @@
-//! Tests, with real agents, what a server tells the others' gossip when it returns at a new
-//! address.
+//! Tests, with real agents, how a server that returns at a new address gets its old address out of
+//! its peers' gossip.
 
 use super::old_data;
 use super::pods::{KEEPS_VOTERS, status};
@@ -22,20 +22,20 @@ const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 
 const KEYRING: &str = "serf/local.keyring";
 
-/// A silent member is soon suspect, and stays so.
+/// An unresponsive member quickly becomes suspect, and is never declared failed.
 pub const STAYS_SUSPECT: &str = r#"-hcl=gossip_lan {
     probe_interval = "300ms", probe_timeout = "150ms", suspicion_mult = 1000
 }"#;
 
-/// No member is suspect only because this machine is busy.
+/// Long probe timeouts, so that a busy machine does not make members suspect.
 pub const STAYS_ALIVE: &str = r#"-hcl=gossip_lan { probe_interval = "4s", probe_timeout = "3s" }"#;
 
-/// The statuses of a member in Consul's API. A suspect member counts as alive.
+/// Member statuses in Consul's API, which reports a suspect member as alive.
 const ALIVE: u8 = 1;
 
 const FAILED: u8 = 4;
 
-/// How the servers of one cluster start.
+/// The flags and binary with which the servers of one cluster start.
 struct Setup {
     consul: PathBuf,
     options: [String; 2],
@@ -43,7 +43,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// Returns three servers too, which do not run yet.
+    /// Also returns three servers that are not started yet.
     fn new(consul: PathBuf, flags: &[&str]) -> (Self, [Server; 3]) {
         let (servers, options) = three();
         let flags = ["-server", KEEPS_VOTERS].iter().chain(flags);
@@ -67,7 +67,7 @@ impl Setup {
         server.run(&self.options(), &self.command(server));
     }
 
-    /// The others hear this server, but its gossip address refuses connections.
+    /// Starts a server whose gossip address passes UDP packets but refuses TCP connections.
     fn run_hidden(&self, server: &mut Server) {
         let hidden = new_ip();
         forward_packets(server.ip, hidden);
@@ -81,7 +81,7 @@ impl Setup {
         until_all_ready(servers);
     }
 
-    /// Runs `convene init`, and returns what it has logged about an old address.
+    /// Runs `convene init`, and returns the reasons it logged about the old address.
     fn init(&self, server: &mut Server) -> Vec<Value> {
         assert_eq!(init(server, &self.options(), &self.command(server)), 0);
         about_old_address(server)
@@ -113,8 +113,8 @@ fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
     })
 }
 
-/// Silences a server by `silence`, and waits until a peer suspects it. Only Consul's log tells
-/// that.
+/// Makes a server unresponsive with `silence`, and waits until a peer suspects it. Suspicion is
+/// visible only in Consul's log.
 fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Server)) {
     let line = format!("Suspect {} has failed", server.name);
     let count = || peers.map(|peer| peer.output().matches(&line).count());
@@ -123,10 +123,11 @@ fn until_suspect(peers: [&Server; 2], server: &mut Server, silence: fn(&mut Serv
     server.until("a suspicion", || (count() != before).then_some(()));
 }
 
-/// Waits until `server` votes at its present address, which `peer` must never have refused.
+/// Waits until `server` is a voter at its current address, and asserts that `peer` never rejected
+/// that address.
 fn until_accepted(peer: &Server, server: &Server) {
     let address = format!("{}:8300", server.ip);
-    server.until("its vote", || {
+    server.until("promotion to voter", || {
         let configuration = peer.get("/v1/operator/raft/configuration");
         assert!(!peer.output().contains("Conflicting address"));
         let mut servers = configuration["Servers"].as_array()?.iter();
@@ -137,7 +138,7 @@ fn until_accepted(peer: &Server, server: &Server) {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_suspect_server_moves_with_a_gossip_key_and_while_the_key_changes() {
+fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     let consul = consul_binary();
     let encrypt = format!("-encrypt={OLD_KEY}");
     let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT, &encrypt]);
@@ -145,14 +146,14 @@ fn a_suspect_server_moves_with_a_gossip_key_and_while_the_key_changes() {
     let [first, second, moving] = &mut servers;
     let keyring = moving.data.join(KEYRING);
 
-    // Without a keyring, the key is that of the flag.
+    // Without a keyring file, the key comes from the flag.
     until_suspect([first, second], moving, Server::kill);
     fs::remove_file(&keyring).unwrap();
     moving.ip = new_ip();
     setup.run(moving);
     until_accepted(first, moving);
 
-    // The server has the new key, but misses that the others begin to use it.
+    // The server has installed the new key, but missed its promotion to primary key.
     let key = json!({"Key": NEW_KEY});
     call(first, "POST", "/v1/operator/keyring", &key);
     call(first, "PUT", "/v1/operator/keyring", &key);
@@ -169,7 +170,7 @@ fn a_suspect_server_moves_with_a_gossip_key_and_while_the_key_changes() {
 
 #[test]
 #[ignore = "needs consul"]
-fn two_dead_servers_move_by_init_and_by_exec() {
+fn two_failed_servers_move_with_init_and_with_exec() {
     let consul = consul_binary();
     let (setup, mut servers) = Setup::new(consul, &[]);
     setup.form(&mut servers);
@@ -203,7 +204,7 @@ fn two_dead_servers_move_by_init_and_by_exec() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_suspect_server_stays_if_it_accepts_connections_or_has_another_node_id() {
+fn suspect_member_is_kept_if_it_accepts_connections_or_has_another_node_id() {
     let consul = consul_binary();
     let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
     setup.form(&mut servers);
@@ -224,7 +225,7 @@ fn a_suspect_server_stays_if_it_accepts_connections_or_has_another_node_id() {
     assert_eq!(status(first, &original.name), FAILED);
 }
 
-/// Passes on gossip's packets, but no connections.
+/// Forwards gossip's UDP packets, but not its TCP connections.
 fn forward_packets(from: IpAddr, to: IpAddr) {
     let socket = UdpSocket::bind((from, 8301)).unwrap();
     std::thread::spawn(move || {
@@ -237,7 +238,7 @@ fn forward_packets(from: IpAddr, to: IpAddr) {
 
 #[test]
 #[ignore = "needs consul"]
-fn the_copy_of_a_volume_leaves_its_running_original_alone() {
+fn volume_copy_does_not_evict_its_running_original() {
     let consul = consul_binary();
     let (setup, mut servers) = Setup::new(consul, &[STAYS_ALIVE]);
     let [peer, reachable, unreachable] = &mut servers;
@@ -266,12 +267,12 @@ fn the_copy_of_a_volume_leaves_its_running_original_alone() {
     );
 }
 
-/// After two servers were killed, the third can need this long to suspect the second one.
+/// After two servers are killed, the third can take this long to suspect the second one.
 const LATE_SUSPICION: Duration = Duration::from_secs(4);
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_waits_for_a_late_suspicion() {
+fn server_waits_for_a_late_suspicion() {
     let consul = consul_binary();
     let (setup, mut servers) = Setup::new(consul, &[STAYS_SUSPECT]);
     let [first, second, original] = &mut servers;

@@ -1,5 +1,5 @@
-//! Real servers as in `deploy/examples`: without rights in Kubernetes, and at addresses that
-//! change.
+//! Tests real servers set up as in `deploy/examples`: without RBAC permissions, and with Pod IPs
+//! that change.
 
 use super::moved::STAYS_SUSPECT;
 use crate::common::cluster::{until_all_ready, until_ready, until_voters};
@@ -13,10 +13,11 @@ use support::command::consul_binary;
 use support::http::request;
 use support::server::{Server, new_ip};
 
-/// Otherwise autopilot would remove a server that is away, sooner or later on a busy machine.
+/// Disables dead server cleanup. On a busy machine, autopilot would eventually remove a server that
+/// is temporarily down.
 pub const KEEPS_VOTERS: &str = "-hcl=autopilot { cleanup_dead_servers = false }";
 
-/// The management token, where a test has ACLs. convene does not get it.
+/// The management token for tests that enable ACLs. It is not passed to convene.
 pub const TOKEN: &str = "5d1f4c0a-93b7-4e26-8c11-0a6b7f2e9d34";
 
 pub struct Pods {
@@ -26,12 +27,12 @@ pub struct Pods {
 }
 
 impl Pods {
-    /// Forms a cluster whose agents have these flags too.
+    /// Forms a cluster with these extra agent flags.
     pub fn formed(consul: PathBuf, size: usize, flags: &[&str]) -> Self {
         Self::formed_with(consul, size, flags, |_| {})
     }
 
-    /// Does the same, and lets `prepare` change each server before its start.
+    /// Like `formed`, but calls `prepare` on each server before it starts.
     pub fn formed_with(
         consul: PathBuf,
         size: usize,
@@ -40,7 +41,7 @@ impl Pods {
     ) -> Self {
         let server = |number| {
             let mut server = Server::new(&format!("consul-server-{number}"));
-            // On a busy machine, a leave can take longer than the default allows.
+            // On a busy machine, a leave can outlast the default grace period.
             server
                 .in_namespace("demo")
                 .set("CONVENE_GRACE_PERIOD", "120s");
@@ -65,7 +66,7 @@ impl Pods {
         [server.consul(&self.consul, &[]), self.flags.clone()].concat()
     }
 
-    /// Starts a server, which finds the present addresses of all others.
+    /// Starts a server that discovers the current addresses of all its peers.
     pub fn start(&mut self, number: usize) {
         let ips: Vec<String> = self.servers.iter().map(|it| it.ip.to_string()).collect();
         let expect = format!("--expect={}", ips.len());
@@ -82,7 +83,7 @@ impl Pods {
         }
     }
 
-    /// Waits until all servers vote, and each accepts a write and has these keys in its own data.
+    /// Waits until every server is a voter, accepts a write, and has these keys in its local state.
     pub fn until_whole(&self, keys: &[&str]) {
         for server in &self.servers {
             until_ready(server);
@@ -100,7 +101,7 @@ pub fn node_id(server: &Server) -> String {
 pub fn make_leader(server: &Server) {
     let id = node_id(server);
     let path = format!("/v1/operator/raft/transfer-leader?id={id}&token={TOKEN}");
-    server.until("its leadership", || {
+    server.until("leadership", || {
         if server.leader()? == server.ip {
             return Some(());
         }
@@ -109,7 +110,7 @@ pub fn make_leader(server: &Server) {
     });
 }
 
-/// Returns Serf's status of a member, as a server lists it.
+/// Returns the Serf status of a member, as reported by `server`.
 pub fn status(server: &Server, name: &str) -> Value {
     let members = server.until("its members", || {
         server.get("/v1/agent/members").as_array().cloned()
@@ -118,16 +119,16 @@ pub fn status(server: &Server, name: &str) -> Value {
     member.unwrap()["Status"].clone()
 }
 
-/// Returns the rule of each start of a server.
+/// Returns the start rule that a server logged for each of its starts.
 fn rules(server: &Server) -> Vec<Value> {
     let rules = server.log().into_iter().map(|line| line["rule"].clone());
     rules.filter(|rule| !rule.is_null()).collect()
 }
 
-/// A follower lags, the leader loses its disk, and the third server is away for over a minute.
+/// A follower lags, the leader loses its disk, and the third server is down for over a minute.
 #[test]
 #[ignore = "needs consul"]
-fn time_gives_an_empty_server_no_vote() {
+fn empty_server_does_not_vote_after_a_timeout() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
     let [leader, away, lagging] = &pods.servers[..] else {
@@ -136,7 +137,7 @@ fn time_gives_an_empty_server_no_vote() {
     let lost_id = node_id(leader);
     make_leader(leader);
     lagging.signal_all(Signal::SIGSTOP);
-    // Small values would wait in the socket of the server that lags.
+    // Small values would fit into the lagging server's socket buffer and reach it later.
     for number in 0..12 {
         leader.put(&format!("kept-{number}"), &"x".repeat(450_000));
     }
@@ -160,9 +161,9 @@ fn time_gives_an_empty_server_no_vote() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_lost_majority_at_new_addresses_votes_for_the_rest_and_says_so() {
+fn lost_majority_at_new_addresses_votes_for_the_survivor_and_reports_it() {
     let consul = consul_binary();
-    // The second empty server must recognize the first one, whose agent may already run.
+    // The second empty server must recognize the first one, whose agent may already be running.
     let mut pods = Pods::formed(consul, 4, &[KEEPS_VOTERS]);
     pods.servers[0].put("kept", "value");
     pods.servers[0].until_key("kept");
@@ -181,16 +182,17 @@ fn a_lost_majority_at_new_addresses_votes_for_the_rest_and_says_so() {
     assert!(pods.servers.iter().any(|it| it.count("DataLost") == 1));
 }
 
-/// `kubectl delete -f`, the claim of server 0 is deleted, and `kubectl apply -f`.
+/// Simulates `kubectl delete -f`, deleting the PVC of server 0, and `kubectl apply -f`.
 #[test]
 #[ignore = "needs consul"]
-fn if_all_servers_stop_all_keep_their_votes() {
+fn all_servers_stay_voters_when_all_stop() {
     let consul = consul_binary();
-    // Autopilot removes the lost server only when the new one votes.
+    // Autopilot removes the lost server only once the new one is a voter.
     let mut pods = Pods::formed(consul, 3, &["-hcl=autopilot { min_quorum = 3 }"]);
     pods.servers[0].put("kept", "value");
     make_leader(&pods.servers[0]);
-    // On a busy machine, server 0 could need longer than the others watch it.
+    // Stop server 0 first. On a busy machine, its shutdown could take longer than its peers watch
+    // for.
     assert_eq!(pods.servers[0].stop(), 0);
     for server in &pods.servers[1..] {
         server.signal(Signal::SIGTERM);
@@ -206,10 +208,11 @@ fn if_all_servers_stop_all_keep_their_votes() {
     pods.until_whole(&["kept"]);
 }
 
-/// The first ordinal restarts although its data goes with its Pod, as with an `emptyDir`.
+/// The first ordinal restarts instead of leaving, even though its data is deleted with its Pod, as
+/// with an `emptyDir`.
 #[test]
 #[ignore = "needs consul"]
-fn a_rollout_keeps_the_data_of_servers_without_claims() {
+fn rollout_keeps_the_data_of_servers_without_pvcs() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS]);
     pods.servers[0].put("kept", "value");
@@ -226,7 +229,7 @@ fn a_rollout_keeps_the_data_of_servers_without_claims() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_at_the_address_of_a_killed_one_can_lead_all_others() {
+fn server_at_a_killed_servers_address_can_become_the_leader() {
     let consul = consul_binary();
     let mut pods = Pods::formed(consul, 3, &[KEEPS_VOTERS, STAYS_SUSPECT]);
     pods.servers[0].put("kept", "value");
@@ -244,7 +247,7 @@ fn a_server_at_the_address_of_a_killed_one_can_lead_all_others() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_that_returns_costs_no_vote_of_another_one_at_its_old_address() {
+fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     let consul = consul_binary();
     const FAILED: u8 = 4;
     let mut pods = Pods::formed(consul, 5, &[KEEPS_VOTERS]);
@@ -265,7 +268,9 @@ fn a_server_that_returns_costs_no_vote_of_another_one_at_its_old_address() {
         let mut peers = configuration.iter();
         peers.any(|it| it["ID"] == other_id && it["Address"] == address && it["Voter"] == true)
     };
-    pods.servers[4].until("its vote", || votes_there(&pods.servers[0]).then_some(()));
+    pods.servers[4].until("promotion to voter", || {
+        votes_there(&pods.servers[0]).then_some(())
+    });
 
     pods.servers[4].kill();
     pods.start(3);
@@ -275,10 +280,10 @@ fn a_server_that_returns_costs_no_vote_of_another_one_at_its_old_address() {
     pods.until_whole(&["kept"]);
 }
 
-/// A server of another cluster may have that address by now.
+/// The address may since have been reassigned to a server of another cluster.
 #[test]
 #[ignore = "needs consul"]
-fn an_address_that_only_raft_lists_is_not_joined() {
+fn address_listed_only_by_raft_is_not_joined() {
     let consul = consul_binary();
     let pods = Pods::formed(consul, 3, &[]);
     let mut new = Server::new("consul-server-3");

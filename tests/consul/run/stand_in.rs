@@ -9,19 +9,20 @@ use support::command::consul_binary;
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_keeps_the_entries_that_arrive_before_its_api_is_up() {
+fn server_keeps_entries_that_arrive_before_its_api_is_up() {
     let consul = consul_binary();
     let ([first, mut second, mut last], options) = three_formed(&consul);
     let state = first.store_whole_state();
     last.assert_has(&state);
     last.kill();
 
-    // Consul opens this file after its server port, and before its API. That waits for a reader.
+    // Consul opens the PID file after its server RPC port and before its HTTP API. Opening a FIFO
+    // blocks until there is a reader.
     let pipe = last.file("pid");
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     let pid_file = format!("-pid-file={}", pipe.display());
     start_with(&mut last, &consul, &options, &[&pid_file]);
-    // Now each write needs the last server, and tells it that the write before is committed.
+    // Now every write needs the last server, and carries the commit index of the previous write.
     second.kill();
     (0..3).for_each(|_| first.put("later", "x"));
     assert!(TcpStream::connect((last.ip, 8500)).is_err());

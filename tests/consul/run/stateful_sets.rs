@@ -1,4 +1,4 @@
-//! Tests servers whose cluster is not exactly one StatefulSet with all of its Pods.
+//! Tests clusters that do not consist of exactly one StatefulSet with all of its Pods.
 
 use crate::common::cluster::{retry_joins, start_with, until_voters};
 use crate::common::setup::{api, delete, delete_all, form, installed, scale, stateful_set};
@@ -10,15 +10,15 @@ const GRACE_PERIOD: &str = "80s";
 
 #[test]
 #[ignore = "needs consul"]
-fn a_cluster_forms_while_some_pods_are_pending() {
+fn cluster_forms_while_some_pods_are_pending() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
     scale(&kubernetes, 5);
     form(&mut servers, &consul, &["-bootstrap-expect=3"]);
 }
 
-/// The new server joins the old ones. Then the old StatefulSet is scaled to 0, or uninstalled:
-/// `kubectl delete -k` deletes the Role first.
+/// A new server joins the old ones. Then the old StatefulSet is scaled to 0, or uninstalled with
+/// `kubectl delete -k`, which deletes the Role first.
 fn servers_move(is_uninstalled: bool) {
     let consul = consul_binary();
     let kubernetes = api();
@@ -33,7 +33,7 @@ fn servers_move(is_uninstalled: bool) {
         for method in ["GET", "POST", "PUT", "PATCH"] {
             kubernetes.fail(method, "", 403);
         }
-        // Without its rights, no server can take the lock that lets one leave after the other.
+        // Without permissions, the servers cannot take the restart lock to leave one at a time.
         old.iter_mut().for_each(|it| delete(&kubernetes, it));
     } else {
         delete_all(&kubernetes, &mut old);
@@ -44,13 +44,13 @@ fn servers_move(is_uninstalled: bool) {
 
 #[test]
 #[ignore = "needs consul"]
-fn servers_leave_if_the_cluster_goes_on_in_another_stateful_set() {
+fn servers_leave_if_the_cluster_continues_in_another_stateful_set() {
     servers_move(false);
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn servers_leave_if_they_are_uninstalled_and_the_cluster_goes_on() {
+fn uninstalled_servers_leave_if_the_cluster_continues() {
     servers_move(true);
 }
 

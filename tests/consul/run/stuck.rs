@@ -1,4 +1,4 @@
-//! Real servers that only a restart of their agent can heal, and those that it cannot.
+//! Tests faults that only an agent restart can repair, and similar faults that it cannot.
 
 use super::moved::STAYS_ALIVE;
 use super::pods::{KEEPS_VOTERS, Pods, make_leader, node_id};
@@ -16,8 +16,8 @@ use support::http::request;
 use support::server::Server;
 use tokio::net::TcpStream;
 
-/// Tells `server` that another member has failed at the address of `leader`. Consul then forgets
-/// the leader.
+/// Gossips to `server` that another member has failed at the address of `leader`. Consul then drops
+/// the leader from its server lookup.
 #[tokio::main(flavor = "current_thread")]
 async fn fail_another_member_at(leader: &Server, server: &Server) {
     let tell = async |news: &[Member]| {
@@ -39,9 +39,9 @@ async fn fail_another_member_at(leader: &Server, server: &Server) {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_that_has_forgotten_the_leader_restarts_in_place() {
+fn server_that_lost_track_of_the_leader_restarts_in_place() {
     let consul = consul_binary();
-    // With slow elections, leadership stays where it is, also on a busy machine.
+    // Long election timeouts keep leadership stable even on a busy machine.
     let calm = "-hcl=performance { raft_multiplier = 10 }";
     let pods = Pods::formed(consul, 3, &[calm, STAYS_ALIVE]);
     let [leader, healthy, stuck] = &pods.servers[..] else {
@@ -65,7 +65,8 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
     const IN_OWN_NETWORK: &str = "IN_OWN_NETWORK";
     let test = "a_server_whose_gossip_is_dropped_keeps_its_agent";
     let consul = consul_binary();
-    // The test runs itself again, so that its firewall concerns nobody else.
+    // Re-execute the test in its own network namespace, so that its firewall rules affect nothing
+    // else.
     if std::env::var_os(IN_OWN_NETWORK).is_none() {
         let script = r#"ip link set lo up && exec "$@""#;
         let output = Command::new("unshare")
@@ -89,7 +90,8 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
     let (leader, cut) = (&pods.servers[0], &pods.servers[2]);
     make_leader(leader);
     leader.put("kept", "value");
-    // Connections do not come from the agent's own address. The others still gossip by UDP.
+    // TCP connections don't originate from the agent's own address, so drop all of them. The other
+    // servers still gossip over UDP.
     for rule in [
         format!("-p udp -s {} --sport 8301", cut.ip),
         format!("-p udp -d {} --dport 8301", cut.ip),
@@ -99,11 +101,11 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
         iptables.args(["-A", "INPUT", "-j", "DROP"]);
         assert!(iptables.args(rule.split(' ')).status().unwrap().success());
     }
-    cut.until("that it misses the leader", || {
+    cut.until("the leader lookup to fail", || {
         let (_, body) = request(SocketAddr::new(cut.ip, 8500), "GET", "/v1/kv/kept", "")?;
         Logged::LeaderNotTracked.is_in(&body).then_some(())
     });
-    // A server that has forgotten the leader restarts after 60 s.
+    // A server that has lost track of the leader would restart after 60 s.
     std::thread::sleep(Duration::from_secs(75));
     assert_eq!(cut.count("AgentRestarted"), 0);
     cut.until_key("kept");
@@ -111,7 +113,7 @@ fn a_server_whose_gossip_is_dropped_keeps_its_agent() {
 
 #[test]
 #[ignore = "needs consul, root, unshare"]
-fn a_server_writes_again_when_its_full_volume_has_space() {
+fn server_accepts_writes_again_once_its_full_volume_has_space() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     let small_files = "-hcl=raft_logstore { backend = \"wal\", wal { segment_size_mb = 1 } }";
@@ -130,7 +132,7 @@ fn a_server_writes_again_when_its_full_volume_has_space() {
     let mut zeros = io::repeat(0).take(100 << 20);
     let mut file = File::create(&filler).unwrap();
     io::copy(&mut zeros, &mut file).unwrap_err();
-    // There is space for the last entry of the log's present file, but not for the next file.
+    // Leave room for the last entry of the current WAL segment, but not for the next segment.
     file.set_len(file.metadata().unwrap().len() - 600_000)
         .unwrap();
     drop(file);
