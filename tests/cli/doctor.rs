@@ -1,4 +1,4 @@
-//! Tests what `convene doctor` advises for servers without convene.
+//! Tests the advice of `convene doctor` for servers without convene.
 
 use serde_json::json;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use support::kubernetes::Kubernetes;
 use support::server::{Server, new_ip};
 
 #[test]
-fn servers_in_a_deployment_are_named() {
+fn reports_servers_that_run_in_a_deployment() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     for (name, image) in [("app", "nginx"), ("ring", "hashicorp/consul:1.22.6")] {
         let pod = json!({"spec": {"containers": [{"name": name, "image": image}]}});

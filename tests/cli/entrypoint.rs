@@ -1,18 +1,17 @@
-//! Tests convene as the entrypoint of Consul's image. There the binary has the name
+//! Tests convene as the entrypoint of the Consul image, where the binary is named
 //! `docker-entrypoint.sh`.
 
 use crate::common::fake_agent::{agent, fake};
 use std::process::Command;
 use support::server::{BIN, Server};
 
-/// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` has
-/// the same files as in the image that `Dockerfile` builds.
+/// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` is
+/// laid out as in the image that `Dockerfile` builds.
 fn run(server: &mut Server, words: &[String]) -> i32 {
     run_behind(server, &[], words)
 }
 
-/// Runs the image's entrypoint like [`run`], but puts the words of `before` in front of the
-/// entrypoint.
+/// Like [`run`], but with the wrapper command `before` in front of the entrypoint.
 fn run_behind(server: &mut Server, before: &[&str], words: &[String]) -> i32 {
     let image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
                  ln -s \"$2\" /usr/local/bin/docker-entrypoint.sh && shift 2 && exec \"$@\"";
@@ -45,7 +44,7 @@ fn run_behind(server: &mut Server, before: &[&str], words: &[String]) -> i32 {
 
 #[test]
 #[ignore = "needs root, unshare"]
-fn an_agent_is_run_and_every_other_command_becomes_the_images_own_entrypoint() {
+fn runs_agents_and_passes_other_commands_to_the_original_entrypoint() {
     let mut server = fake("echo \"words: $*\"; exit 7");
     let command = agent(&server);
     assert_eq!(run(&mut server, &command), 7, "{}", server.output());
@@ -70,7 +69,7 @@ fn an_agent_is_run_and_every_other_command_becomes_the_images_own_entrypoint() {
         assert_eq!(
             words.matches("-hcl=").count(),
             1,
-            "one convene is enough: {words}"
+            "only one convene may add its config: {words}"
         );
     }
     for words in [

@@ -8,11 +8,11 @@ use support::kubernetes::Kubernetes;
 use support::server::new_ip;
 
 #[test]
-fn a_client_advertises_its_pod_if_that_has_only_ipv6() {
+fn ipv6_only_client_advertises_its_pod_ip() {
     for (pod_ips, flag, advertise, bind) in [
         ("fd00::5", None, json!("fd00::5"), json!("::")),
         ("fd00::5", Some("-bind=[::]"), json!("fd00::5"), Value::Null),
-        // The user's address stays in force.
+        // The user's address takes precedence.
         (
             "fd00::5",
             Some("-advertise=fd00::9"),
@@ -36,7 +36,7 @@ fn a_client_advertises_its_pod_if_that_has_only_ipv6() {
 }
 
 #[test]
-fn a_server_advertises_its_service_only_in_the_family_of_its_pod() {
+fn server_advertises_its_service_only_in_the_pods_ip_family() {
     for has_ipv4 in [true, false] {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let mut server = fake("");
@@ -56,9 +56,9 @@ fn a_server_advertises_its_service_only_in_the_family_of_its_pod() {
     }
 }
 
-/// Consul gives virtual IPs the family of `bind_addr`.
+/// Consul derives the IP family of virtual IPs from `bind_addr`.
 #[test]
-fn a_server_with_data_keeps_the_family_of_its_virtual_ips() {
+fn server_with_data_keeps_the_family_of_its_virtual_ips() {
     for (began_with_convene, bind) in [(true, json!("::")), (false, Value::Null)] {
         let mut server = fake("");
         server.set("POD_IP", "::1");

@@ -23,7 +23,7 @@ fn written(server: &Server) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
-fn a_second_run_writes_the_same_bytes() {
+fn init_is_idempotent() {
     let mut server = fake("");
     let command = agent(&server);
     assert_eq!(init(&mut server, &ALONE, &command), 0);
@@ -33,9 +33,9 @@ fn a_second_run_writes_the_same_bytes() {
     assert_eq!(written(&server), first);
 }
 
-/// A host's name may end with a number, like that of a StatefulSet's Pod.
+/// A hostname can end in a number, like the name of a StatefulSet Pod.
 #[test]
-fn outside_of_kubernetes_the_users_settings_decide_about_leaving() {
+fn leave_settings_are_untouched_outside_kubernetes() {
     let mut server = fake("");
     let command = agent(&server);
     assert_eq!(init(&mut server, &ALONE, &command), 0);
@@ -51,7 +51,7 @@ fn outside_of_kubernetes_the_users_settings_decide_about_leaving() {
 }
 
 #[test]
-fn a_volume_stays_with_a_server_that_gets_another_name() {
+fn renamed_server_keeps_its_volume() {
     let mut server = fake("");
     let mut command = agent(&server);
     command.push("-node=consul-1".to_owned());
@@ -62,14 +62,14 @@ fn a_volume_stays_with_a_server_that_gets_another_name() {
     }
     command.push("-node=consul-2".to_owned());
     assert_eq!(init(&mut server, &ALONE, &command), 0);
-    // Outside of Kubernetes, a container without a fixed host name gets a new name at each start.
+    // Outside Kubernetes, a container without a fixed hostname gets a new name on each start.
     server.set("POD_NAMESPACE", "");
     command.truncate(command.len() - 2);
     assert_eq!(init(&mut server, &ALONE, &command), 0);
 }
 
 #[test]
-fn an_error_is_no_empty_volume() {
+fn unreadable_volume_is_not_treated_as_empty() {
     let mut server = fake("");
     std::os::unix::fs::symlink("raft", server.data.join("raft")).unwrap();
     let command = agent(&server);
@@ -78,11 +78,11 @@ fn an_error_is_no_empty_volume() {
 }
 
 #[test]
-fn in_a_pod_a_missing_volume_needs_a_person() {
+fn missing_volume_is_an_error_in_a_pod() {
     let mut server = fake("");
     fs::remove_dir(&server.data).unwrap();
     let command = agent(&server);
-    // Outside of Kubernetes, convene creates the missing directory, as Consul does.
+    // Outside Kubernetes, convene creates the missing directory, as Consul does.
     assert_eq!(init(&mut server, &ALONE, &command), 0);
     server.set("POD_NAMESPACE", "demo");
     let missing = [
@@ -96,7 +96,8 @@ fn in_a_pod_a_missing_volume_needs_a_person() {
     server.until_logged("DataDirUnusable");
 }
 
-/// Returns the second server of a StatefulSet whose first one leads, and its `--discover`.
+/// Returns the second server of a StatefulSet whose first server is the leader, and its
+/// `--discover` flag.
 fn beside_a_leader() -> (Server, String) {
     let first = Server::new("consul-server-0");
     serve_peer(first.ip, healthy(&first));
@@ -106,7 +107,7 @@ fn beside_a_leader() -> (Server, String) {
 }
 
 #[test]
-fn an_empty_server_waits_while_a_flag_would_form_a_second_cluster() {
+fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
     for flag in [
         "-bootstrap",
         "-bootstrap-expect=1",
@@ -121,7 +122,7 @@ fn an_empty_server_waits_while_a_flag_would_form_a_second_cluster() {
 }
 
 #[test]
-fn a_flag_counts_if_only_the_agents_container_has_it() {
+fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let (mut server, discover) = beside_a_leader();
     let command = [
@@ -142,7 +143,7 @@ fn a_flag_counts_if_only_the_agents_container_has_it() {
 }
 
 #[test]
-fn other_ways_to_set_the_number_of_servers_go_on_working() {
+fn other_ways_to_set_bootstrap_expect_still_work() {
     let (mut server, discover) = beside_a_leader();
     let command = [agent(&server), vec!["-bootstrap-expect=3".to_owned()]].concat();
     assert_eq!(init(&mut server, &[&discover], &command), 0);
@@ -151,7 +152,7 @@ fn other_ways_to_set_the_number_of_servers_go_on_working() {
         "bootstrap_expect"
     );
 
-    // convene's file overrides another file.
+    // convene's config file overrides the user's.
     let (mut server, discover) = beside_a_leader();
     let file = server.file("one.hcl");
     fs::write(&file, "bootstrap_expect = 1").unwrap();
@@ -171,7 +172,7 @@ fn other_ways_to_set_the_number_of_servers_go_on_working() {
 }
 
 #[test]
-fn a_server_whose_flag_advertises_the_pod_has_no_lasting_address() {
+fn server_that_advertises_its_pod_ip_has_no_stable_address() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut server = fake("");
     kubernetes.apply(
@@ -189,7 +190,7 @@ fn a_server_whose_flag_advertises_the_pod_has_no_lasting_address() {
 }
 
 #[test]
-fn a_datacenter_in_an_unread_file_is_not_guessed() {
+fn datacenter_in_an_unreadable_file_is_not_guessed() {
     let first = Server::new("consul-server-0");
     let mut answers = healthy(&first);
     answers["/v1/catalog/datacenters"] = json!(["eu1"]);
@@ -204,9 +205,9 @@ fn a_datacenter_in_an_unread_file_is_not_guessed() {
     );
 }
 
-/// A selector needs the Kubernetes API, so no time ends this wait.
+/// A selector requires the Kubernetes API, so this wait has no timeout.
 #[test]
-fn without_a_network_the_wait_names_what_to_change() {
+fn wait_for_an_unreachable_api_suggests_fixes() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.fail("GET", "", 500);
     let mut server = fake("");

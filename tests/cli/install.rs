@@ -4,7 +4,7 @@ use std::fs;
 use support::server::Server;
 
 #[test]
-fn the_program_is_copied_and_runs() {
+fn installs_a_working_binary() {
     let mut server = Server::new("init");
     fs::write(server.data.join("convene"), "an older version").unwrap();
     server.spawn(server.convene(["install", &server.data.display().to_string()]));
@@ -19,7 +19,7 @@ fn the_program_is_copied_and_runs() {
 }
 
 #[test]
-fn nothing_can_be_installed_into_a_missing_directory() {
+fn install_into_a_missing_directory_fails() {
     let mut server = Server::new("init");
     server.spawn(server.convene(["install", "/does/not/exist"]));
     assert_eq!(server.end(), 73);

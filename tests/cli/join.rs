@@ -1,4 +1,4 @@
-//! Tests the list that the agent joins, and the probe that joins servers where no convene keeps running.
+//! Tests the `retry_join` list that convene renders for the agent.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{agent, fake};
@@ -14,10 +14,10 @@ use support::server::{Server, new_ip};
 
 pub const SELECTOR: &str = "--discover=k8s:app=consul";
 
-/// The same selector for Consul.
+/// The same selector in Consul's cloud auto-join syntax.
 pub const PROVIDER: &str = r#"provider=k8s namespace="demo" label_selector="app=consul""#;
 
-/// Returns a server that has data, and was part of a cluster.
+/// Returns a server that has data and was a cluster member.
 fn member() -> Server {
     let server = fake("");
     let state = json!({"node_name": server.name, "server": true, "in_cluster": true});
@@ -44,7 +44,7 @@ fn serf(ip: IpAddr) -> String {
 }
 
 #[test]
-fn a_server_that_never_answers_costs_no_address() {
+fn unresponsive_server_stays_in_the_join_list() {
     let (running, silent) = (Server::new("running"), new_ip());
     serve_peer(running.ip, healthy(&running));
     accept(SocketAddr::new(silent, 8300), std::mem::forget);
@@ -56,7 +56,7 @@ fn a_server_that_never_answers_costs_no_address() {
 }
 
 #[test]
-fn a_name_that_fails_costs_no_other_address() {
+fn failed_lookup_keeps_the_other_addresses() {
     let (mut server, other) = (member(), new_ip());
     let source = format!("--discover=static:failing.test,{other}");
     server.set("CONVENE_NAMESERVER", &serve_names(&[]).to_string());
@@ -68,7 +68,7 @@ fn a_name_that_fails_costs_no_other_address() {
 }
 
 #[test]
-fn the_agent_gets_every_name_but_its_own() {
+fn join_list_has_every_name_except_the_servers_own() {
     let (mut server, other) = (member(), new_ip());
     let nameserver = serve_names(&[
         ("all.test", &[server.ip]),
@@ -114,7 +114,7 @@ fn servers_that_start_together_wait_for_each_others_addresses() {
 }
 
 #[test]
-fn a_refusal_names_the_missing_rule() {
+fn forbidden_error_names_the_missing_rbac_rule() {
     let (kubernetes, mut server) = member_in_kubernetes();
     kubernetes.fail("GET", "pods", 403);
     assert_eq!(join_list(&mut server, &[SELECTOR]), json!([PROVIDER]));
@@ -125,7 +125,7 @@ fn a_refusal_names_the_missing_rule() {
 }
 
 #[test]
-fn a_client_keeps_its_servers_if_another_source_is_slow() {
+fn client_keeps_discovered_servers_if_another_source_is_slow() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let (mut client, other) = (Server::new("client"), new_ip());
     kubernetes.pod("consul-server-0", other);

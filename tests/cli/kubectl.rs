@@ -1,5 +1,5 @@
-//! Tests that `convene doctor` and `rescue` reach the Kubernetes API wherever the real `kubectl`
-//! does, and also without `kubectl`.
+//! Tests that `convene doctor` and `rescue` can reach the Kubernetes API whenever the real
+//! `kubectl` can, and also without `kubectl`.
 
 use serde_json::{Value, json};
 use std::fs;
@@ -10,7 +10,8 @@ use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::server::{Server, new_ip};
 use support::wait::until;
 
-/// A person's machine, whose file `config` leads to a StatefulSet without servers.
+/// Returns an operator's workstation, whose kubeconfig file `config` points to an API server with
+/// an empty StatefulSet.
 fn machine() -> (Server, Kubernetes) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let template = json!({"spec": {"containers": [{"name": "consul", "image": "consul"}]}});
@@ -37,7 +38,7 @@ fn assert_reaches(machine: &Server) {
 
 #[test]
 #[ignore = "needs kubectl"]
-fn kubeconfig_files_are_merged_as_kubectl_does_it() {
+fn kubeconfig_files_are_merged_like_kubectl() {
     for first in ["missing", "no-context"] {
         let (mut machine, _) = machine();
         fs::write(machine.file("no-context"), "current-context: \"\"\n").unwrap();
@@ -51,8 +52,8 @@ fn kubeconfig_files_are_merged_as_kubectl_does_it() {
 
 #[test]
 #[ignore = "needs kubectl"]
-fn proxies_are_chosen_as_kubectl_does_it() {
-    // Nothing listens there. `kubectl` uses no proxy for a loopback address.
+fn proxies_are_chosen_like_kubectl() {
+    // Nothing listens on this address. `kubectl` bypasses the proxy for loopback addresses.
     let proxy = format!("{}:3128", new_ip());
     let url = format!("http://{proxy}");
     for (proxy, exceptions) in [(&proxy, ""), (&url, ""), (&url, ".internal,")] {
@@ -66,7 +67,7 @@ fn proxies_are_chosen_as_kubectl_does_it() {
 
 #[test]
 #[ignore = "needs kubectl"]
-fn the_path_in_the_url_of_an_api_server_is_kept() {
+fn path_prefix_in_the_api_server_url_is_kept() {
     let (mut machine, kubernetes) = machine();
     let gateway = SocketAddr::new(new_ip(), 6443);
     let behind = kubernetes.at(gateway, |api, asked| {
@@ -84,7 +85,7 @@ fn the_path_in_the_url_of_an_api_server_is_kept() {
 }
 
 #[test]
-fn without_kubectl_convene_reads_the_kubeconfig_file() {
+fn kubeconfig_is_read_without_kubectl() {
     let (mut machine, _) = machine();
     let empty = machine.data.display().to_string();
     machine.set("PATH", &empty);
@@ -92,7 +93,7 @@ fn without_kubectl_convene_reads_the_kubeconfig_file() {
 }
 
 #[test]
-fn convene_runs_no_login_plugin_that_kuberc_limits() {
+fn credential_plugins_restricted_by_kuberc_are_not_run() {
     for (kuberc, is_run) in [
         ("kind: Preference", true),
         ("credentialPluginPolicy: AllowAll", true),
@@ -120,7 +121,7 @@ fn convene_runs_no_login_plugin_that_kuberc_limits() {
     }
 }
 
-/// Returns the socket of the `kubectl proxy` that has this argument.
+/// Returns the socket of the `kubectl proxy` process that has this argument.
 fn socket_of_proxy(argument: &str) -> Option<String> {
     fs::read_dir("/proc")
         .unwrap()
@@ -135,7 +136,7 @@ fn socket_of_proxy(argument: &str) -> Option<String> {
 
 #[test]
 #[ignore = "needs kubectl"]
-fn only_the_person_reaches_the_proxy_and_it_ends_with_convene() {
+fn proxy_socket_is_private_and_the_proxy_exits_with_convene() {
     let (machine, _) = machine();
     let flag = format!("--kubeconfig={}", machine.file("config").display());
     let mut doctor = machine.convene(["doctor", "--watch", &flag]);
@@ -146,7 +147,7 @@ fn only_the_person_reaches_the_proxy_and_it_ends_with_convene() {
     doctor.kill().unwrap();
     doctor.wait().unwrap();
     assert_eq!(mode & 0o777, 0o700);
-    until("the end of the proxy", || {
+    until("the proxy to exit", || {
         (socket_of_proxy(&flag).is_none() && !directory.exists()).then_some(())
     });
 }

@@ -13,7 +13,7 @@ use support::http::serve;
 use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
 use support::server::{Server, new_ip};
 
-/// Simulates an agent, and returns the paths of all requests to it that are not GET.
+/// Starts a mock agent, and returns a live list of the paths of its non-GET requests.
 fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>>> {
     let changes = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&changes);
@@ -27,7 +27,7 @@ fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>
 }
 
 #[test]
-fn another_servers_agent_is_not_told_to_leave() {
+fn leave_is_not_sent_to_another_servers_agent() {
     let mut server = Server::new("consul-server-0");
     let address = SocketAddr::new(server.ip, 8500);
     let mut answers = healthy(&server);
@@ -41,7 +41,7 @@ fn another_servers_agent_is_not_told_to_leave() {
 }
 
 #[test]
-fn a_client_leaves_in_its_hook() {
+fn client_leaves_in_its_hook() {
     let mut client = fake("");
     client.in_namespace("demo");
     let words = [
@@ -59,10 +59,10 @@ fn a_client_leaves_in_its_hook() {
     assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
 }
 
-/// Both servers leave at the same time, and the other one is removed first. It must learn that from
-/// this one. After that, a wait only keeps Kubernetes from creating the next Pod.
+/// Both servers leave at the same time, and the other one is removed first. It can learn that only
+/// from this server. Once it has exited, further waiting would only delay the next Pod.
 #[test]
-fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
+fn last_server_waits_only_until_its_peer_has_exited() {
     const ROUNDS: usize = 3;
     let mut server = Server::new("consul-server-0");
     let other = new_ip();
@@ -93,9 +93,10 @@ fn the_last_server_stays_as_long_as_another_one_runs_and_no_longer() {
     assert!(rounds.load(SeqCst) > ROUNDS);
 }
 
-/// The first request can meet an election, for example if the leader has lost its lease.
+/// The first request can arrive during an election, for example after the leader has lost its
+/// lease.
 #[test]
-fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
+fn server_retries_its_removal_while_peers_still_list_it() {
     let mut server = Server::new("consul-server-0");
     let other = new_ip();
     let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
@@ -103,7 +104,7 @@ fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
     answers["/v1/status/leader"] = json!(others);
     answers["/v1/status/peers"] = json!([own, others]);
     answers["/v1/operator/raft/configuration"] = Value::Null;
-    // The other server refuses each removal.
+    // The peer rejects every removal request.
     serve_peer(other, answers.clone());
     let address = SocketAddr::new(server.ip, 8500);
     serve_agent(address, answers);
@@ -116,9 +117,9 @@ fn a_server_asks_again_for_its_removal_while_the_others_list_it() {
     });
 }
 
-/// Stops the leader of three servers. `data` has the last change in the data of each server. The
-/// first `losers` that shall take over lose their election. Returns the IDs of the servers that
-/// were asked.
+/// Stops the leader of three servers, and returns the leadership transfer targets in order. `data`
+/// is the index of the last applied change on each server. The first `losers` targets lose their
+/// election.
 fn successors(data: [u64; 3], losers: usize) -> Vec<String> {
     successors_of(Server::new("consul-server-0"), data, losers)
 }
@@ -164,19 +165,19 @@ fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<Strin
 }
 
 #[test]
-fn leadership_goes_to_another_server_if_the_first_one_loses_the_election() {
+fn leadership_transfer_is_retried_if_the_target_loses_the_election() {
     assert_eq!(successors([9, 9, 9], 1), ["id=2", "id=1"]);
 }
 
-/// After a restart, a server with a long log accepts no write for seconds.
+/// After a restart, a server with a long log cannot accept writes for several seconds.
 #[test]
-fn leadership_goes_to_a_server_that_has_applied_its_log() {
+fn leadership_transfer_prefers_a_server_that_has_applied_its_log() {
     assert_eq!(successors([9, 9, 5], 0), ["id=1"]);
     assert_eq!(successors([9, 5, 9], 0), ["id=2"]);
 }
 
 #[test]
-fn leadership_avoids_a_server_that_has_just_returned() {
+fn leadership_transfer_avoids_a_recently_restarted_server() {
     for (second, third, expected) in [(2001, 2999, "id=1"), (2001, 2002, "id=2")] {
         let kubernetes = api();
         let mut server = Server::new("consul-server-0");
@@ -198,7 +199,7 @@ fn leadership_avoids_a_server_that_has_just_returned() {
 }
 
 #[test]
-fn a_person_learns_how_to_make_a_server_leave() {
+fn manual_leave_logs_how_to_force_it() {
     let (kubernetes, mut server) = one();
     let address = SocketAddr::new(server.ip, 8500);
     let leader = json!(format!("{}:8300", new_ip()));
@@ -209,12 +210,12 @@ fn a_person_learns_how_to_make_a_server_leave() {
     let log = server.log();
     let fix = log.iter().find_map(|line| line["fix"].as_str());
     assert_eq!(fix, Some("convene leave --leave=always"));
-    // Nothing has happened.
+    // The command had no effect.
     assert!(kubernetes.events().is_empty());
 }
 
 #[test]
-fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
+fn leave_annotation_is_case_insensitive_and_validated() {
     for (value, plan, warnings) in [
         ("Never", "Restart", 0),
         (" never\n", "Restart", 0),
@@ -235,7 +236,7 @@ fn the_annotation_counts_in_any_letter_case_and_a_wrong_one_is_reported() {
 }
 
 #[test]
-fn flags_and_variables_count_in_any_letter_case() {
+fn flags_and_environment_variables_are_case_insensitive() {
     let mut server = fake("exit 7");
     server
         .set("CONVENE_LEAVE", "Never")
@@ -252,7 +253,7 @@ fn flags_and_variables_count_in_any_letter_case() {
 }
 
 #[test]
-fn without_rights_a_person_learns_why_a_server_leaves() {
+fn missing_permissions_are_logged_when_a_server_leaves() {
     let mut server = Server::new("consul-server-0");
     server.in_namespace("demo");
     server.spawn(server.convene(["leave"]));
@@ -262,7 +263,7 @@ fn without_rights_a_person_learns_why_a_server_leaves() {
 
 /// `kubectl delete -k` deletes the Role and the Services before the StatefulSet.
 #[test]
-fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
+fn server_does_not_wait_once_its_role_and_service_are_deleted() {
     for (has_service, reason) in [(false, "Stopping"), (true, "Restarting")] {
         let ((kubernetes, mut server), service) = (one(), new_ip());
         let state =
@@ -283,10 +284,10 @@ fn a_server_waits_for_nobody_if_its_role_and_its_service_have_gone() {
     }
 }
 
-/// In an uninstall, the other servers stop at the same moment.
+/// During an uninstall, the other servers stop at the same time.
 #[test]
-fn a_leader_waits_for_the_election_only_while_another_voter_runs() {
-    /// How often the agent answers that it knows no leader, before it names the successor.
+fn leader_waits_for_the_election_only_while_another_voter_is_running() {
+    /// How many times the agent reports no leader before it reports the successor.
     const ELECTION: usize = 6;
     for (stop, waits) in [
         ([false, false], true),
@@ -306,7 +307,7 @@ fn a_leader_waits_for_the_election_only_while_another_voter_runs() {
         answers["/v1/operator/raft/configuration"]["Servers"] = peers.iter().map(|at| {
             json!({"ID": at, "Node": at, "Address": at, "Leader": *at == peers[0], "Voter": true})
         }).collect();
-        // The questions for the leader since the transfer.
+        // The number of leader queries since the transfer, or `None` before it.
         let questions = Arc::new(Mutex::new(None));
         for (ip, stops) in others.into_iter().zip(stop) {
             let seen = Arc::clone(&questions);

@@ -1,4 +1,4 @@
-//! Tests the HTTP probes of `convene run --probe-port` with simulated agents.
+//! Tests the HTTP probes of `convene run --probe-port` against mock agents.
 
 use crate::common::fake_agent::{ALONE, agent, fake};
 use crate::common::mock_agent::{healthy, serve_agent};
@@ -18,8 +18,8 @@ fn free_port() -> u16 {
         .port()
 }
 
-/// Starts a server with a fake agent. Returns the server, and the address of its HTTP probes. A
-/// test can simulate the agent's HTTP API, since the fake agent has none.
+/// Starts a server with a fake agent, and returns it with the address of its HTTP probes. The fake
+/// agent has no HTTP API, so a test can start a mock in its place.
 pub fn start(options: &[&str], command: &[&str]) -> (Server, SocketAddr) {
     let mut server = fake(RUNS);
     server.in_namespace("demo");
@@ -43,7 +43,7 @@ pub fn ask(probes: SocketAddr, path: &str) -> (u16, String) {
 }
 
 #[test]
-fn a_start_that_waits_is_live_and_tells_why_it_is_not_ready() {
+fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
     let other = SocketAddr::new(new_ip(), 8300);
     accept(other, std::mem::forget);
     let (server, probes) = start(
@@ -56,7 +56,7 @@ fn a_start_that_waits_is_live_and_tells_why_it_is_not_ready() {
         assert_eq!(ask(probes, path), (503, "PeerUnknown".to_owned()));
     }
     let (head, metrics) = exchange(probes, "GET", "/metrics", "").unwrap();
-    // Prometheus 3 refuses an answer without this header.
+    // Prometheus 3 rejects a response without this header.
     let kind = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
     assert!(
         head.to_lowercase().lines().any(|line| line == kind),
@@ -75,7 +75,7 @@ fn a_start_that_waits_is_live_and_tells_why_it_is_not_ready() {
 }
 
 #[test]
-fn probes_say_what_the_agent_says() {
+fn probes_reflect_agent_health() {
     let (server, probes) = start(&ALONE, &[]);
     server.until("its start", || {
         server.output().contains("up\n").then_some(())
@@ -85,11 +85,11 @@ fn probes_say_what_the_agent_says() {
     let mut answers = healthy(&server);
     answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
     serve_agent(SocketAddr::new(server.ip, 8500), answers);
-    // While a check takes long, convene repeats its last answer.
+    // convene serves the cached result while a slow check is in progress.
     for path in ["/ready", "/serving", "/joined", "/live"] {
         server.until(path, || (ask(probes, path).0 == 200).then_some(()));
     }
-    // `convene doctor` reads these if Consul's own API listens only at 127.0.0.1.
+    // `convene doctor` uses these if Consul's own API listens only on 127.0.0.1.
     let address = format!("{}:8300", server.ip);
     for (path, expected) in [
         ("/v1/status/leader", json!(address)),
@@ -102,27 +102,27 @@ fn probes_say_what_the_agent_says() {
 }
 
 #[test]
-fn an_agent_that_hangs_delays_no_answer() {
+fn hung_agent_does_not_delay_probe_responses() {
     let (server, probes) = start(&ALONE, &[]);
     server.until("its start", || {
         server.output().contains("up\n").then_some(())
     });
     accept(SocketAddr::new(server.ip, 8500), std::mem::forget);
-    // convene answers at once, although its check of the hanging agent has not ended yet.
+    // convene responds immediately, although its check of the hung agent is still in progress.
     assert_eq!(ask(probes, "/live").0, 200);
-    server.until("that it hangs", || {
+    server.until("/live to fail", || {
         (ask(probes, "/live") == (503, "AgentHangs".to_owned())).then_some(())
     });
 }
 
 #[test]
-fn a_command_that_starts_as_it_is_has_probes_too() {
+fn passthrough_command_also_gets_probes() {
     let (_server, probes) = start(&[], &["sh", "-c", "exec sleep 60"]);
     assert_eq!(ask(probes, "/live").0, 200);
 }
 
 #[test]
-fn probes_are_answered_only_at_the_given_address() {
+fn probes_listen_only_on_the_given_address() {
     let mut server = fake("");
     let probes = SocketAddr::new(server.ip, free_port());
     server.set("CONVENE_PROBE_PORT", &probes.to_string());

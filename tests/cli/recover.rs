@@ -1,4 +1,4 @@
-//! Tests `convene recover` with simulated agents and a simulated Kubernetes API.
+//! Tests `convene recover` against mock agents and a mock Kubernetes API.
 
 use crate::common::commands::{recover, refused};
 use crate::common::fake_agent::agent;
@@ -19,8 +19,8 @@ use support::server::{Server, new_ip};
 
 const MARKER: &str = "configmaps/consul-server-cluster";
 
-/// Returns three servers of one StatefulSet. Their agents do not run. Their volumes have the data
-/// of one cluster, with the node IDs "0", "1" and "2".
+/// Returns three stopped servers of one StatefulSet. Their volumes hold the data of one cluster,
+/// with the node IDs "0", "1" and "2".
 fn three() -> (Kubernetes, [Server; 3]) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut servers = [0, 1, 2].map(|number| Server::new(&format!("consul-server-{number}")));
@@ -64,8 +64,7 @@ fn write_state(server: &Server, change: Value) {
     fs::write(server.data.join("convene/state.json"), state.to_string()).unwrap();
 }
 
-/// Returns what an agent answers that has data but knows no leader: the JSON for each path of the
-/// HTTP API.
+/// Returns the responses of an agent that has data but no leader, keyed by HTTP API path.
 fn leaderless(server: &Server, last_log_index: u32) -> Value {
     json!({
         "/v1/status/leader": "",
@@ -80,7 +79,7 @@ fn leaderless(server: &Server, last_log_index: u32) -> Value {
 const BOTH: &str = "--stopped=consul-server-1,consul-server-2";
 
 #[test]
-fn a_server_that_joined_after_this_one_was_down_may_have_more_data() {
+fn server_that_joined_during_the_downtime_may_have_newer_data() {
     let (_kubernetes, servers) = three();
     let [first, _, last] = &servers;
     let peers: Vec<Value> = first.json("convene/state.json")["raft_peers"]
@@ -96,7 +95,7 @@ fn a_server_that_joined_after_this_one_was_down_may_have_more_data() {
 }
 
 #[test]
-fn a_server_that_joined_while_this_one_was_down_is_not_given_up_in_silence() {
+fn server_that_joined_during_the_downtime_must_be_declared_stopped() {
     let (kubernetes, servers) = three();
     let peers: Vec<Value> = servers[0].json("convene/state.json")["raft_peers"]
         .as_array()
@@ -126,7 +125,7 @@ fn a_server_that_joined_while_this_one_was_down_is_not_given_up_in_silence() {
 }
 
 #[test]
-fn a_waiting_server_may_lead_before_the_marker_has_its_recovery() {
+fn waiting_server_may_become_leader_before_the_marker_records_the_recovery() {
     let (kubernetes, [first, ..]) = three();
     let (peers, address) = (
         first.data.join("raft/peers.json"),
@@ -149,9 +148,9 @@ fn a_waiting_server_may_lead_before_the_marker_has_its_recovery() {
     );
 }
 
-/// The second server failed while it transferred leadership to the first one.
+/// The second server failed while transferring leadership to the first one.
 #[test]
-fn only_a_candidate_recovers_although_it_names_a_leader() {
+fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
     for (state, recovers) in [("Follower", false), ("Candidate", true)] {
         let (_kubernetes, [first, second, _]) = three();
         let mut answers = leaderless(&first, 9);
@@ -169,7 +168,7 @@ fn only_a_candidate_recovers_although_it_names_a_leader() {
 }
 
 #[test]
-fn a_candidate_that_wins_during_the_checks_recovers_nothing() {
+fn recovery_is_skipped_if_the_candidate_wins_during_the_checks() {
     let (_kubernetes, [first, ..]) = three();
     let mut answers = leaderless(&first, 9);
     answers["/v1/status/leader"] = answers["/v1/status/peers"][0].clone();
@@ -187,7 +186,7 @@ fn a_candidate_that_wins_during_the_checks_recovers_nothing() {
 }
 
 #[test]
-fn a_silent_server_that_is_ready_for_kubernetes_is_not_stopped() {
+fn unresponsive_server_with_a_ready_pod_is_not_considered_stopped() {
     let (kubernetes, [first, second, _]) = three();
     let ready = |status: &str| {
         let condition = json!([{"type": "Ready", "status": status}]);
@@ -200,7 +199,7 @@ fn a_silent_server_that_is_ready_for_kubernetes_is_not_stopped() {
     assert_eq!(recover(&first, &[BOTH]), refused(&["OthersKnown"]));
     ready("False");
     assert_eq!(recover(&first, &[BOTH]), (0, vec![]));
-    // The Role lacks a right, so nobody knows.
+    // Without permission to read Pods, the server's state is unknown.
     kubernetes.fail("GET", "pods", 403);
     assert_eq!(
         recover(&first, &[BOTH]),
@@ -208,9 +207,9 @@ fn a_silent_server_that_is_ready_for_kubernetes_is_not_stopped() {
     );
 }
 
-/// A Pod without a Service of its own has a new address after each restart.
+/// A Pod without a per-Pod Service gets a new address on each restart.
 #[test]
-fn servers_with_new_addresses_are_found_by_their_names() {
+fn servers_with_new_addresses_are_matched_by_name() {
     let (_kubernetes, servers) = three();
     let [first, second, _] = &servers;
     let earlier = [0, 1, 2].map(|_| format!("{}:8300", new_ip()));
@@ -228,9 +227,9 @@ fn servers_with_new_addresses_are_found_by_their_names() {
     );
 }
 
-/// The two other servers have left, and so were no Raft peers any more.
+/// The two other servers have left, so they are no longer Raft peers.
 #[test]
-fn the_only_voter_is_found_by_the_name_that_gossip_remembers() {
+fn only_voter_is_matched_by_its_name_in_the_serf_snapshot() {
     let (_kubernetes, [first, ..]) = three();
     let earlier = new_ip();
     let voter = json!({"id": "lost", "address": format!("{earlier}:8300"), "voter": true});
@@ -243,9 +242,10 @@ fn the_only_voter_is_found_by_the_name_that_gossip_remembers() {
     assert_eq!(recover(&first, &stopped), (0, vec![]));
 }
 
-/// The term of another cluster says nothing, and its leader would take over this server.
+/// Terms of different clusters are not comparable, and the other cluster's leader would take over
+/// this server.
 #[test]
-fn the_data_of_another_cluster_is_not_newer() {
+fn data_of_another_cluster_does_not_count_as_newer() {
     const IDS: [&str; 2] = [
         "68af913c-e0bd-dbaf-b45e-1706f3382a61",
         "68af913c-e0bd-dbaf-b45e-1706f3382a62",
@@ -256,7 +256,7 @@ fn the_data_of_another_cluster_is_not_newer() {
     fs::create_dir_all(&snapshot).unwrap();
     let meta = json!({"Term": 1, "Index": 1, "Configuration": {"Servers": []}});
     fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
-    // A header, and the type of the record with the settings of Connect.
+    // An empty header, followed by the record type of the Connect CA configuration.
     let settings = rmp_serde::to_vec(&json!({"ClusterID": IDS[0]})).unwrap();
     fs::write(
         snapshot.join("state.bin"),
@@ -270,10 +270,10 @@ fn the_data_of_another_cluster_is_not_newer() {
     assert_eq!(recover(first, &[others]), refused(&["OthersKnown"]));
 }
 
-/// Data that is not on a volume ends with the container.
+/// Data that is not on a volume is lost when the container restarts.
 #[test]
 #[ignore = "needs TMPDIR on the root file system"]
-fn no_container_restarts_that_has_the_data_itself() {
+fn refuses_if_the_data_is_in_the_container_file_system() {
     let (_kubernetes, [mut first, ..]) = three();
     let device = |path: &Path| fs::metadata(path).unwrap().dev();
     assert_eq!(
@@ -289,8 +289,8 @@ fn no_container_restarts_that_has_the_data_itself() {
     assert!(!first.data.join("raft/peers.json").exists());
 }
 
-/// Returns three servers of the cluster "first". `convene recover` has run on the first one, but its
-/// agent has not started since.
+/// Returns three servers of the cluster "first". `convene recover` has run on the first server, but
+/// its agent has not started since.
 fn recovered() -> (Kubernetes, [Server; 3]) {
     let (kubernetes, servers) = three();
     for server in &servers {
@@ -323,14 +323,14 @@ fn starts_with_data(server: &mut Server) -> bool {
 }
 
 #[test]
-fn after_a_recovery_only_its_server_starts_with_its_data() {
+fn only_the_recovered_server_starts_with_its_data() {
     let (_kubernetes, servers) = recovered();
     let starts = servers.map(|mut server| starts_with_data(&mut server));
     assert_eq!(starts, [true, false, false]);
 }
 
 #[test]
-fn a_recovery_is_cancelled_if_another_server_sees_a_leader() {
+fn recovery_is_cancelled_if_a_peer_reports_a_leader() {
     let (_kubernetes, [mut first, second, _]) = recovered();
     let mut leads = leaderless(&second, 9);
     leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
@@ -341,14 +341,14 @@ fn a_recovery_is_cancelled_if_another_server_sees_a_leader() {
 }
 
 #[test]
-fn an_interrupted_recovery_gives_no_data_up() {
+fn interrupted_recovery_discards_no_data() {
     let (kubernetes, [mut first, second, last]) = recovered();
-    // Undo the last change, as if `convene recover` had been killed before it.
+    // Revert the last step, as if `convene recover` had been killed before it.
     kubernetes.apply(MARKER, json!({"data": {"id": "first"}}));
     let mut others = [second, last];
     let starts = others.each_mut().map(starts_with_data);
     assert_eq!(starts, [true, true]);
-    // They run again, and will elect a leader.
+    // The other servers are running again and will elect a leader.
     for server in &others {
         serve_peer(server.ip, leaderless(server, 9));
     }
@@ -358,7 +358,7 @@ fn an_interrupted_recovery_gives_no_data_up() {
 }
 
 #[test]
-fn a_later_recovery_of_another_server_voids_one_that_has_not_begun() {
+fn later_recovery_on_another_server_cancels_a_pending_one() {
     let (kubernetes, [mut first, ..]) = recovered();
     kubernetes.apply(MARKER, json!({"data": {"id": "later"}}));
     assert!(!starts_with_data(&mut first));
@@ -366,7 +366,7 @@ fn a_later_recovery_of_another_server_voids_one_that_has_not_begun() {
 }
 
 #[test]
-fn one_copy_is_adopted_and_only_where_it_was_in_a_cluster() {
+fn only_one_copy_is_adopted_and_only_if_it_was_in_a_cluster() {
     let (kubernetes, mut servers) = three();
     let copy = json!({"namespace": "production", "claim_uid": "original"});
     servers
@@ -390,8 +390,8 @@ fn one_copy_is_adopted_and_only_where_it_was_in_a_cluster() {
         "data-consul-server-1"
     );
     let command = agent(&servers[1]);
-    // Without `peers.json`, the agent would contact the original cluster. So convene must not start
-    // the agent.
+    // Without `peers.json`, the agent would contact the original cluster, so convene must not start
+    // it.
     fs::rename(
         servers[1].data.join("raft/peers.json"),
         servers[1].file("peers.json"),

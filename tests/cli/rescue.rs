@@ -1,5 +1,5 @@
-//! Tests `convene rescue` and `convene doctor` as programs: with a simulated Kubernetes API, simulated
-//! agents, and a scripted `kubectl`. The tests of the rules stand beside each rule.
+//! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
+//! agents and a scripted `kubectl`. The rules have unit tests of their own.
 
 use serde_json::{Value, json};
 use std::fs;
@@ -14,8 +14,8 @@ use support::kubernetes::Kubernetes;
 use support::server::new_ip;
 use tempfile::TempDir;
 
-/// Each server has a directory with its address and its files. Commands that only read files really run
-/// there. Those that change something are only noted in `calls`.
+/// A fake `kubectl`. Each server has a directory with its address and its files. Read-only commands
+/// really run there, while mutating commands are only recorded in `calls`.
 const KUBECTL: &str = r#"#!/bin/sh
 cd "$STATE" || exit 1
 echo "$*" >>all-calls
@@ -36,12 +36,12 @@ case "$*" in
     # As in a terminal, Ctrl-C reaches the whole process group.
     [ ! -e interrupt ] || { kill -INT "-$PPID"; exec sleep 600; }
     [ ! -e pasted ] || exec tar c -C "$pod" raft
-    # A slow line loses the end, unless the command in the container waits for its input.
+    # A slow connection drops the end of the output, unless the remote command waits for stdin.
     [ ! -e slow ] || {
       tar c -C "$pod" raft >whole; head -c 300 whole
       timeout 0.2 cat || case "$*" in *' -i '*' cat') tail -c +301 whole; cat;; esac; exit
     }
-    # At first, all or a part is lost, without an error and then with one.
+    # The first attempts return no or truncated output, first silently and then with an error.
     echo >>saved
     case $(wc -l <saved) in
       1) ;;
@@ -62,7 +62,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Two of three servers have got new claims. When the first has a `peers.json`, all work.
+    /// Returns a cluster in which two of three servers have new, empty PVCs. It becomes healthy
+    /// once the first server has a `peers.json`.
     pub fn without_majority() -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let directory = tempfile::tempdir().unwrap();
@@ -148,7 +149,7 @@ impl Cluster {
         command
     }
 
-    /// Prepares a program on the person's machine.
+    /// Builds a command that runs on the operator's workstation.
     fn program(&self, program: &str) -> Command {
         let path = format!(
             "{}:{}",
@@ -177,7 +178,8 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Asserts that no command has changed or saved anything, and that the annotation is this one.
+    /// Asserts that nothing was changed or saved, and that the rescue annotation equals
+    /// `annotation`.
     #[track_caller]
     fn assert_untouched(&self, annotation: &Value) {
         assert_eq!(self.read("calls"), "");
@@ -189,7 +191,7 @@ impl Cluster {
         serde_json::from_str(note.as_str().unwrap_or("null")).unwrap()
     }
 
-    /// Returns the files in the directory of the rescue, which only their owner may read.
+    /// Lists the rescue's backup directory, and asserts that only the owner can read its files.
     fn saved(&self) -> Option<Vec<String>> {
         let mut entries = fs::read_dir(self.directory.path()).unwrap().flatten();
         let directory = entries.find(|it| {
@@ -221,7 +223,7 @@ fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, is_led: bool) -> (
     }
 }
 
-/// Answers as the first server, to which the second one was transferring leadership when it failed.
+/// Responds as the first server, after the second one failed while transferring leadership to it.
 fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value) {
     match request.path.as_str() {
         "/v1/status/leader" => (200, json!(format!("{}:8300", ips[1]))),
@@ -243,7 +245,7 @@ fn ended(command: &mut Command, code: i32) -> String {
 }
 
 #[test]
-fn without_yes_nothing_happens() {
+fn rescue_without_yes_is_a_dry_run() {
     let cluster = Cluster::without_majority();
     cluster.rescue(&[], 1);
     cluster.assert_untouched(&Value::Null);
@@ -251,7 +253,7 @@ fn without_yes_nothing_happens() {
 }
 
 #[test]
-fn the_directory_of_a_removed_convene_does_not_lead_to_convene_recover() {
+fn plan_uses_convene_recover_only_if_the_binary_is_present() {
     let cluster = Cluster::without_majority();
     fs::create_dir(cluster.path("consul-0/convene")).unwrap();
     let plan = cluster.rescue(&[], 1);
@@ -265,7 +267,7 @@ fn the_directory_of_a_removed_convene_does_not_lead_to_convene_recover() {
 }
 
 #[test]
-fn what_runs_was_shown_and_the_data_is_saved_first() {
+fn runs_only_the_printed_commands_and_saves_the_data_first() {
     let cluster = Cluster::without_majority();
     let shown = cluster.rescue(&["--yes"], 0);
     let calls = cluster.read("calls");
@@ -279,13 +281,13 @@ fn what_runs_was_shown_and_the_data_is_saved_first() {
     assert_eq!(cluster.annotation(), Value::Null);
 }
 
-/// The servers' files have the bytes of users' data, which may look like another cluster's log.
+/// Raft logs contain user data, which can look like another cluster's log.
 #[test]
-fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
+fn log_contents_do_not_affect_findings_or_the_plan() {
     let cluster = Cluster::without_majority();
     let seen = || {
         let plan = cluster.rescue(&[], 1);
-        // The name of the directory for the saved data has the time.
+        // The name of the backup directory contains a timestamp.
         let plan = Vec::from_iter(plan.lines().filter(|line| !line.contains("consul-rescue-")));
         (cluster.doctor(), plan.join("\n"))
     };
@@ -305,7 +307,7 @@ fn no_bytes_in_a_log_change_a_finding_or_the_plan() {
 }
 
 #[test]
-fn a_slow_line_loses_no_end_of_the_data() {
+fn slow_connection_does_not_truncate_the_saved_data() {
     let cluster = Cluster::without_majority();
     cluster.touch("slow");
     cluster.rescue(&["--yes"], 0);
@@ -313,7 +315,7 @@ fn a_slow_line_loses_no_end_of_the_data() {
 }
 
 #[test]
-fn no_flag_forces_a_leader_whose_copy_has_crashed() {
+fn no_flag_forces_recovery_after_it_crashed_on_a_copy() {
     let cluster = Cluster::without_majority();
     cluster.touch("copy-crashes");
     cluster.rescue(&["--yes", "--lose-writes"], 78);
@@ -321,7 +323,7 @@ fn no_flag_forces_a_leader_whose_copy_has_crashed() {
 }
 
 #[test]
-fn a_candidate_that_names_its_old_leader_is_rescued() {
+fn candidate_that_reports_its_old_leader_is_rescued() {
     let cluster = Cluster::without_majority();
     cluster.touch("candidate");
     cluster.rescue(&["--yes"], 0);
@@ -329,7 +331,7 @@ fn a_candidate_that_names_its_old_leader_is_rescued() {
 }
 
 #[test]
-fn if_the_data_cannot_be_saved_nothing_changes() {
+fn failed_save_changes_nothing() {
     let cluster = Cluster::without_majority();
     cluster.touch("full");
     cluster.rescue(&["--yes"], 78);
@@ -339,7 +341,7 @@ fn if_the_data_cannot_be_saved_nothing_changes() {
 }
 
 #[test]
-fn after_a_failed_save_nobody_is_locked_out_and_the_printed_block_ends_at_a_failure() {
+fn failed_save_releases_the_lock_and_the_printed_script_stops_on_errors() {
     let cluster = Cluster::without_majority();
     cluster.touch("full");
     let shown = cluster.rescue(&["--yes"], 78);
@@ -356,13 +358,13 @@ fn after_a_failed_save_nobody_is_locked_out_and_the_printed_block_ends_at_a_fail
     assert!(!paste(), "the save fails");
     fs::remove_file(cluster.path("full")).unwrap();
     fs::write(cluster.path("saved"), "\n").unwrap();
-    assert!(!paste(), "the archive is cut off");
+    assert!(!paste(), "the archive is truncated");
     cluster.touch("pasted");
     assert!(paste());
 }
 
 #[test]
-fn data_that_does_not_fit_is_not_saved_and_the_commands_are_left_to_the_person() {
+fn insufficient_local_space_leaves_the_commands_to_the_operator() {
     let cluster = Cluster::without_majority();
     fs::write(cluster.path("size"), (1_u64 << 50).to_string()).unwrap();
     assert!(cluster.rescue(&["--yes"], 78).contains("raft/peers.json"));
@@ -370,7 +372,7 @@ fn data_that_does_not_fit_is_not_saved_and_the_commands_are_left_to_the_person()
 }
 
 #[test]
-fn a_second_person_is_refused() {
+fn concurrent_rescue_is_refused() {
     let cluster = Cluster::without_majority();
     let now = k8s_openapi::jiff::Timestamp::now();
     let note = json!({"by": "somebody@else", "at": now, "done": [], "strategy": null});
@@ -384,7 +386,7 @@ fn a_second_person_is_refused() {
 }
 
 #[test]
-fn ctrl_c_ends_a_save_at_once_and_leaves_nothing_behind() {
+fn ctrl_c_aborts_a_save_immediately_and_cleans_up() {
     let cluster = Cluster::without_majority();
     cluster.touch("interrupt");
     cluster.rescue(&["--yes"], 75);
@@ -394,7 +396,7 @@ fn ctrl_c_ends_a_save_at_once_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn ctrl_c_waits_for_the_end_of_a_change() {
+fn ctrl_c_waits_for_a_change_in_progress() {
     let cluster = Cluster::without_majority();
     cluster.touch("interrupt-change");
     cluster.rescue(&["--yes"], 75);
@@ -404,7 +406,7 @@ fn ctrl_c_waits_for_the_end_of_a_change() {
 }
 
 #[test]
-fn a_damaged_snapshot_or_a_misspelt_name_changes_nothing() {
+fn corrupt_snapshot_or_unknown_server_name_changes_nothing() {
     let cluster = Cluster::without_majority();
     fs::write(cluster.path("backup.snap"), b"\x1f\x8b\x08").unwrap();
     cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
@@ -418,7 +420,7 @@ fn a_damaged_snapshot_or_a_misspelt_name_changes_nothing() {
 }
 
 #[test]
-fn claims_that_cannot_be_read_are_not_lost() {
+fn unreadable_pvcs_are_not_treated_as_lost() {
     for (status, code) in [(403, 78), (500, 69)] {
         let cluster = Cluster::without_majority();
         cluster
@@ -430,7 +432,7 @@ fn claims_that_cannot_be_read_are_not_lost() {
 }
 
 #[test]
-fn consent_from_a_variable_is_named() {
+fn confirmation_from_the_environment_is_reported() {
     let cluster = Cluster::healthy();
     let mut rescue = cluster.convene(&["rescue"]);
     assert!(ended(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
@@ -438,7 +440,7 @@ fn consent_from_a_variable_is_named() {
 }
 
 #[test]
-fn a_token_is_never_an_argument() {
+fn token_is_never_passed_as_an_argument() {
     let cluster = Cluster::without_majority();
     let mut rescue = cluster.convene(&["rescue", "--yes"]);
     assert!(!ended(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
@@ -447,7 +449,7 @@ fn a_token_is_never_an_argument() {
 }
 
 #[test]
-fn doctor_sees_the_voters_in_an_image_without_a_shell() {
+fn doctor_reports_voters_for_an_image_without_a_shell() {
     let cluster = Cluster::healthy();
     cluster.touch("no-shell");
     let report = cluster.doctor();
@@ -460,7 +462,7 @@ fn doctor_sees_the_voters_in_an_image_without_a_shell() {
 #[test]
 fn doctor_and_rescue_choose_the_same_cluster() {
     let cluster = Cluster::healthy();
-    // Nothing listens at the API server of the current context.
+    // The API server of the current context is unreachable.
     let mut config: Value = serde_json::from_str(&cluster.kubernetes.kubeconfig()).unwrap();
     let other =
         json!({"name": "other", "cluster": {"server": format!("http://{}:6443", new_ip())}});

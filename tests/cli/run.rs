@@ -24,7 +24,7 @@ use support::http::serve;
 use support::server::{Server, descendants, has_ended, new_ip};
 
 #[test]
-fn the_exit_code_is_the_agents_own() {
+fn exits_with_the_agents_exit_code() {
     for (script, code) in [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
         let mut server = fake(script);
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), code, "{script}");
@@ -32,7 +32,7 @@ fn the_exit_code_is_the_agents_own() {
 }
 
 #[test]
-fn signals_reach_the_agent_and_sigterm_ends_with_0() {
+fn signals_are_forwarded_and_sigterm_exits_with_0() {
     let mut server = trapping("trap 'echo hup' HUP; trap 'echo term; exit 1' TERM");
     run_fake(&mut server, &ALONE);
     server.signal(Signal::SIGHUP);
@@ -43,7 +43,7 @@ fn signals_reach_the_agent_and_sigterm_ends_with_0() {
 }
 
 #[test]
-fn an_agent_that_ignores_sigterm_is_killed() {
+fn agent_that_ignores_sigterm_is_killed() {
     let mut server = trapping("trap '' TERM");
     run_fake(&mut server, &ALONE);
     assert_eq!(server.stop(), 0);
@@ -53,7 +53,7 @@ fn an_agent_that_ignores_sigterm_is_killed() {
 /// The entrypoint of Consul's image runs under `dumb-init`.
 #[test]
 #[ignore = "needs dumb-init"]
-fn an_agent_behind_dumb_init_is_killed_too() {
+fn agent_under_dumb_init_is_killed_too() {
     let mut server = fake("trap '' TERM; echo up; for _ in $(seq 600); do sleep 1; done");
     server.run(
         &ALONE,
@@ -63,14 +63,14 @@ fn an_agent_behind_dumb_init_is_killed_too() {
     let processes = descendants(server.pid());
     assert!(processes.len() > 2, "{processes:?}");
     assert_eq!(server.stop(), 0);
-    server.until("the end of all processes", || {
+    server.until("all processes to exit", || {
         processes.iter().all(|pid| has_ended(*pid)).then_some(())
     });
 }
 
-/// With a grace period like that of other agents, convene would kill this one after 3 s.
+/// With the usual stop timeout, convene would kill this agent after 3 s.
 #[test]
-fn an_agent_that_leaves_by_itself_gets_the_time_for_it() {
+fn agent_with_leave_on_terminate_gets_time_to_leave() {
     let mut server = trapping("trap 'sleep 4; echo left; exit 0' TERM");
     let command = agent_with(&server, &["-hcl=leave_on_terminate = true"]);
     server.run(&ALONE, &command);
@@ -79,9 +79,9 @@ fn an_agent_that_leaves_by_itself_gets_the_time_for_it() {
     assert!(server.output().contains("left\n"));
 }
 
-/// Consul lets a client leave on SIGTERM, but not on SIGINT if `skip_leave_on_interrupt` is set.
+/// A Consul client leaves on SIGTERM, but not on SIGINT if `skip_leave_on_interrupt` is set.
 #[test]
-fn a_client_gets_the_signal_that_convene_gets() {
+fn client_receives_the_same_signal_as_convene() {
     let mut client = trapping("trap 'echo interrupted; exit 0' INT");
     let command = format!("-data-dir={}", client.data.display());
     client.run(&[], &["consul", "agent", &command]);
@@ -91,10 +91,10 @@ fn a_client_gets_the_signal_that_convene_gets() {
     assert!(client.output().contains("interrupted\n"));
 }
 
-/// Consul breaks off a leave that began with a signal as soon as another signal arrives, such as
-/// the SIGPIPE of a lost TLS connection.
+/// Consul aborts a signal-triggered leave as soon as another signal arrives, such as the SIGPIPE
+/// from a broken TLS connection.
 #[test]
-fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
+fn client_leaves_through_the_api_before_it_is_signalled() {
     for (status, settings, signal, expected) in [
         (200, json!({"LeaveOnTerm": true}), Signal::SIGTERM, 1),
         (403, json!({"LeaveOnTerm": true}), Signal::SIGTERM, 1),
@@ -128,10 +128,10 @@ fn a_client_that_leaves_on_a_signal_leaves_by_the_api_before_it() {
     }
 }
 
-/// While an agent leaves by Consul's API, it has got no signal yet.
+/// An agent that is leaving through the HTTP API has not received any signal yet.
 #[test]
-fn a_second_sigint_ends_an_agent_that_leaves() {
-    // Consul begins to leave at the first signal, and ends at the second one.
+fn second_signal_stops_a_leaving_agent() {
+    // Consul starts to leave on the first signal and exits on the second.
     let mut server = trapping("trap 'n=$((n + 1)); [ $n = 1 ] || exit 0' TERM INT");
     let mut answers = healthy(&server);
     answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
@@ -155,9 +155,9 @@ fn a_second_sigint_ends_an_agent_that_leaves() {
     assert_eq!(server.end(), 0);
 }
 
-/// The agent may run as another user, who can write to a directory such as /tmp.
+/// The agent may run as another user, who can write to a parent directory such as /tmp.
 #[test]
-fn a_new_data_directory_has_the_permissions_of_the_one_above() {
+fn new_data_directory_inherits_its_parents_permissions() {
     let mut server = fake("exit 7");
     let above = server.file("above");
     fs::create_dir(&above).unwrap();
@@ -174,31 +174,31 @@ fn a_new_data_directory_has_the_permissions_of_the_one_above() {
 }
 
 #[test]
-fn an_agent_ends_with_convene() {
+fn agent_exits_when_convene_is_killed() {
     let mut server = fake(RUNS);
     run_fake(&mut server, &ALONE);
     let agent = descendants(server.pid())[1];
     server.signal(Signal::SIGKILL);
     assert_eq!(server.end(), -9);
-    server.until("the agent's end", || has_ended(agent).then_some(()));
+    server.until("the agent to exit", || has_ended(agent).then_some(()));
 }
 
 #[test]
 #[ignore = "needs root, unshare"]
-fn as_pid_1_it_reaps_orphans() {
-    // The subshell ends before `sleep`, so PID 1 becomes the parent of `sleep` and must reap it.
-    // Otherwise `/proc/$orphan` would stay, and the loop would never end.
+fn reaps_orphans_as_pid_1() {
+    // The subshell exits before `sleep`, so PID 1 inherits `sleep` and must reap it. Otherwise
+    // `/proc/$orphan` would remain and the loop would never finish.
     let mut server = fake(
         "orphan=$( (sleep 0.1 >/dev/null & echo $!) ); while [ -e /proc/$orphan ]; do sleep 0.05; done; exit $((9 + PPID))",
     );
     let command = agent(&server);
     run_unshared(&mut server, &["-pf", "--mount-proc"], &ALONE, &command);
-    // The agent exits with 9 plus the ID of its parent process, which is PID 1.
+    // The agent exits with 9 plus its parent's PID, which is 1.
     assert_eq!(server.end(), 10);
 }
 
 #[test]
-fn a_command_that_cannot_start_is_told_before_anything_is_written() {
+fn unusable_command_is_reported_before_anything_is_written() {
     let mut server = fake("");
     let data = format!("-data-dir={}", server.data.display());
     assert_eq!(
@@ -219,7 +219,7 @@ fn a_command_that_cannot_start_is_told_before_anything_is_written() {
 }
 
 #[test]
-fn a_server_without_a_number_joins_what_another_one_bootstraps() {
+fn server_without_expect_only_joins() {
     let mut server = fake("exit 7");
     assert_eq!(
         server.run_to_end(&["--discover=static:127.0.0.1"], &agent(&server)),
@@ -229,9 +229,10 @@ fn a_server_without_a_number_joins_what_another_one_bootstraps() {
     assert_eq!(server.rendered()["bootstrap_expect"], 0);
 }
 
-/// The kernel forgets to kill an agent whose file has capabilities. `setpriv` has the same effect.
+/// The kernel clears the parent-death signal when it executes a binary with file capabilities.
+/// `setpriv` simulates that.
 #[test]
-fn an_agent_does_not_outlive_a_killed_convene() {
+fn agent_without_a_parent_death_signal_does_not_outlive_convene() {
     let mut server = fake("echo up; while :; do sleep 0.05; done");
     let command = [
         vec!["setpriv".to_owned(), "--pdeathsig=clear".to_owned()],
@@ -243,16 +244,16 @@ fn an_agent_does_not_outlive_a_killed_convene() {
     let all = descendants(server.pid());
     assert!(all.len() > 1, "{all:?}");
     kill(server.pid(), Signal::SIGKILL).unwrap();
-    server.until("the end of all processes", || {
+    server.until("all processes to exit", || {
         all.iter().all(|pid| has_ended(*pid)).then_some(())
     });
 }
 
 /// Ctrl-C and supervisord's `stopasgroup` send a signal to the whole process group.
 #[test]
-fn a_script_gets_the_signals_of_its_process_group() {
+fn script_receives_process_group_signals() {
     let mut server = Server::new("consul-server-0");
-    // The outer shell already waits for the inner one, so neither misses the signal.
+    // The outer shell is already waiting for the inner one, so neither misses the signal.
     let script = "sh -c 'echo up; exec sleep 1000'; true";
     let mut command = server.convene(["run", "--", "sh", "-c", script]);
     command.process_group(0);
@@ -261,15 +262,15 @@ fn a_script_gets_the_signals_of_its_process_group() {
     let group = server.pid();
     killpg(group, Signal::SIGINT).unwrap();
     server.end();
-    server.until("the end of the group", || {
+    server.until("the process group to exit", || {
         killpg(group, None).is_err().then_some(())
     });
 }
 
-/// A node of Kubernetes can have the search domains of a Pod.
+/// A Kubernetes node can have the same search domains as a Pod.
 #[test]
 #[ignore = "needs root, unshare"]
-fn search_domains_do_not_make_a_machine_a_pod() {
+fn search_domains_alone_do_not_indicate_a_pod() {
     for (variable, namespace) in [
         ("OTHER", Value::Null),
         ("KUBERNETES_SERVICE_HOST", json!("shop")),
@@ -301,7 +302,7 @@ fn search_domains_do_not_make_a_machine_a_pod() {
 }
 
 #[test]
-fn an_address_that_does_not_answer_holds_up_no_join() {
+fn unresponsive_address_does_not_block_other_joins() {
     let mut server = fake("exec sleep 600");
     let (silent, other) = (new_ip(), new_ip());
     let _silence = failover::silence(silent, 8301);
@@ -310,7 +311,7 @@ fn an_address_that_does_not_answer_holds_up_no_join() {
         if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {
             let _ = sender.send(address.to_owned());
         }
-        // The agent knows no leader.
+        // The agent reports no leader.
         Some((200, json!("")))
     });
     let command = agent_with(&server, &[&format!("-client={}", server.ip)]);

@@ -1,4 +1,4 @@
-//! Tests `convene secrets` with a real Consul and a simulated Kubernetes API.
+//! Tests `convene secrets` with a real Consul and a mock Kubernetes API.
 
 mod authorities;
 mod takeover;
@@ -12,7 +12,7 @@ use support::wait::until;
 
 #[test]
 #[ignore = "needs consul"]
-fn a_replaced_management_token_stays_deleted() {
+fn rotated_management_token_stays_deleted() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     cluster.start(&consul);
@@ -21,7 +21,7 @@ fn a_replaced_management_token_stays_deleted() {
     cluster.kubernetes.delete(MANAGEMENT);
     let second = cluster.replaced(&first);
 
-    // The servers' Secret can be somebody's own, and keeps its other settings.
+    // The servers' Secret may be user-provided, so its other settings must be preserved.
     let own = |token: &str| {
         format!(
             "# initial_management = \"example\"\nacl {{\n  tokens {{\n    initial_management = \"{token}\"\n    agent = \"a\"\n  }}\n}}\n"
@@ -33,13 +33,13 @@ fn a_replaced_management_token_stays_deleted() {
     assert_eq!(cluster.replaced(&second), third);
     assert_eq!(cluster.value(SERVER, "token.hcl"), own(third));
 
-    // The log has the IDs of the old tokens.
+    // The log contains the accessor IDs of the old tokens.
     let ids = [&first, &second].map(|token| cluster.id(token).unwrap());
     until("both IDs in the log", || {
         let log = cluster.secrets.output();
         ids.iter().all(|id| log.contains(id)).then_some(())
     });
-    // For a moment after its start, Consul knows no token.
+    // Consul briefly rejects all tokens after it starts.
     let restart = |cluster: &mut Cluster| {
         cluster.restart(&consul);
         until("the new token", || cluster.id(third));
@@ -54,7 +54,7 @@ fn a_replaced_management_token_stays_deleted() {
 
 #[test]
 #[ignore = "needs consul"]
-fn after_the_loss_of_all_secrets_agents_trust_the_old_and_the_new_authority() {
+fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     cluster.start(&consul);
@@ -71,7 +71,7 @@ fn after_the_loss_of_all_secrets_agents_trust_the_old_and_the_new_authority() {
         cluster.kubernetes.delete(&format!("secrets/consul-{name}"));
     }
     cluster.secure();
-    // The server gets a certificate of the new authority.
+    // The server gets a certificate signed by the new CA.
     cluster.restart(&consul);
     cluster.replaced(&token);
     let after = authority(&cluster);
@@ -81,7 +81,7 @@ fn after_the_loss_of_all_secrets_agents_trust_the_old_and_the_new_authority() {
 
 #[test]
 #[ignore = "needs consul, openssl"]
-fn secrets_that_exist_are_used_and_an_old_certificate_gets_all_names_once() {
+fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_once() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     let own = "acl { tokens { agent = \"a\", initial_management = \"m\" } }";

@@ -1,5 +1,5 @@
-//! Tests that convene takes nothing for a fact that it does not know: where the agent listens, who
-//! this server is, and whether there is a leader.
+//! Tests that convene does not guess where the agent listens, which server it is, or whether there
+//! is a leader.
 
 use crate::cli::settings::{missed_certificates, until_certificate_missed};
 use crate::common::cluster::{start, three, until_voters};
@@ -18,7 +18,7 @@ use support::server::{Server, new_ip};
 /// With `auto_encrypt`, only Consul has the client's certificate.
 #[test]
 #[ignore = "needs consul"]
-fn a_client_that_cannot_be_asked_has_not_lost_its_cluster() {
+fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     let directory = server.file("");
@@ -49,14 +49,14 @@ fn a_client_that_cannot_be_asked_has_not_lost_its_cluster() {
     let command = client.consul(&consul, &[&join, "-hcl", &tls(""), "-hcl", https]);
     client.run(&[], &command);
     until_certificate_missed(&client);
-    // A search would begin within 25 s, and again after 5 s.
+    // Rediscovery would start within 25 s and repeat after 5 s.
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!(missed_certificates(&client), 1);
     assert!(client.logged("NoServerFound").is_none());
 }
 
-/// Only Consul can evaluate such a template. The word `loopback` keeps convene from a guess on a
-/// machine with one network.
+/// Returns an address template that only Consul can evaluate. The word `loopback` stops convene
+/// from guessing the address on a host with a single network.
 fn template(ip: IpAddr) -> String {
     let length = ip.to_string().len();
     format!("{{{{ printf \"%.{length}s\" \"{ip} loopback\" }}}}")
@@ -64,10 +64,10 @@ fn template(ip: IpAddr) -> String {
 
 #[test]
 #[ignore = "needs consul"]
-fn an_address_that_only_consul_knows_is_looked_up() {
+fn templated_address_is_looked_up_from_consul() {
     let consul = consul_binary();
     let (mut servers, options) = three();
-    // Outside of Kubernetes, nobody sets `POD_IP`.
+    // `POD_IP` is not set outside Kubernetes.
     let options = options.each_ref().map(String::as_str);
     for server in &mut servers {
         server.set("POD_IP", "");
@@ -97,7 +97,7 @@ fn an_address_that_only_consul_knows_is_looked_up() {
     assert!(leader.output().contains("leadership transferred to"));
 }
 
-/// Starts servers at their own loopback addresses, where nobody sets `POD_IP`.
+/// Starts servers on separate loopback addresses, without `POD_IP`.
 fn on_one_machine(count: usize, consul: &Path) -> Vec<Server> {
     let name = |number| Server::new(&format!("consul-server-{number}"));
     let mut servers: Vec<Server> = (0..count).map(name).collect();
@@ -118,7 +118,7 @@ fn on_one_machine(count: usize, consul: &Path) -> Vec<Server> {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_without_pod_ip_leaves() {
+fn server_without_pod_ip_leaves() {
     let consul = consul_binary();
     let mut servers = on_one_machine(3, &consul);
     let last = &mut servers[2];
@@ -129,7 +129,7 @@ fn a_server_without_pod_ip_leaves() {
 
 #[test]
 #[ignore = "needs consul"]
-fn one_of_several_remaining_servers_recovers_without_pod_ip() {
+fn exactly_one_survivor_may_recover_without_pod_ip() {
     let consul = consul_binary();
     let mut servers = on_one_machine(4, &consul);
     let (remaining, lost) = servers.split_at_mut(2);
@@ -154,10 +154,10 @@ fn one_of_several_remaining_servers_recovers_without_pod_ip() {
     );
 }
 
-/// `TOKEN` is the management token, which a Job of HashiCorp's chart keeps in a Secret.
+/// `TOKEN` is the management token, which a Job of HashiCorp's chart stores in a Secret.
 #[test]
 #[ignore = "needs consul"]
-fn every_command_finds_the_token_of_the_chart() {
+fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
     const TOKEN: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
     const TOKEN_IN_BASE64: &str = "NjhhZjkxM2MtZTBiZC1kYmFmLWI0NWUtMTcwNmYzMzgyYTY5";
     let consul = consul_binary();
@@ -198,10 +198,10 @@ fn every_command_finds_the_token_of_the_chart() {
 
 #[test]
 #[ignore = "needs consul"]
-fn the_only_server_does_not_search_for_others_while_it_elects_itself() {
+fn single_server_skips_rediscovery_during_its_first_election() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
-    // The default of Consul.
+    // This is Consul's default.
     let slow = ["-server", "-hcl", "performance { raft_multiplier = 5 }"];
     let command = server.consul(&consul, &slow);
     server.run(&ALONE, &command);
@@ -209,7 +209,7 @@ fn the_only_server_does_not_search_for_others_while_it_elects_itself() {
     assert!(server.logged("NoLeader").is_none() && server.logged("NoServerFound").is_none());
 }
 
-/// Values and notations that Consul accepts, and that people rarely use.
+/// Rarely used HCL syntax that Consul accepts.
 const UNUSUAL: &str = r#"/* a "comment" { */ "server" = [true] # [
 limits { rpc_max_burst = 0x10, rpc_rate = .5 }
 ports { dns = 020000 server = 0x2080, http = -0x1, https = 8.6e3, }
@@ -228,13 +228,13 @@ services = [{ name = "api" }, { name = "db" }]
 
 #[test]
 #[ignore = "needs consul"]
-fn settings_are_read_in_every_notation_of_consul() {
+fn unusual_hcl_syntax_is_parsed_like_consul_does() {
     let consul = consul_binary();
     for line_end in ["\n", "\r\n"] {
         let mut server = fake("");
         let file = server.file("unusual.hcl");
         fs::write(&file, UNUSUAL.replace('\n', line_end)).unwrap();
-        // Consul validates a whole configuration only.
+        // `consul validate` requires a complete configuration.
         let whole = server.file("whole.hcl");
         let more =
             "data_dir = \"/tmp\"\nbind_addr = \"127.0.0.1\"\nenable_local_script_checks = true\n";

@@ -1,4 +1,4 @@
-//! Tests `convene sync` with a real agent and a simulated Kubernetes API.
+//! Tests `convene sync` with a real agent and a mock Kubernetes API.
 
 use crate::common::sync::{Node, start};
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use support::command::consul_binary;
 
 #[test]
 #[ignore = "needs consul"]
-fn clients_find_a_pod_while_it_is_ready() {
+fn service_health_follows_pod_readiness() {
     let consul = consul_binary();
     let mut node = Node::new(&consul);
     node.web("web-1", false);
@@ -47,11 +47,11 @@ fn clients_find_a_pod_while_it_is_ready() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_restart_is_invisible_and_repairs_what_was_missed() {
+fn restart_keeps_registrations_and_reconciles_missed_changes() {
     let consul = consul_binary();
     let mut node = Node::new(&consul);
-    // Three services exist before `sync` starts: one of another program, and two of katalog-sync.
-    // The Pod of one of katalog-sync's services does not exist any more.
+    // Three services exist before `sync` starts: one from a third party and two from katalog-sync.
+    // The Pod of one katalog-sync service no longer exists.
     node.register(&json!({"Name": "other"}));
     for pod in ["web-1", "gone"] {
         let id = format!("katalog-sync_web_demo_{pod}");
@@ -69,17 +69,18 @@ fn a_restart_is_invisible_and_repairs_what_was_missed() {
     node.until_instances("web", &[("web-2", "passing"), ("web-1", "passing")]);
 
     let is_taken_over = |service: &Value| service["Meta"]["external-sync-source"] == "convene";
-    node.sync.until("the end of katalog-sync's services", || {
-        let (services, _) = node.entries();
-        (services.len() == 2 && services.iter().all(is_taken_over)).then_some(())
-    });
+    node.sync
+        .until("the takeover of katalog-sync's services", || {
+            let (services, _) = node.entries();
+            (services.len() == 2 && services.iter().all(is_taken_over)).then_some(())
+        });
     let before = node.entries();
     node.sync.kill();
     node.web("api-1", true);
     node.start_sync();
     let all = ["api-1", "web-2", "web-1"].map(|pod| (pod, "passing"));
     node.until_instances("web", &all);
-    // The entries have the same indices as before, so `sync` has not written them again.
+    // Unchanged Raft indexes show that `sync` did not rewrite the entries.
     let (services, checks) = node.entries();
     assert_eq!((services[1..].to_vec(), checks[1..].to_vec()), before);
     assert!(!node.agent.get("/v1/agent/services")["other"].is_null());
@@ -92,7 +93,7 @@ fn a_restart_is_invisible_and_repairs_what_was_missed() {
 
 #[test]
 #[ignore = "needs consul"]
-fn an_agent_that_is_away_closes_no_gate_and_opens_none() {
+fn readiness_gates_are_unchanged_while_the_agent_is_down() {
     let consul = consul_binary();
     let mut node = Node::new(&consul);
     node.web("web-1", true);
@@ -107,11 +108,11 @@ fn an_agent_that_is_away_closes_no_gate_and_opens_none() {
     node.until_instances("web", &[("web-1", "passing"), ("web-2", "passing")]);
 }
 
-/// The agent keeps the token of each registration, and can no longer write the status of a service
-/// to the catalog once that token is deleted.
+/// The agent stores the token of each registration. Once that token is deleted, the agent can no
+/// longer sync the service's status to the catalog.
 #[test]
 #[ignore = "needs consul"]
-fn a_new_token_replaces_the_old_one_in_each_registration() {
+fn services_are_reregistered_when_the_token_changes() {
     let consul = consul_binary();
     const MANAGEMENT: &str = "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11";
     const TOKENS: [&str; 2] = [
@@ -161,10 +162,10 @@ fn a_new_token_replaces_the_old_one_in_each_registration() {
     node.until_instances("web", &[("web-1", "critical")]);
 }
 
-/// katalog-sync registers a service again if the port differs, with a check that soon expires.
+/// katalog-sync re-registers a service whose port differs, with a check that soon expires.
 #[test]
 #[ignore = "needs consul"]
-fn a_service_that_another_program_registered_again_is_repaired() {
+fn service_overwritten_by_a_third_party_is_restored() {
     let consul = consul_binary();
     let mut node = Node::new(&consul);
     node.web("web-1", true);

@@ -1,4 +1,4 @@
-//! Tests that a start names the setting or the refusal that is in its way.
+//! Tests that a blocked start reports the setting or the rejection that blocks it.
 
 use crate::common::fake_agent::{ALONE, agent, fake};
 use crate::common::setup::one;
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use support::server::new_ip;
 
 #[test]
-fn a_new_cluster_names_a_full_quota_and_starts_when_there_is_room() {
+fn new_cluster_reports_an_exhausted_quota_and_starts_once_it_is_lifted() {
     const QUOTA: &str = "resourcequotas/small";
     let (kubernetes, mut server) = one();
     kubernetes.apply(QUOTA, json!({}));
@@ -30,7 +30,7 @@ fn a_new_cluster_names_a_full_quota_and_starts_when_there_is_room() {
 }
 
 #[test]
-fn a_client_that_was_meant_to_be_a_server_warns() {
+fn client_with_server_only_flags_warns() {
     for (flags, warnings) in [(&[][..], 1), (&["-server"], 0), (&["-server=false"], 0)] {
         let mut server = fake("exit 7");
         let mut command = agent(&server);
@@ -44,9 +44,9 @@ fn a_client_that_was_meant_to_be_a_server_warns() {
     }
 }
 
-/// The port closes during the question, and during the look for a greeting.
+/// The connection closes twice: during the status query and during the check for a greeting.
 #[test]
-fn a_port_that_closes_for_a_moment_is_no_service_mesh() {
+fn briefly_closing_port_is_not_mistaken_for_a_service_mesh() {
     let peer = new_ip();
     let listener = std::net::TcpListener::bind((peer, 8300)).unwrap();
     std::thread::spawn(move || {

@@ -1,5 +1,4 @@
-//! Tests that convene keeps the user's settings, and starts the agent unchanged if it cannot read
-//! them.
+//! Tests that convene keeps the user's config, and starts the agent unchanged if it cannot read it.
 
 use crate::common::fake_agent::{
     ALONE, agent, agent_with, fake, trapping, until_printed, until_up,
@@ -7,8 +6,8 @@ use crate::common::fake_agent::{
 use std::fs;
 use support::server::Server;
 
-/// Runs an agent with this configuration file and these flags, and returns the exit code. In the
-/// file, `DIR` stands for the server's directory.
+/// Runs an agent with this config file and these flags, and returns the exit code. In the file,
+/// `DIR` is a placeholder for the server's directory.
 fn run_with(server: &mut Server, file: &str, content: &[u8], flags: &[&str]) -> i32 {
     let dir = server.file("").display().to_string();
     let text: String = content.iter().map(|byte| *byte as char).collect();
@@ -24,7 +23,7 @@ fn run_with(server: &mut Server, file: &str, content: &[u8], flags: &[&str]) -> 
 }
 
 #[test]
-fn a_server_runs_on_its_own_data_however_its_file_is_written() {
+fn data_dir_is_found_in_every_config_syntax_and_encoding() {
     for (file, content) in [
         (
             "server.hcl",
@@ -64,7 +63,7 @@ fn a_server_runs_on_its_own_data_however_its_file_is_written() {
 }
 
 #[test]
-fn what_convene_cannot_read_starts_as_it_is() {
+fn agent_starts_unchanged_if_its_config_is_unreadable() {
     let known = b"{\"data_dir\": \"DIR/mine\"}";
     for (file, content, flag) in [
         (
@@ -96,10 +95,10 @@ fn what_convene_cannot_read_starts_as_it_is() {
             server.file(file).display()
         );
         assert!(server.output().contains(&words), "{}", server.output());
-        assert_eq!(server.log().len(), 1, "{flag}: one line says why");
+        assert_eq!(server.log().len(), 1, "{flag}: expected one log line");
         assert!(server.logged("ConfigurationUnclear").is_some() && !server.file("mine").exists());
     }
-    // convene has become the command, so its parent sees which signal ended the command.
+    // convene execs the command, so its parent can see which signal terminated it.
     for (script, code) in [("kill -9 $$", -9), ("exit 137", 137)] {
         let mut server = fake("");
         assert_eq!(server.run_to_end(&[], &["sh", "-c", script]), code);
@@ -108,7 +107,7 @@ fn what_convene_cannot_read_starts_as_it_is() {
 }
 
 #[test]
-fn a_command_that_convene_does_not_prepare_gets_all_signals() {
+fn passthrough_command_receives_all_signals() {
     use nix::sys::signal::Signal;
     let mut server = trapping("trap 'echo hup' HUP; trap 'exit 9' TERM");
     server.run(&[], &["consul", "agent", "-dev"]);
@@ -119,7 +118,7 @@ fn a_command_that_convene_does_not_prepare_gets_all_signals() {
 }
 
 #[test]
-fn attempts_and_intervals_of_the_users_are_kept() {
+fn user_retry_settings_are_kept() {
     for (flags, interval) in [
         (&[][..], "1s"),
         (&["-retry-max=5"], ""),
@@ -139,7 +138,7 @@ fn attempts_and_intervals_of_the_users_are_kept() {
 }
 
 #[test]
-fn consuls_guard_against_old_servers_stays_only_if_the_user_sets_it() {
+fn server_rejoin_age_max_applies_only_if_the_user_sets_it() {
     for setting in [None, Some(r#"-hcl=server_rejoin_age_max = "24h""#)] {
         let mut server = fake("exit 7");
         let file = server.data.join("server_metadata.json");
@@ -152,7 +151,7 @@ fn consuls_guard_against_old_servers_stays_only_if_the_user_sets_it() {
 }
 
 #[test]
-fn a_server_whose_cluster_only_consul_can_find_joins_it() {
+fn server_with_cloud_auto_join_leaves_discovery_to_consul() {
     for (flags, expect) in [(&[][..], 0), (&["-bootstrap-expect=3"], 3)] {
         let mut server = fake("exit 7");
         let join = [
@@ -166,7 +165,7 @@ fn a_server_whose_cluster_only_consul_can_find_joins_it() {
 }
 
 #[test]
-fn a_configured_node_id_is_that_of_the_volume() {
+fn configured_node_id_is_written_to_the_volume() {
     let mut server = fake("exit 7");
     let id = "68AF913C-e0bd-dbaf-b45e-1706f3382a69";
     for (flag, written) in [

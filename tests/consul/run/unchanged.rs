@@ -1,6 +1,6 @@
-//! Checks that an agent behind `convene run --` has the same settings as without convene, except
-//! for those in `docs/reference/agent.md`. For that, compares the answers of both agents at
-//! `/v1/agent/self`.
+//! Tests that an agent started by `convene run --` has the same config as without convene, except
+//! for the settings listed in `docs/reference/agent.md`. The test compares both agents' responses
+//! to `/v1/agent/self`.
 
 use crate::common::cluster::certificates;
 use serde_json::Value;
@@ -12,8 +12,8 @@ use std::thread::scope;
 use support::command::consul_binary;
 use support::server::Server;
 
-/// A command to test, with its files and environment variables. `IP` stands for the server's
-/// address, and `DIR` for the server's directory.
+/// An agent command with its files and environment variables. `IP` is a placeholder for the
+/// server's address, and `DIR` for its directory.
 struct Case {
     name: &'static str,
     words: &'static str,
@@ -23,13 +23,13 @@ struct Case {
 
 const CASES: [Case; 12] = [
     Case {
-        name: "a server by flags",
+        name: "a server configured by flags",
         words: "consul agent -server -bind=IP -client IP -data-dir=DIR/data -bootstrap-expect=1 -node=one -datacenter=EU1 -domain=example",
         files: &[],
         variables: &[],
     },
     Case {
-        name: "joins and their attempts",
+        name: "join addresses and retries",
         words: "consul agent -server -bind=IP -client=IP -data-dir=DIR/data -bootstrap-expect=3 -retry-join=127.0.0.250 -join=127.0.0.251 \
                 -retry-max=50 -node-id=68AF913C-e0bd-dbaf-b45e-1706f3382a69",
         files: &[],
@@ -43,7 +43,7 @@ const CASES: [Case; 12] = [
         variables: &[],
     },
     Case {
-        name: "several directories in both languages",
+        name: "several directories with HCL and JSON",
         words: "consul agent -config-dir=DIR/a -config-file=DIR/last.json -config-dir DIR/b",
         files: &[
             ("a/1.json", br#"{"server": true, "bootstrap_expect": 1, "data_dir": "DIR/data", "Datacenter": "one", "leave_on_terminate": true}"#),
@@ -55,13 +55,13 @@ const CASES: [Case; 12] = [
         variables: &[],
     },
     Case {
-        name: "another name and -config-format",
+        name: "another file extension and -config-format",
         words: "consul agent -config-format=hcl -config-file=DIR/consul.conf -server",
         files: &[("consul.conf", b"{\"data_dir\": \"DIR/data\", \"bind_addr\": \"IP\", \"client_addr\": \"IP\", \"bootstrap_expect\": 1, }")],
         variables: &[],
     },
     Case {
-        name: "an old encoding",
+        name: "Latin-1 encoding",
         words: "consul agent -server -config-file=DIR/server.json",
         files: &[(
             "server.json",
@@ -70,7 +70,7 @@ const CASES: [Case; 12] = [
         variables: &[],
     },
     Case {
-        name: "fragments",
+        name: "-hcl fragments",
         words: "consul agent -server -bind=IP -client=IP -hcl=data_dir=\"DIR/data\" -hcl=bootstrap_expect=1 -hcl=node_name=\"hcl\"",
         files: &[],
         variables: &[],
@@ -103,7 +103,7 @@ const CASES: [Case; 12] = [
         variables: &[],
     },
     Case {
-        name: "a client by files",
+        name: "a client configured by files",
         words: "consul agent -config-dir=DIR/a",
         files: &[(
             "a/client.json",
@@ -112,12 +112,12 @@ const CASES: [Case; 12] = [
         )],
         variables: &[],
     },
-    Case { name: "development", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
+    Case { name: "dev mode", words: "consul agent -dev -bind=IP -client=IP", files: &[], variables: &[] },
 ];
 
-/// The settings that convene changes: the name in `docs/reference/agent.md`, the names in
-/// `/v1/agent/self`, and some flags and keys of Consul. If the user sets one of those flags or
-/// keys, convene does not change the setting.
+/// The settings that convene may change. Each entry has the name in `docs/reference/agent.md`, the
+/// paths in `/v1/agent/self`, and the Consul flags and config keys with which the user prevents the
+/// change.
 const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
     ("retry_join", &["DebugConfig/RetryJoinLAN"], &[]),
     ("server", &["DebugConfig/ServerMode"], &[]),
@@ -131,7 +131,7 @@ const SETTINGS: [(&str, &[&str], &[&str]); 12] = [
         ],
         &["-advertise", "-bind", "bind_addr"],
     ),
-    // Outside of Kubernetes, as here, convene never changes these two settings.
+    // convene never changes these two outside Kubernetes, which is where this test runs.
     ("leave_on_terminate", &[], &[]),
     ("skip_leave_on_interrupt", &[], &[]),
     (
@@ -181,8 +181,8 @@ fn listed() -> BTreeSet<String> {
 }
 
 impl Case {
-    /// Starts the command, and returns the agent's answer at `/v1/agent/self`: each value by its
-    /// path in the JSON.
+    /// Starts the command, and returns the agent's `/v1/agent/self` response, flattened by JSON
+    /// path.
     fn run(&self, consul: &Path, with_convene: bool) -> BTreeMap<String, Value> {
         let mut server = Server::new("unchanged");
         let (ip, dir) = (server.ip.to_string(), server.file("").display().to_string());
@@ -204,7 +204,7 @@ impl Case {
         if self.name == "TLS" {
             certificates(consul, Path::new(dir));
         }
-        // A replacement for the image's own entrypoint, which needs root and Alpine.
+        // Emulates the image's entrypoint, since the real one needs root and Alpine.
         let entrypoint = "shift; echo \"$CONSUL_LOCAL_CONFIG\" >\"$CONSUL_CONFIG_DIR/local.json\"; \
                           exec \"$CONSUL\" agent -data-dir=\"$CONSUL_DATA_DIR\" -config-dir=\"$CONSUL_CONFIG_DIR\" $CONSUL_BIND \"$@\"";
         server
@@ -247,8 +247,8 @@ impl Case {
         found
     }
 
-    /// Returns the differences between an agent with convene and an agent without it, except those
-    /// that are allowed for this command.
+    /// Returns the differences between the agent with and without convene, except those allowed for
+    /// this command.
     fn differences(&self, consul: &Path) -> Vec<String> {
         let (alone, behind) = scope(|scope| {
             let alone = scope.spawn(|| self.run(consul, false));
@@ -266,8 +266,8 @@ impl Case {
         let mut may_differ: Vec<String> = may_set
             .flat_map(|(_, names, _)| names.iter().map(|name| format!("/{name}")))
             .collect();
-        // The ports below /xDS/ appear only when they are open, so the two answers can differ by
-        // chance. DebugConfig has the same ports.
+        // Ports appear under /xDS/ only once they are open, so the responses can differ by timing.
+        // DebugConfig covers the same ports.
         may_differ.extend(["/Stats/", "/Coord/", "/xDS/"].map(str::to_owned));
         if !given.contains("-node-id") {
             may_differ.extend(
@@ -319,7 +319,7 @@ fn convene_changes_only_the_listed_settings() {
         .collect();
     assert_eq!(listed(), settings);
     let mut differences: Vec<String> = Vec::new();
-    // Each case starts two agents. All of them at once would overload a small machine.
+    // Each case starts two agents. Running all cases concurrently would overload a small machine.
     for cases in CASES.chunks(3) {
         scope(|scope| {
             let runs: Vec<_> = cases

@@ -1,17 +1,17 @@
-//! Tests that convene takes nothing for granted that it does not know: whether a server has left,
-//! how many servers a cluster has, and at which port they listen.
+//! Tests that convene makes no assumptions about whether a server has left or how many servers a
+//! cluster has.
 
 use crate::common::cluster::{retry_joins, start, start_plain, three, until_voters};
 use crate::common::setup::{delete, delete_all, form, formed, installed, owners, scale};
 use support::command::consul_binary;
 use support::server::Server;
 
-/// Server 0 is lost with its disk. Then somebody scales to 1, so that both servers with data stop.
-/// Their claims must keep the marker: otherwise Kubernetes deletes it together with the lost claim,
-/// and the next start is a new cluster.
+/// Server 0 is lost with its disk. The operator then scales to 1, which stops both servers that
+/// have data. Their PVCs must remain owners of the marker. Otherwise it is garbage-collected with
+/// the lost PVC, and the next start bootstraps a new cluster.
 #[test]
 #[ignore = "needs consul"]
-fn servers_that_could_not_leave_keep_the_marker() {
+fn servers_that_failed_to_leave_remain_marker_owners() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, "20s");
     let [lost, others @ ..] = &mut servers;
@@ -27,14 +27,14 @@ fn servers_that_could_not_leave_keep_the_marker() {
     }
 }
 
-/// One of two voters leaves, but gossip loses its message. If the other one still counted on it, it
+/// One of two voters leaves, but its gossip message is lost. If it stayed a voter, the other server
 /// would have no quorum.
 #[test]
 #[ignore = "needs consul"]
-fn a_server_leaves_although_gossip_loses_its_message() {
+fn server_leaves_even_if_its_gossip_message_is_lost() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed("30s");
-    // Servers that join still learn of each other, by TCP.
+    // Joining servers still learn about each other over TCP.
     let silent = r#"-hcl=gossip_lan { gossip_interval = "1h", probe_interval = "1h" }"#;
     form(&mut servers, &consul, &[silent]);
     scale(&kubernetes, 1);
@@ -44,11 +44,11 @@ fn a_server_leaves_although_gossip_loses_its_message() {
     until_voters(first, 1);
 }
 
-/// Two of three servers of plain Consul are lost. Only then does somebody add convene, which has
-/// never seen the cluster's other servers.
+/// Two of three plain Consul servers are lost. convene is added only afterwards, so it has no
+/// record of the other servers.
 #[test]
 #[ignore = "needs consul"]
-fn a_server_that_was_never_ready_with_convene_recovers() {
+fn server_that_was_never_ready_under_convene_recovers() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     let joins = retry_joins(&servers);

@@ -1,4 +1,4 @@
-//! Tests the certificates themselves.
+//! Tests the generated CA.
 
 use convene_controllers::secrets::authority;
 use std::fs;
@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::SystemTime;
 use support::command::{consul_binary, run};
 
-/// Somebody can go back to `secure.sh`, or sign with Consul's CLI.
+/// A user may go back to `secure.sh`, or sign certificates with the Consul CLI.
 #[test]
 #[ignore = "needs consul"]
-fn consuls_cli_can_use_a_new_authority() {
+fn consul_cli_can_sign_with_a_generated_ca() {
     let consul = consul_binary();
     let directory = tempfile::tempdir().unwrap();
     let new = authority::create(SystemTime::now()).unwrap();

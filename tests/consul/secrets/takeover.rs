@@ -1,5 +1,5 @@
-//! Tests what `convene secrets` makes of what it finds: the Secrets of the script that did this work
-//! before, Secrets that somebody has created, and Consul's configuration.
+//! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
+//! script or by the user, and Consul's configuration.
 
 use crate::cli::secrets::takeover::{NAMES, OF_SCRIPT, is_valid};
 use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
@@ -9,7 +9,7 @@ use support::wait::until;
 
 #[test]
 #[ignore = "needs consul"]
-fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
+fn secrets_created_by_the_script_are_kept() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     let objects: Map<String, Value> = serde_json::from_str(OF_SCRIPT).unwrap();
@@ -22,7 +22,7 @@ fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
             .map(|name| cluster.kubernetes.get(name))
             .collect()
     };
-    // The script's certificate becomes too old a month after this test was written.
+    // The fixture's certificate becomes due for renewal a month after it was generated.
     let is_young = is_valid(&cluster, &NAMES, 335);
     let mut before = all(&cluster);
     cluster.start(&consul);
@@ -33,7 +33,7 @@ fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
     cluster.round();
     assert_eq!(all(&cluster), before);
 
-    // The script's authority signs the next certificate.
+    // The script's CA signs the next certificate.
     let old = cluster.value(CERTIFICATE, "tls.crt");
     cluster.kubernetes.delete(CERTIFICATE);
     until("a new certificate", || {
@@ -50,7 +50,7 @@ fn a_cluster_that_the_script_made_secure_keeps_its_secrets() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_secret_without_a_token_creates_none() {
+fn user_provided_secret_causes_no_extra_tokens() {
     let consul = consul_binary();
     let management = "6b1e3c2a-0000-4000-8000-00000000000a";
     let agent = "6b1e3c2a-0000-4000-8000-00000000000b";
@@ -72,7 +72,7 @@ fn a_secret_without_a_token_creates_none() {
 
 #[test]
 #[ignore = "needs consul"]
-fn an_api_that_demands_a_certificate_gets_one() {
+fn client_certificate_is_presented_if_the_api_requires_one() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
     cluster.verifies_callers = true;
@@ -80,7 +80,7 @@ fn an_api_that_demands_a_certificate_gets_one() {
     cluster.round();
     assert_eq!(cluster.secrets.logged("SecretUnusable"), None);
 
-    // With the Secrets of another authority, convene does not trust the running server.
+    // With Secrets from another CA, convene does not trust the running server.
     cluster.secrets.kill();
     for name in [AUTHORITY, TRUSTED, CERTIFICATE] {
         cluster.kubernetes.delete(name);
