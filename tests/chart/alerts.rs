@@ -4,8 +4,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Reads the PrometheusRule object with the alerts. The object's `spec` has the format of a rule
-/// file for Prometheus.
+/// Reads the PrometheusRule with the alerts. Its `spec` has the format of a Prometheus rule file.
 fn alerts() -> Value {
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/components/monitoring/alerts.yaml");
@@ -36,7 +35,7 @@ fn each_alert_fires_when_it_should() {
 }
 
 #[test]
-fn each_alert_leads_to_its_explanation() {
+fn each_alert_links_to_its_runbook() {
     let page = include_str!("../../docs/monitoring.md");
     let alerts = alerts();
     let rules = alerts["spec"]["groups"][0]["rules"].as_array().unwrap();

@@ -1,11 +1,12 @@
-# Test cases for promtool: which alerts fire for which metrics. Each namespace is a cluster. The expected results list every alert that
-# fires.
+# Test cases for promtool: which alerts fire for which metrics. Each namespace is a cluster. The
+# expected results list every alert that fires.
 rule_files: [rules.json]
 evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
-      # A healthy cluster of three servers without TLS. The two followers report old values about the other servers, or no values.
+      # A healthy cluster of three servers without TLS. The followers report stale autopilot
+      # metrics, or none.
       - {series: 'up{job="consul-server", namespace="well", pod="0"}', values: 1x40}
       - {series: 'up{job="consul-server", namespace="well", pod="1"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="well", pod="0"}', values: 1x40}
@@ -16,51 +17,54 @@ tests:
       - {series: 'consul_autopilot_failure_tolerance{namespace="well", pod="1"}', values: 0x40}
       - {series: 'consul_raft_state_leader{namespace="well", pod="0"}', values: 1x40}
       - {series: 'consul_agent_tls_cert_expiry{namespace="well", pod="0"}', values: 0x40}
-      # A cluster of one server. It never survives the loss of a server, which is normal here and no reason for an alert.
+      # A single-server cluster. Its failure tolerance is always 0, which must not trigger an alert.
       - {series: 'up{job="consul-server", namespace="alone", pod="0"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="alone", pod="0"}', values: 1x40}
       - {series: 'consul_autopilot_healthy{namespace="alone", pod="0"}', values: 1x40}
       - {series: 'consul_autopilot_failure_tolerance{namespace="alone", pod="0"}', values: 0x40}
-      # A rollout: the cluster has no leader in two samples, elects two leaders, and lacks a server for a short time.
+      # A rollout: the cluster has no leader in two samples, holds two elections, and is briefly one
+      # server short.
       - {series: 'up{job="consul-server", namespace="rollout", pod="0"}', values: 1x40}
       - {series: 'up{job="consul-server", namespace="rollout", pod="1"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="rollout", pod="0"}', values: 1x8 0 1 0 1x29}
       - {series: 'consul_autopilot_healthy{namespace="rollout", pod="0"}', values: 1x8 0x2 1x29}
       - {series: 'consul_autopilot_failure_tolerance{namespace="rollout", pod="0"}', values: 1x8 0x2 1x29}
       - {series: 'consul_raft_state_leader{namespace="rollout", pod="0"}', values: 1x8 2 2 3x30}
-      # convene waits in each Pod, so no agent runs.
+      # convene is waiting in every Pod, so no agent is running.
       - {series: 'up{job="consul-server", namespace="waits", pod="0"}', values: 0x40}
       - {series: 'up{job="consul-server", namespace="waits", pod="1"}', values: 0x40}
       - {series: 'convene_waiting{job="convene", namespace="waits", pod="0", reason="PeerUnknown"}', values: 1x40}
       # All Pods were deleted ten minutes before the alerts are evaluated.
       - {series: 'up{job="consul-server", namespace="deleted", pod="0"}', values: 1x25 stale}
       - {series: 'consul_server_isLeader{namespace="deleted", pod="0"}', values: 1x25 stale}
-      # Two servers of three are gone.
+      # Two of three servers are down.
       - {series: 'up{job="consul-server", namespace="no-quorum", pod="0"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="no-quorum", pod="0"}', values: 0x40}
-      # One server of three is gone.
+      # One of three servers is down.
       - {series: 'up{job="consul-server", namespace="one-lost", pod="0"}', values: 1x40}
       - {series: 'up{job="consul-server", namespace="one-lost", pod="1"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="one-lost", pod="0"}', values: 1x40}
       - {series: 'consul_autopilot_healthy{namespace="one-lost", pod="0"}', values: 0x40}
       - {series: 'consul_autopilot_failure_tolerance{namespace="one-lost", pod="0"}', values: 0x40}
-      # One server of five is gone. The cluster would survive the loss of one more.
+      # One of five servers is down. The cluster tolerates one more failure.
       - {series: 'up{job="consul-server", namespace="one-of-five", pod="0"}', values: 1x40}
       - {series: 'consul_server_isLeader{namespace="one-of-five", pod="0"}', values: 1x40}
       - {series: 'consul_autopilot_healthy{namespace="one-of-five", pod="0"}', values: 0x40}
       - {series: 'consul_autopilot_failure_tolerance{namespace="one-of-five", pod="0"}', values: 1x40}
-      # convene cannot read the settings of one server.
+      # convene cannot read the config of one server.
       - {series: 'convene_unprotected{namespace="unread", pod="0"}', values: 1x40}
       - {series: 'convene_unprotected{namespace="unread", pod="1"}', values: 0x40}
       # The cluster elects a leader every four minutes.
       - {series: 'consul_raft_state_leader{namespace="unstable", pod="0"}', values: 1+0.25x40}
-      # One disk hangs, and one log stands still. In the healthy cluster, each does so for a short time.
+      # One disk hangs, and one Raft log is stalled. In the healthy cluster, both happen only
+      # briefly.
       - {series: 'convene_disk_wait_seconds{namespace="hangs", pod="0"}', values: 0+60x40}
       - {series: 'convene_log_stalled_seconds{namespace="hangs", pod="0"}', values: 0x40}
       - {series: 'convene_log_stalled_seconds{namespace="stalled", pod="0"}', values: 0+60x40}
       - {series: 'convene_disk_wait_seconds{namespace="well", pod="0"}', values: 1x40}
       - {series: 'convene_log_stalled_seconds{namespace="well", pod="0"}', values: 0x9 45 0x29}
-      # Volumes of 10 GB with 9 % free, of 1 GB with 12 %, and of 1 GB with half. The size of the last one is unknown.
+      # Volumes of 10 GB with 9% free, 1 GB with 12% free, and 1 GB with 50% free. The size of the
+      # last volume is unknown.
       - {series: 'convene_volume_free_bytes{namespace="fills", pod="0"}', values: 9e8x40}
       - {series: 'convene_volume_size_bytes{namespace="fills", pod="0"}', values: 1e10x40}
       - {series: 'convene_volume_free_bytes{namespace="small", pod="0"}', values: 1.2e8x40}
@@ -72,7 +76,7 @@ tests:
       # One certificate expires in ten days, the other in a year.
       - {series: 'consul_agent_tls_cert_expiry{namespace="expires", pod="0"}', values: 864000x40}
       - {series: 'consul_agent_tls_cert_expiry{namespace="expires", pod="1"}', values: 31536000x40}
-      # Consul 2 reports the expiry of a certificate for only two minutes in each hour, and with more labels.
+      # Consul 2 reports certificate expiry for only two minutes per hour, and with more labels.
       - {series: 'consul_agent_tls_cert_expiry{namespace="expires-2", pod="0", node="consul-server-0"}', values: 864000x2 stale}
     promql_expr_test:
       - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
@@ -105,7 +109,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="ConsulMetricsMissing"}', value: 1}
-  # Hourly backups. The metrics are the times of the last start and the last success, in seconds.
+  # Hourly backups. The metrics are the timestamps of the last start and the last success.
   - interval: 1m
     input_series:
       - {series: 'kube_cronjob_status_last_schedule_time{cronjob="consul-backup", namespace="well"}', values: 0x59 3600x59 7200x60}

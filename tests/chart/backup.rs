@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::fs;
 use std::path::Path;
 
-/// Returns all objects in the files of `deploy/`, without the templates of the Helm chart.
+/// Returns all objects in the YAML files of `deploy/`, excluding the Helm templates.
 fn objects() -> Vec<Value> {
     let mut files = Vec::new();
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
@@ -20,7 +20,7 @@ fn objects() -> Vec<Value> {
 }
 
 #[test]
-fn no_tool_deletes_a_volume_that_a_manifest_contains() {
+fn pvcs_are_protected_from_pruning() {
     let keep = [
         (
             "annotations",
@@ -52,7 +52,7 @@ fn no_tool_deletes_a_volume_that_a_manifest_contains() {
 }
 
 #[test]
-fn jobs_get_no_sidecar_and_the_test_gets_the_licence() {
+fn jobs_disable_sidecar_injection_and_the_test_step_gets_the_license() {
     let mut jobs = objects();
     jobs.retain(|object| object["kind"] == "CronJob" && !object["spec"]["jobTemplate"].is_null());
     assert!(jobs.len() >= 3);

@@ -56,7 +56,8 @@ patches:
       - {op: replace, path: /spec/template/spec/containers/0/resources, value: {{ toJson .Values.resources }}}
       - {op: replace, path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage, value: {{ quote .Values.persistence.size }}}
       {{- if eq .Values.podAntiAffinityPreset "soft" }}
-      # Without this line, servers that kustomize has installed would keep their rule when Helm takes them over.
+      # Without this line, servers installed with kustomize would keep their hard anti-affinity when
+      # Helm adopts them.
       - {op: add, path: /spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution, value: null}
       {{- end }}
       {{- with .Values.persistence.storageClass }}
@@ -104,7 +105,7 @@ patches:
       - {op: add, path: /spec/podMetricsEndpoints/1/authorization, value: {credentials: {name: consul-probe-acl, key: token}}}
   {{- end }}
   {{- if .Values.sync.enabled }}
-  # These objects belong to no namespace, so another release could have them too.
+  # These objects are cluster-scoped, so their names must be unique per release.
   - target: {kind: "ClusterRole|ClusterRoleBinding", name: consul-sync}
     options: {allowNameChange: true}
     patch: |

@@ -9,7 +9,7 @@ use support::command::run;
 use support::kustomize::relative;
 use support::markdown::Markdown;
 
-/// The directories that earlier versions had, which people name in their own kustomizations.
+/// The directories of earlier versions, which users reference in their own kustomizations.
 const EARLIER: [&str; 27] = [
     "client",
     "components/acls",
@@ -127,8 +127,8 @@ fn kustomize_builds_every_directory_with_its_components() {
             names.push(name);
         }
     }
-    // Build 16 kustomizations with each call. A call for every single one would take long. One call
-    // for all would take long too, since kustomize compares each object with every other object.
+    // Build in batches of 16. One call per kustomization is slow, and so is a single call for all,
+    // because kustomize compares every pair of objects.
     let built = names.chunks(16).map(|names| {
         write("", json!({"resources": names}));
         run(Command::new("kubectl")
@@ -138,7 +138,7 @@ fn kustomize_builds_every_directory_with_its_components() {
     });
     let built = built.collect::<Vec<_>>().join("---\n");
     assert_eq!(built.matches("\nkind: DaemonSet").count(), 25);
-    // `convene secrets` starts no agent, so it needs no time to stop one.
+    // `convene secrets` starts no agent, so it needs no grace period.
     let pods = built.split("\n---\n").filter(|object| {
         object.contains("- /convene/convene\n") && !object.contains("- secrets\n")
     });
@@ -146,7 +146,7 @@ fn kustomize_builds_every_directory_with_its_components() {
         let object: Value = serde_saphyr::from_str(object).unwrap();
         check_grace_period(&object["spec"]["template"]);
     }
-    // An image without a tag would be `latest`, which nobody builds.
+    // An untagged image means `latest`, which is never built.
     let images = built
         .lines()
         .filter_map(|line| line.trim_start_matches([' ', '-']).strip_prefix("image: "));
@@ -177,7 +177,7 @@ fn build(base: &str, components: &[&str]) -> String {
 
 #[test]
 #[ignore = "needs kubectl"]
-fn openshift_chooses_the_ids_of_users_and_groups() {
+fn openshift_component_removes_fixed_user_and_group_ids() {
     for base in ["server", "client", "sync", "recover"] {
         let built = build(base, &["openshift"]);
         let fixed: Vec<&str> = built
@@ -192,11 +192,11 @@ fn openshift_chooses_the_ids_of_users_and_groups() {
     }
 }
 
-/// A ResourceQuota can demand that each container requests CPU time and memory, also init
+/// A ResourceQuota can require CPU and memory requests on every container, including init
 /// containers.
 #[test]
 #[ignore = "needs kubectl"]
-fn every_container_requests_cpu_time_and_memory() {
+fn every_container_requests_cpu_and_memory() {
     for (base, components) in [
         ("server", &["secure", "backup"][..]),
         ("client", &["sync"]),
@@ -230,8 +230,8 @@ fn every_container_requests_cpu_time_and_memory() {
     }
 }
 
-/// Two Consul clusters can run in two namespaces of one Kubernetes cluster. Objects that belong to
-/// no namespace need another name for the second one: docs/applications.md has the patches.
+/// Two Consul clusters can run in two namespaces of one Kubernetes cluster. The second must rename
+/// the cluster-scoped objects, using the patches in docs/applications.md.
 #[test]
 #[ignore = "needs kubectl"]
 fn two_installations_share_no_object() {

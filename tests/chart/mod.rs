@@ -1,5 +1,5 @@
-//! Tests the Helm chart in `deploy/` without a cluster. The kustomizations in `deploy/` must make the
-//! same objects, so the chart is compared with `kubectl kustomize`.
+//! Tests the Helm chart in `deploy/` without a cluster. The chart and the kustomizations must
+//! render the same objects, so its output is compared with `kubectl kustomize`.
 
 mod alerts;
 mod backup;
@@ -20,7 +20,7 @@ use tempfile::{NamedTempFile, TempPath};
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
-/// The values whose objects are compared.
+/// The `--set` values for which Helm and kustomize are compared.
 const COMPARED: [&str; 22] = [
     "",
     "secure=false,extraConfig.log_level=debug",
@@ -48,7 +48,7 @@ const COMPARED: [&str; 22] = [
 
 const EVERYTHING: &str = "replicaCount=5,extraConfig.log_level=debug,backup.enabled=true,monitoring.enabled=true,client.enabled=true,sync.enabled=true,nodeSelector.a=b,components={openshift,external,locks,no-kubernetes-api,node-address}";
 
-/// The keys of these objects in what [`objects`] returns.
+/// The keys of the server and client workloads in the result of [`objects`].
 const SERVERS: &str = "\"StatefulSet\" \"consul-server\"";
 
 const CLIENTS: &str = "\"DaemonSet\" \"consul-client\"";
@@ -61,14 +61,14 @@ fn template(chart: &str, arguments: &[&str]) -> Result<String, String> {
         .env("KUBECONFIG", "/dev/null"))
 }
 
-/// Returns a file with values, for Helm's flag `-f`.
+/// Writes values to a temporary file for Helm's `-f` flag.
 fn values_file(values: &Value) -> TempPath {
     let file = NamedTempFile::new().unwrap().into_temp_path();
     fs::write(&file, values.to_string()).unwrap();
     file
 }
 
-/// Copies the chart to `path`, and adds a template that makes an object of the chart's notes.
+/// Copies the chart to `path`, and adds a template that renders the chart's notes as an object.
 /// `helm template` prints no notes, and Helm 3's `install --dry-run=client` needs a cluster.
 fn copy_with_notes(path: &Path) {
     run(Command::new("cp").args(["-r", DEPLOY]).arg(path)).unwrap();
@@ -76,7 +76,7 @@ fn copy_with_notes(path: &Path) {
     fs::write(path.join("templates/notes-object.yaml"), own).unwrap();
 }
 
-/// Returns the notes of a first install. The chart, or a chart below it, must be a
+/// Returns the notes of a first install. The chart or one of its subcharts must be a
 /// [`copy_with_notes`].
 fn render_notes(chart: &Path, arguments: &[&str]) -> Result<String, String> {
     let objects = objects(&template(chart.to_str().unwrap(), arguments)?);
@@ -84,9 +84,9 @@ fn render_notes(chart: &Path, arguments: &[&str]) -> Result<String, String> {
     Ok(notes["text"].as_str().unwrap().to_owned())
 }
 
-/// Returns the objects by kind and name, without what is meant to differ: generated
-/// ConfigMaps have a hash in their names in kustomize, and in an annotation of the Pods in Helm.
-/// Kustomize also removes the last line break of files that it patches.
+/// Returns the objects by kind and name, with the intended differences removed. The hash of a
+/// generated ConfigMap is a name suffix in kustomize and a Pod annotation in Helm. Kustomize also
+/// strips the trailing newline from files that it patches.
 fn objects(text: &str) -> BTreeMap<String, Value> {
     let documents = |text: &str| serde_saphyr::from_multiple::<Value>(text).unwrap();
     let mut without_hashes = text.to_owned();
@@ -123,7 +123,7 @@ fn objects(text: &str) -> BTreeMap<String, Value> {
     objects
 }
 
-/// Removes the labels of an object that only Helm sets, but not those of its Pods.
+/// Removes the labels that only Helm sets from an object, but not from its Pod template.
 fn remove_labels(object: &mut Value) {
     let metadata = object["metadata"].as_object_mut().unwrap();
     let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) else {
@@ -142,8 +142,8 @@ fn remove_labels(object: &mut Value) {
     }
 }
 
-/// Sorts the volumes of a Pod and their sources, whose order has no meaning. The fields of all
-/// objects must be sorted already.
+/// Sorts a Pod's volumes, their sources and its mounts, whose order is irrelevant. The keys of all
+/// objects must already be sorted.
 fn sort_volumes(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -163,10 +163,10 @@ fn sort_volumes(value: &mut Value) {
 
 #[test]
 #[ignore = "needs helm, kubectl"]
-fn helm_makes_the_same_objects_as_kustomize() {
+fn helm_renders_the_same_objects_as_kustomize() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = |name: &str| directory.path().join(name);
-    // This copy of the chart also returns its values as a kustomization.
+    // This copy of the chart also renders its values as a kustomization.
     let chart = path("chart").display().to_string();
     run(Command::new("cp").args(["-r", DEPLOY, &chart])).unwrap();
     let own = include_str!("kustomization.tpl");
@@ -201,7 +201,7 @@ fn helm_makes_the_same_objects_as_kustomize() {
             }
             assert_eq!(made, object, "{name} with {values}: Helm, then kustomize");
         }
-        // Helm makes the first backup at once.
+        // Only Helm has a Job that takes the first backup immediately.
         helm.retain(|name, _| !name.contains("\"consul-backup-"));
         assert_eq!(helm, BTreeMap::new(), "{values}: only Helm has these");
     }
@@ -209,13 +209,13 @@ fn helm_makes_the_same_objects_as_kustomize() {
 
 #[test]
 #[ignore = "needs helm"]
-fn the_chart_always_makes_the_same_text() {
+fn chart_renders_deterministically() {
     let make = || template(DEPLOY, &["--set", EVERYTHING]).unwrap();
     assert_eq!(make(), make());
 }
 
 #[test]
-fn the_chart_has_the_versions_of_the_manifests() {
+fn chart_versions_match_the_manifests() {
     let read = |file: &str| -> Value {
         let text = fs::read_to_string(format!("{DEPLOY}/{file}")).unwrap();
         serde_saphyr::from_str(&text).unwrap()
@@ -237,10 +237,10 @@ fn the_chart_has_the_versions_of_the_manifests() {
     );
 }
 
-/// A refusal names the value, so that people find their mistake.
+/// The error must name the value, so that users can find their mistake.
 #[test]
 #[ignore = "needs helm"]
-fn wrong_values_are_refused_by_name() {
+fn invalid_values_are_rejected_by_name() {
     for (values, named) in [
         ("replica=5", "'replica'"),
         ("replicaCount=three", "/replicaCount"),
@@ -310,7 +310,7 @@ fn wrong_values_are_refused_by_name() {
         ),
     ] {
         let refused = template(DEPLOY, &["--set", values]).expect_err(values);
-        // Older versions of Helm 3 write `a.b` for `/a/b`, and no quotes around a name.
+        // Older versions of Helm 3 print `a.b` for `/a/b`, and don't quote names.
         let dotted = named.trim_matches(['/', '\'']).replace('/', ".");
         assert!(
             refused.contains(named) || refused.contains(&format!(" {dotted}")),
@@ -342,7 +342,7 @@ fn only_servers_that_exist_get_a_load_balancer() {
 
 #[test]
 #[ignore = "needs helm"]
-fn settings_reach_consul_as_they_were_written() {
+fn extra_config_reaches_consul_unchanged() {
     let settings = json!({
         "node_meta": {"a": "it's \"quoted\" <b> & \\ $(HOSTNAME) $$ {{ .Values }}\n# é"},
         "limits": {"http_max_conns_per_client": 100_000_000, "rpc_rate": 0.5},
@@ -350,7 +350,7 @@ fn settings_reach_consul_as_they_were_written() {
         "enable_debug": false,
         "acl": {"token_ttl": "30s", "enable_token_persistence": true},
     });
-    // People remove a value of an earlier file with `null`.
+    // Users set `null` to remove a value of an earlier values file.
     let mut written = settings.clone();
     written["log_level"] = Value::Null;
     written["limits"]["rpc_max_burst"] = Value::Null;

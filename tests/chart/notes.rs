@@ -1,5 +1,5 @@
-//! Tests that the chart's notes warn of values that open Consul or lose its data, and that the chart
-//! still accepts them.
+//! Tests that the chart accepts values that expose Consul or lose its data, but warns about them in
+//! its notes.
 
 use super::{copy_with_notes, render_notes, values_file};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ const OPEN: &[&str] = &["OpenApi"];
 
 const LOST: &[&str] = &["DataNotPersistent"];
 
-/// Returns the checks of `convene doctor` that the notes name.
+/// Returns the `convene doctor` checks that the notes warn about.
 fn warnings(values: &Value) -> Vec<String> {
     let directory = tempfile::tempdir().unwrap();
     let chart = directory.path().join("chart");
@@ -25,7 +25,7 @@ fn warnings(values: &Value) -> Vec<String> {
 
 #[test]
 #[ignore = "needs helm"]
-fn the_notes_warn_of_a_consul_that_is_open_to_the_outside() {
+fn notes_warn_about_an_exposed_api() {
     let (balancer, on) = (json!({"type": "LoadBalancer"}), json!({"enabled": true}));
     let allow = json!({"acl": {"default_policy": "allow"}});
     let deny = json!({"acl": {"enabled": true, "default_policy": "deny"}});
@@ -82,7 +82,7 @@ fn the_notes_warn_of_a_consul_that_is_open_to_the_outside() {
 
 #[test]
 #[ignore = "needs helm"]
-fn the_notes_warn_of_data_beside_the_volume() {
+fn notes_warn_about_a_data_directory_outside_the_volume() {
     let on_volume = |data_dir: &str, path: &str, kind: &str| {
         json!({
             "extraConfig": {"data_dir": data_dir},

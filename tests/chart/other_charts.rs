@@ -1,11 +1,11 @@
-//! Tests that the chart ignores no value of HashiCorp's or Bitnami's chart in silence.
+//! Tests that the chart does not silently ignore values meant for HashiCorp's or Bitnami's chart.
 
 use super::{DEPLOY, copy_with_notes, render_notes, template};
 use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// Values that the chart once accepted, and their counterparts.
+/// Foreign values that earlier versions of the chart accepted, and their equivalents in this chart.
 const ACCEPTED: [(&str, &str); 7] = [
     ("global.datacenter=prod", "extraConfig.datacenter"),
     ("global.gossipEncryption.autoGenerate=true", "secure"),
@@ -16,7 +16,7 @@ const ACCEPTED: [(&str, &str); 7] = [
     ("image.repository=bitnami/consul", "hashicorp/consul"),
 ];
 
-/// Returns a chart that has convene's chart below it.
+/// Returns a chart that has convene's chart as a subchart.
 fn parent() -> TempDir {
     let parent = tempfile::tempdir().unwrap();
     let chart = "{apiVersion: v2, name: parent, version: 1.0.0}";
@@ -33,7 +33,7 @@ fn notes(chart: &Path, values: &str) -> String {
 
 #[test]
 #[ignore = "needs helm"]
-fn a_first_install_is_refused_with_the_counterpart() {
+fn first_install_is_rejected_with_the_equivalent_value() {
     let never_accepted = [
         ("server.replicas=5", "replicaCount"),
         ("syncCatalog.enabled=true", "sync.enabled"),
@@ -49,7 +49,7 @@ fn a_first_install_is_refused_with_the_counterpart() {
 
 #[test]
 #[ignore = "needs helm"]
-fn an_upgrade_keeps_the_objects() {
+fn upgrade_renders_the_same_objects() {
     let values = ACCEPTED.map(|(value, _)| value).join(",");
     let upgrade = |values: &str| template(DEPLOY, &["--is-upgrade", "--set", values]).unwrap();
     assert_eq!(upgrade(&values), upgrade("image.repository=bitnami/consul"));
@@ -57,7 +57,7 @@ fn an_upgrade_keeps_the_objects() {
 
 #[test]
 #[ignore = "needs helm"]
-fn the_notes_name_what_is_ignored() {
+fn notes_list_the_ignored_values() {
     let parent = parent();
     let chart = parent.path().join("charts/convene");
     let harmless = "global.name=consul,global.datacenter=dc1,global.logJSON=false,global.team=a";
@@ -65,7 +65,7 @@ fn the_notes_name_what_is_ignored() {
     assert!(top.contains("global.name") && top.contains("global.team"));
     assert!(!notes(&chart, "global.imageRegistry=a").contains("global."));
 
-    // `global.team` may be for another chart.
+    // `global.team` may be meant for another chart.
     let values = "global.datacenter=prod,global.team=a";
     let below = notes(parent.path(), values);
     assert!(below.contains("extraConfig.datacenter") && !below.contains("global.team"));

@@ -1,4 +1,4 @@
-//! Tests which upgrades the chart refuses. Helm reads the running servers from a simulated Kubernetes
+//! Tests which upgrades the chart rejects. Helm looks up the running servers in a mock Kubernetes
 //! API.
 
 use super::{CLIENTS, DEPLOY, SERVERS, objects, template};
@@ -20,13 +20,12 @@ fn release(values: &str) -> BTreeMap<String, Value> {
     objects
 }
 
-/// Renders an upgrade of a release. Helm reads the objects of the release from a simulated
-/// Kubernetes API.
+/// Renders an upgrade of a release, whose objects Helm looks up in a mock Kubernetes API.
 fn upgrade(release: BTreeMap<String, Value>, values: &str) -> Result<String, String> {
     let resource = |kind: &str| format!("{}s", kind.to_lowercase());
     let address = SocketAddr::new(new_ip(), 8001);
     serve(address, move |request| {
-        // Helm 4 first reads these.
+        // Helm 4 starts with these discovery requests.
         match request.path.as_str() {
             "/version" => return Some((200, json!({"gitVersion": "v1.37.0"}))),
             "/api" => return Some((200, json!({"kind": "APIVersions", "versions": ["v1"]}))),
@@ -72,7 +71,7 @@ fn upgrade(release: BTreeMap<String, Value>, values: &str) -> Result<String, Str
     let arguments = ["--dry-run=server", "--is-upgrade", &server, "--set", values];
     let rendered = template(DEPLOY, &arguments);
     rendered.or_else(|error| {
-        // After the templates, Helm 4 reads the schemas of all kinds, which are not simulated.
+        // After rendering, Helm 4 fetches the OpenAPI schemas, which the mock does not serve.
         if error.contains("unable to build kubernetes objects") {
             Ok(String::new())
         } else {
@@ -81,10 +80,10 @@ fn upgrade(release: BTreeMap<String, Value>, values: &str) -> Result<String, Str
     })
 }
 
-/// A refusal names the value or the object that somebody must change.
+/// The error must name the value or object that the operator has to change.
 #[test]
 #[ignore = "needs helm"]
-fn an_upgrade_that_running_agents_would_not_survive_is_refused() {
+fn upgrade_that_would_break_running_agents_is_rejected() {
     for (before, after, named) in [
         ("", "persistence.size=2Gi", "persistence.size=1Gi"),
         ("", "secure=false", "secure=true"),
@@ -123,7 +122,7 @@ fn an_upgrade_that_running_agents_would_not_survive_is_refused() {
 
 #[test]
 #[ignore = "needs helm"]
-fn encryption_does_not_begin_with_a_secret_that_consul_would_ignore() {
+fn gossip_encryption_is_rejected_with_a_secret_that_consul_would_ignore() {
     let step = "components={secure/step-1}";
     for (before, entry, is_accepted) in [
         ("secure=false", "key", false),
@@ -146,7 +145,7 @@ fn encryption_does_not_begin_with_a_secret_that_consul_would_ignore() {
 
 #[test]
 #[ignore = "needs helm"]
-fn an_upgrade_that_running_agents_survive_is_accepted() {
+fn safe_upgrade_is_accepted() {
     for (before, after) in [
         ("components={pod-ip}", "components={pod-ip},replicaCount=5"),
         ("", "components={external},replicaCount=5"),
@@ -174,7 +173,7 @@ fn an_upgrade_that_running_agents_survive_is_accepted() {
 
 #[test]
 #[ignore = "needs helm"]
-fn a_step_to_security_waits_for_all_agents() {
+fn security_step_requires_a_finished_rollout() {
     let open = || release("client.enabled=true,secure=false");
     let step = "client.enabled=true,components={secure/step-1}";
     upgrade(open(), step).unwrap();
@@ -190,11 +189,11 @@ fn a_step_to_security_waits_for_all_agents() {
     assert!(refused.contains("daemonset consul-client"), "{refused}");
 }
 
-/// To change the size of the volumes, people delete the StatefulSet, but not its Pods. The chart then
-/// reads in the Pods what the servers have.
+/// To resize the volumes, operators delete the StatefulSet and orphan its Pods. The chart then
+/// reads the servers' config from the Pods.
 #[test]
 #[ignore = "needs helm"]
-fn servers_without_their_stateful_set_are_protected_too() {
+fn orphaned_servers_are_protected_too() {
     let orphans = |values: &str| {
         let mut objects = release(values);
         let servers = objects.remove(SERVERS).unwrap();
@@ -244,17 +243,17 @@ fn servers_without_their_stateful_set_are_protected_too() {
     assert!(refused.contains("statefulset consul-server"), "{refused}");
 }
 
-/// Kubernetes returns some sizes in another unit.
+/// The API server normalizes some quantities to another unit.
 #[test]
 #[ignore = "needs helm"]
-fn a_size_stays_the_same_in_each_unit() {
+fn volume_size_is_compared_across_units() {
     for (size, returned) in [("1.1Gi", "1181116006400m"), ("1.5Gi", "1536Mi")] {
         let values = format!("persistence.size={size}");
         let mut running = release(&values);
         running.get_mut(SERVERS).unwrap()["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]
             ["requests"]["storage"] = json!(returned);
         upgrade(running.clone(), &values).unwrap();
-        // The refusal advises to set this size.
+        // The error message suggests this size.
         upgrade(running.clone(), &format!("persistence.size={returned}")).unwrap();
         upgrade(running, "persistence.size=1Gi").unwrap_err();
     }
@@ -262,10 +261,10 @@ fn a_size_stays_the_same_in_each_unit() {
 
 #[test]
 #[ignore = "needs helm"]
-fn kubernetes_cannot_change_the_class_of_a_load_balancer() {
+fn load_balancer_class_change_is_rejected() {
     let before = "external.enabled=true,external.loadBalancerClass=a";
     upgrade(release(before), before).unwrap();
-    // A cloud can set the class by itself.
+    // A cloud provider can set the class automatically.
     upgrade(release(before), "external.enabled=true").unwrap();
     let after = "external.enabled=true,external.loadBalancerClass=b";
     let refused = upgrade(release(before), after).unwrap_err();
@@ -274,7 +273,7 @@ fn kubernetes_cannot_change_the_class_of_a_load_balancer() {
 
 #[test]
 #[ignore = "needs helm"]
-fn agents_with_only_a_gossip_key_keep_using_it_in_the_first_step() {
+fn existing_gossip_encryption_stays_enforced_in_the_first_step() {
     let running = release("secure=false,components={gossip-encryption}");
     let step = "client.enabled=true,components={secure/step-1}";
     let setting = "extraConfig.encrypt_verify_outgoing=true";
@@ -297,10 +296,10 @@ fn agents_with_only_a_gossip_key_keep_using_it_in_the_first_step() {
     );
 }
 
-/// Helm 3 writes with the operation `Update`, and Helm 4 by default with `Apply`.
+/// Helm 3 writes with the operation `Update`, while Helm 4 defaults to `Apply`.
 #[test]
 #[ignore = "needs helm"]
-fn a_port_for_tcp_and_udp_moves_only_with_server_side_apply() {
+fn changing_a_tcp_and_udp_port_requires_server_side_apply() {
     let (dns, gossip) = (
         "extraConfig.ports.dns=8653",
         "extraConfig.ports.serf_lan=9301",

@@ -1,5 +1,5 @@
-//! Tests that each value of the chart reaches the objects, alone and together with others. The values
-//! are in `values.yaml`.
+//! Tests that each chart value takes effect, alone and in combination. The cases are in
+//! `values.yaml`.
 
 use super::{DEPLOY, SERVERS, objects, template, values_file};
 use serde::Deserialize;
@@ -36,7 +36,7 @@ fn render(values: &Value) -> BTreeMap<String, Value> {
 
 #[test]
 #[ignore = "needs helm"]
-fn each_value_reaches_the_object_that_it_is_for() {
+fn each_value_reaches_its_object() {
     for case in values().cases {
         let (kind, name) = case.object.split_once(' ').unwrap();
         let objects = render(&case.values);
@@ -48,7 +48,7 @@ fn each_value_reaches_the_object_that_it_is_for() {
 
 #[test]
 #[ignore = "needs helm"]
-fn only_the_disruption_budget_goes_if_it_is_turned_off() {
+fn disabling_the_disruption_budget_changes_nothing_else() {
     let mut expected = render(&json!({}));
     let budget = expected.remove("\"PodDisruptionBudget\" \"consul-server\"");
     assert!(budget.is_some());
@@ -58,7 +58,7 @@ fn only_the_disruption_budget_goes_if_it_is_turned_off() {
 
 #[test]
 #[ignore = "needs helm"]
-fn a_single_server_gets_no_disruption_budget() {
+fn single_server_gets_no_disruption_budget() {
     for (replicas, has_budget) in [(1, false), (3, true), (5, true)] {
         let objects = render(&json!({"replicaCount": replicas}));
         let budget = objects.get("\"PodDisruptionBudget\" \"consul-server\"");
@@ -70,14 +70,14 @@ fn a_single_server_gets_no_disruption_budget() {
 /// The API server adds these fields, so Argo CD reports a permanent diff if the chart omits them.
 #[test]
 #[ignore = "needs helm"]
-fn the_claim_template_has_api_version_and_kind() {
+fn claim_template_has_api_version_and_kind() {
     let objects = render(&json!({}));
     let claim = &objects[SERVERS]["spec"]["volumeClaimTemplates"][0];
     assert_eq!(claim["apiVersion"], "v1");
     assert_eq!(claim["kind"], "PersistentVolumeClaim");
 }
 
-/// Merges values into others, as Helm does with two files.
+/// Merges `values` into `into`, as Helm merges two values files.
 fn merge(into: &mut Value, values: &Value) {
     match (into, values) {
         (Value::Object(into), Value::Object(values)) => {
@@ -101,7 +101,8 @@ fn assert_unique(names: &[String]) {
     assert_eq!(different.len(), names.len(), "{names:?}");
 }
 
-/// Checks what Kubernetes would refuse in a Pod. `claims` are the names of its volume claims.
+/// Asserts that the API server would accept a Pod spec. `claims` are the names of its volume claim
+/// templates.
 fn check_pod(pod: &Value, claims: Vec<String>) {
     let volumes = [fields(&pod["volumes"], "name"), claims].concat();
     assert_unique(&volumes);
@@ -119,7 +120,7 @@ fn check_pod(pod: &Value, claims: Vec<String>) {
     }
 }
 
-/// Checks all objects that the chart makes with these values.
+/// Validates all objects that the chart renders with these values.
 fn check(values: &Value) {
     println!("{values}");
     for (key, object) in render(values) {
@@ -146,8 +147,8 @@ fn any_two_values_work_together() {
     let Values {
         bases, combined, ..
     } = values();
-    // Two numbers below 32 have a binary digit in common, unless each has the opposite of every digit
-    // of the other. So these groups, and all values together, contain each pair.
+    // Two numbers below 32 agree in at least one bit unless they are complements. So these groups,
+    // plus the group of all values, cover every pair.
     let mut groups = vec![combined.iter().collect::<Vec<_>>()];
     for (digit, bit) in (0..5).flat_map(|digit| [(digit, 0), (digit, 1)]) {
         let values = combined.iter().enumerate();
@@ -164,10 +165,10 @@ fn any_two_values_work_together() {
     }
 }
 
-/// With `--reuse-values`, Helm uses the defaults of the earlier chart, which lack the new values.
+/// With `--reuse-values`, Helm uses the previous chart's defaults, which lack the new values.
 #[test]
 #[ignore = "needs helm"]
-fn the_values_of_version_0_1_0_are_enough() {
+fn renders_with_the_defaults_of_version_0_1_0() {
     let defaults = std::fs::read_to_string(format!("{DEPLOY}/values.yaml")).unwrap();
     let mut values: Value = serde_saphyr::from_str(&defaults).unwrap();
     let earlier = "replicaCount podAntiAffinityPreset extraConfig secure ui image conveneImage imagePullSecrets persistence resources nodeSelector tolerations priorityClassName backup monitoring client sync components";

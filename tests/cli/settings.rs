@@ -1,5 +1,5 @@
-//! Tests that convene takes nothing for a fact that it does not know: where the agent listens, who
-//! this server is, and whether there is a leader.
+//! Tests that convene does not guess where the agent listens, which server it is, or whether there
+//! is a leader.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{ALONE, agent, fake};
@@ -12,19 +12,19 @@ use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::{Server, new_ip};
 
-/// Returns how often convene logged that the agent demands a certificate.
+/// Returns how many times convene logged that the agent requires a client certificate.
 pub fn missed_certificates(server: &Server) -> usize {
     server.count_naming("AgentUnavailable", "CONSUL_CLIENT_CERT")
 }
 
 pub fn until_certificate_missed(server: &Server) {
-    server.until("a demand for a certificate", || {
+    server.until("the client certificate warning", || {
         (missed_certificates(server) > 0).then_some(())
     });
 }
 
 #[test]
-fn an_agent_that_opens_its_api_late_can_still_demand_a_certificate() {
+fn missing_client_certificate_is_reported_if_the_api_opens_late() {
     let mut server = fake("sleep 1000");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     server.run(&ALONE, &command);
@@ -35,7 +35,7 @@ fn an_agent_that_opens_its_api_late_can_still_demand_a_certificate() {
 }
 
 #[test]
-fn an_agent_that_is_slow_at_first_can_still_demand_a_certificate() {
+fn missing_client_certificate_is_reported_if_the_agent_is_slow_at_first() {
     static IS_SLOW: AtomicBool = AtomicBool::new(true);
     let mut server = fake("sleep 1000");
     accept(SocketAddr::new(server.ip, 8500), |_connection| {
@@ -52,7 +52,7 @@ fn an_agent_that_is_slow_at_first_can_still_demand_a_certificate() {
 }
 
 #[test]
-fn discover_looks_where_the_agent_looks() {
+fn discover_uses_the_agents_retry_join() {
     let (mut server, other) = (fake(""), new_ip());
     let leader = format!("{other}:8300");
     serve_peer(
@@ -61,7 +61,7 @@ fn discover_looks_where_the_agent_looks() {
     );
     let command = [agent(&server), vec![format!("-retry-join={other}")]].concat();
     assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
-    // The agent joins the server by the user's own setting.
+    // The agent joins through the user's own `-retry-join`, so convene adds nothing.
     assert_eq!(server.rendered()["retry_join"], json!([]));
     let answer = server.convene(["discover"]).output().unwrap();
     let text = String::from_utf8_lossy(&answer.stdout);
@@ -72,7 +72,7 @@ fn discover_looks_where_the_agent_looks() {
 }
 
 #[test]
-fn an_agent_without_protection_is_reported() {
+fn unprotected_agent_is_reported() {
     let mut server = fake("sleep 60");
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     kubernetes.stateful_set("consul-server", &[server.ip]);

@@ -1,4 +1,4 @@
-//! Tests `convene sync` with a simulated agent and a simulated Kubernetes API that refuse calls.
+//! Tests how `convene sync` handles errors from a mock agent and a mock Kubernetes API.
 
 use crate::common::sync::{NODE, Node};
 use serde_json::{Value, json};
@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use support::http::{Request, serve};
 use support::server::{Server, new_ip};
 
-/// Creates a node with a simulated agent. `answer` returns a status code and a body. For `None`, the
-/// agent answers as if it had no services.
+/// Creates a node with a mock agent. `answer` returns a status code and a body, or `None` for the
+/// response of a healthy agent without services.
 fn node(answer: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
     let address = SocketAddr::new(new_ip(), 8500);
     serve(address, move |request| {
@@ -29,7 +29,7 @@ fn healthy(path: &str) -> Value {
     }
 }
 
-/// Creates a Pod that waits only for its readiness gate, since its check need not pass.
+/// Creates a Pod that is blocked only by its readiness gate, since its check does not have to pass.
 fn pod_at_its_gate(node: &Node, name: &str) {
     let annotations =
         json!({"convene.dev/service-names": "web", "convene.dev/service-health": "warning"});
@@ -37,7 +37,7 @@ fn pod_at_its_gate(node: &Node, name: &str) {
 }
 
 #[test]
-fn a_refused_service_stops_no_other_and_is_sent_more_rarely() {
+fn rejected_service_is_retried_with_backoff_and_blocks_no_other() {
     const GONE: &str = "convene_web_demo_gone";
     let requests: Arc<Mutex<Vec<String>>> = Arc::default();
     let seen = Arc::clone(&requests);
@@ -64,17 +64,18 @@ fn a_refused_service_stops_no_other_and_is_sent_more_rarely() {
     node.web("web-1", true);
     node.start_sync();
     node.until_event("ServiceRefused");
-    node.sync.until("rounds without the refused calls", || {
-        let rounds = count("/services");
-        (count("/registerwrong") + 1 < rounds && count(GONE) + 1 < rounds).then_some(())
-    });
+    node.sync
+        .until("rounds that skip the rejected requests", || {
+            let rounds = count("/services");
+            (count("/registerwrong") + 1 < rounds && count(GONE) + 1 < rounds).then_some(())
+        });
     assert!(count("/registerweb") > 0);
     let is_logged = |id: &str| node.sync.log().iter().any(|line| line["service"] == id);
     assert!(is_logged("convene_web_demo_web-1") && !is_logged(GONE));
 }
 
 #[test]
-fn a_gate_that_waits_for_the_catalog_says_why() {
+fn gate_blocked_by_the_catalog_reports_the_reason() {
     let own = json!([{"Name": NODE, "Addr": "10.0.0.1", "Status": 1}]);
     for (status, members, reason) in [
         (403, json!([]), "ServiceRefused"),
@@ -96,7 +97,7 @@ fn a_gate_that_waits_for_the_catalog_says_why() {
 }
 
 #[test]
-fn an_error_with_another_local_port_is_no_new_event() {
+fn errors_that_differ_only_in_the_local_port_share_one_event() {
     let calls = Arc::new(AtomicUsize::new(0));
     let port = Arc::clone(&calls);
     let mut node = node(move |_| {
@@ -114,7 +115,7 @@ fn an_error_with_another_local_port_is_no_new_event() {
 }
 
 #[test]
-fn missing_rights_are_logged_once_for_all_pods() {
+fn missing_permissions_are_logged_once_for_all_pods() {
     let mut node = node(|_| None);
     pod_at_its_gate(&node, "web-1");
     pod_at_its_gate(&node, "web-2");
@@ -135,7 +136,7 @@ fn missing_rights_are_logged_once_for_all_pods() {
 }
 
 #[test]
-fn a_failed_watch_is_logged_with_its_reason() {
+fn failed_watch_is_logged_with_its_reason() {
     let mut node = node(|_| None);
     pod_at_its_gate(&node, "web-1");
     node.start_sync();
@@ -151,9 +152,9 @@ fn a_failed_watch_is_logged_with_its_reason() {
     assert!(log.iter().all(is_ours));
 }
 
-/// The client gives up a watch a few seconds after the time for which it asks.
+/// The client abandons a watch a few seconds after the timeout that it requested.
 #[test]
-fn a_watch_is_renewed_within_a_minute() {
+fn watch_is_renewed_within_a_minute() {
     let mut node = node(|_| None);
     let watches: Arc<Mutex<Vec<String>>> = Arc::default();
     let (seen, address) = (Arc::clone(&watches), SocketAddr::new(new_ip(), 6443));
@@ -174,14 +175,14 @@ fn a_watch_is_renewed_within_a_minute() {
 }
 
 #[test]
-fn https_to_another_host_without_an_authority_is_warned_of() {
+fn https_to_another_host_without_a_ca_warns() {
     for (variable, value, warnings) in [
         ("CONSUL_CACERT", "", 1),
         ("CONSUL_CACERT", "ca.pem", 0),
         ("CONSUL_HTTP_SSL_VERIFY", "false", 0),
     ] {
         let mut node = node(|_| None);
-        // Without its Pod, `sync` ends before it looks for the agent.
+        // Without its Pod, `sync` exits before it contacts the agent.
         node.kubernetes.delete("pods/consul-client-1");
         node.sync
             .set("CONSUL_HTTP_ADDR", "https://agent.invalid")

@@ -10,7 +10,7 @@ use support::server::Server;
 const SECRET: &str = "pUqJrVyVRj5jsiYEkM";
 
 #[test]
-fn in_a_log_a_usage_error_is_one_line() {
+fn usage_error_is_a_single_log_line() {
     for words in [
         &["run", "--expct=3", "--", "consul", "agent"][..],
         &["run", "--expect=0", "--", "consul", "agent"],
@@ -32,7 +32,7 @@ fn in_a_log_a_usage_error_is_one_line() {
     }
 }
 
-/// Runs convene as a person does. Returns the exit code and the output.
+/// Runs convene as a user would in a terminal. Returns the exit code and the output.
 fn by_hand(words: &[&str]) -> (i32, String) {
     let mut server = Server::new("consul-server-0");
     server.set("CONVENE_LOG_FORMAT", "");
@@ -41,7 +41,7 @@ fn by_hand(words: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn a_mistake_leads_to_what_was_meant_and_to_the_help_of_its_command() {
+fn usage_error_suggests_a_fix_and_the_subcommands_help() {
     for (words, meant) in [
         (&["run", "consul", "agent"][..], "run -- consul agent"),
         (&["init", "consul", "agent"], "init -- consul agent"),
@@ -68,7 +68,7 @@ fn a_mistake_leads_to_what_was_meant_and_to_the_help_of_its_command() {
 }
 
 #[test]
-fn a_mistake_repeats_no_secret() {
+fn usage_error_does_not_echo_secrets() {
     let (setting, key) = (format!("secret_access_key={SECRET}"), format!("{SECRET}="));
     for words in [
         &["run", "--discover", &format!("provider=aws {setting}")][..],
@@ -87,7 +87,7 @@ fn a_mistake_repeats_no_secret() {
 }
 
 #[test]
-fn two_spellings_mean_the_same() {
+fn aliases_are_equivalent() {
     assert_eq!(by_hand(&["version"]), by_hand(&["--version"]));
     let missing = by_hand(&["inject", "--image=a", "missing.yaml"]);
     assert_eq!(
@@ -104,7 +104,7 @@ fn two_spellings_mean_the_same() {
 }
 
 #[test]
-fn without_a_subcommand_convene_prints_its_help() {
+fn prints_help_without_a_subcommand() {
     let mut server = Server::new("consul-server-0");
     server.spawn(server.convene::<&str>([]));
     assert_eq!(server.end(), 64);
@@ -112,7 +112,7 @@ fn without_a_subcommand_convene_prints_its_help() {
 }
 
 #[test]
-fn a_persons_mistake_is_no_log_line() {
+fn cli_error_is_plain_text() {
     let mut server = Server::new("consul-server-0");
     server.set("CONVENE_LOG_FORMAT", "");
     server.spawn(server.convene(["inject", "--image=convene", "missing.yaml"]));
@@ -125,7 +125,7 @@ fn a_persons_mistake_is_no_log_line() {
 }
 
 #[test]
-fn an_empty_variable_counts_as_not_set() {
+fn empty_environment_variable_counts_as_unset() {
     let mut server = fake("exit 7");
     for name in [
         "CONVENE_EXPECT",
@@ -143,9 +143,8 @@ fn an_empty_variable_counts_as_not_set() {
 }
 
 #[test]
-fn a_variable_that_consuls_agent_does_not_read_keeps_it_from_nothing() {
-    // If a manifest refers to a variable that does not exist, Kubernetes leaves the text
-    // `$(HOST_IP)` as it is.
+fn invalid_variable_that_the_agent_ignores_does_not_block_the_start() {
+    // If a manifest references an undefined variable, Kubernetes leaves `$(HOST_IP)` unexpanded.
     for name in ["CONSUL_HTTP_ADDR", "POD_IP", "POD_IPS"] {
         let mut server = fake("exit 7");
         server.set(name, "$(HOST_IP):8500");
@@ -160,7 +159,7 @@ fn a_variable_that_consuls_agent_does_not_read_keeps_it_from_nothing() {
 }
 
 #[test]
-fn a_misspelt_variable_is_named() {
+fn misspelled_environment_variable_is_reported() {
     let mut server = fake("exit 7");
     server
         .set("CONVENE_EXPCT", "3")
@@ -181,7 +180,7 @@ fn a_misspelt_variable_is_named() {
 }
 
 #[test]
-fn no_output_and_no_file_has_a_secret() {
+fn secrets_appear_in_no_output_or_file() {
     let mut server = fake("exit 7");
     server
         .set("CONSUL_HTTP_TOKEN", SECRET)
@@ -196,8 +195,7 @@ fn no_output_and_no_file_has_a_secret() {
     let files =
         ["convene/agent.json", "convene/state.json"].map(|file| server.json(file).to_string());
     assert!(files.iter().all(|file| file != "null"));
-    // This setting has a syntax error. convene must warn about the setting, but must not print the
-    // secret.
+    // This setting has a syntax error. convene must warn about it without printing the secret.
     command.push(format!("-hcl=node_name = {SECRET}"));
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
     server.until_logged("ConfigurationUnclear");
@@ -209,7 +207,7 @@ fn no_output_and_no_file_has_a_secret() {
 }
 
 #[test]
-fn a_flag_and_its_value_in_one_word_are_refused_without_the_value() {
+fn flag_and_value_in_one_argument_is_rejected_without_echoing_the_value() {
     let mut server = fake("exit 7");
     let mut command = agent(&server);
     command.push(format!("-encrypt {SECRET}"));
@@ -219,7 +217,7 @@ fn a_flag_and_its_value_in_one_word_are_refused_without_the_value() {
 }
 
 #[test]
-fn a_refused_value_with_a_secret_is_not_repeated() {
+fn rejected_value_with_a_secret_is_not_echoed() {
     let mut server = fake("exit 7");
     let source = format!("--discover=provider=aws secret_access_key={SECRET}");
     assert_eq!(server.run_to_end(&[&source], &agent(&server)), 64);
@@ -228,7 +226,7 @@ fn a_refused_value_with_a_secret_is_not_repeated() {
 }
 
 #[test]
-fn convene_writes_its_log_as_the_agent_does() {
+fn log_format_follows_the_agents() {
     for (flag, is_json) in [("-log-json", true), ("-log-json=false", false)] {
         let mut server = fake("exit 7");
         server.set("CONVENE_LOG_FORMAT", "");
@@ -240,7 +238,7 @@ fn convene_writes_its_log_as_the_agent_does() {
 }
 
 #[test]
-fn a_person_reads_which_kubernetes_api_was_asked() {
+fn connection_error_names_the_api_server_and_context() {
     let mut server = Server::new("consul-server-0");
     let api = SocketAddr::new(server.ip, 6443);
     let kubeconfig = server.file("kubeconfig");
@@ -264,7 +262,7 @@ fn a_person_reads_which_kubernetes_api_was_asked() {
 }
 
 #[test]
-fn values_may_be_written_as_in_a_manifest() {
+fn accepts_value_formats_common_in_manifests() {
     let mut server = fake("exit 7");
     server.set("CONVENE_CREATE_DATA_DIR", "1");
     server.set("CONVENE_EXEC", "0");
@@ -283,7 +281,7 @@ fn values_may_be_written_as_in_a_manifest() {
 }
 
 #[test]
-fn only_the_subcommand_says_who_reads_the_output() {
+fn audience_depends_only_on_the_subcommand() {
     use cli::Audience::{self, Container, Person};
     for (words, expected) in [
         ("convene doctor sync", Person),
@@ -297,7 +295,7 @@ fn only_the_subcommand_says_who_reads_the_output() {
 }
 
 #[test]
-fn a_duration_that_would_overflow_is_refused() {
+fn overflowing_duration_is_rejected() {
     let server = Server::new("consul-server-0");
     for flag in ["--grace-period", "--disk-timeout"] {
         let mut run = server.convene(["run", flag, &u64::MAX.to_string(), "--", "true"]);

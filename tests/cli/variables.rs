@@ -1,4 +1,4 @@
-//! Tests the warnings about variables that only the entrypoint of Consul's image reads.
+//! Tests the warnings about environment variables that only the Consul image's entrypoint reads.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{ALONE, agent, fake};
@@ -30,7 +30,7 @@ fn warned_of(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn run_warns_of_each_variable_and_applies_none() {
+fn run_warns_about_each_variable_and_applies_none() {
     for options in [&ALONE[..], &[ALONE[0], ALONE[1], "--exec"]] {
         let mut server = with_variables();
         assert_eq!(server.run_to_end(options, &agent(&server)), 0);
@@ -41,12 +41,12 @@ fn run_warns_of_each_variable_and_applies_none() {
 }
 
 #[test]
-fn run_is_silent_about_a_variable_that_has_its_effect() {
+fn run_does_not_warn_about_a_variable_that_takes_effect() {
     let mut server = with_variables();
     let directory = server.file("config");
     fs::create_dir(&directory).unwrap();
     let mut command = agent(&server);
-    // A script has written the file before it started convene.
+    // A script wrote the file before it started convene.
     fs::write(directory.join("local.json"), format!("{SETTINGS}\n")).unwrap();
     command.push(format!("-config-dir={}", directory.display()));
     assert_eq!(server.run_to_end(&ALONE, &command), 0);
@@ -59,7 +59,7 @@ fn run_is_silent_about_a_variable_that_has_its_effect() {
 }
 
 #[test]
-fn init_warns_of_its_own_variables_unless_the_command_is_for_the_entrypoint() {
+fn init_warns_about_its_own_variables_unless_the_command_uses_the_entrypoint() {
     for (first_word, expected) in [(0, &[LOCAL, BIND][..]), (1, &[])] {
         let mut server = with_variables();
         // convene's own image has no entrypoint script.
@@ -71,7 +71,7 @@ fn init_warns_of_its_own_variables_unless_the_command_is_for_the_entrypoint() {
 }
 
 #[test]
-fn init_warns_of_the_variables_of_the_agents_container() {
+fn init_warns_about_variables_of_the_agent_container() {
     for (key, expected) in [("command", &[LOCAL][..]), ("args", &[])] {
         let mut server = fake("");
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));

@@ -129,7 +129,7 @@ fn links_in_messages_and_alerts_resolve() {
 }
 
 #[test]
-fn the_reference_lists_every_label_and_annotation() {
+fn reference_lists_every_label_and_annotation() {
     let sources = sources();
     let listed = include_str!("../../docs/reference/labels.md");
     let listed = words_after(listed, "`convene.dev/", "-");

@@ -1,6 +1,5 @@
-//! Checks that `docs/reference/` matches the flags, the comments in the source code, the Roles, and
-//! the values of the Helm chart.
-//! `UPDATE=1` rewrites the pages.
+//! Checks that `docs/reference/` matches the flags, the doc comments, the Roles and the Helm
+//! values. `UPDATE=1` regenerates the pages.
 
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
@@ -28,8 +27,8 @@ fn read(file: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
 }
 
-/// Returns the lines between `start` and `end`, each with the comment above that line: for example
-/// `("Done = 0", "Done.")`.
+/// Returns each item between `start` and `end` with its doc comment, for example `("Done = 0",
+/// "Done.")`.
 fn documented(file: &str, start: &str, end: &str) -> Vec<(String, String)> {
     let text = read(file);
     let (_, after) = text.split_once(start).unwrap();
@@ -95,8 +94,8 @@ fn argument(argument: &Arg) -> Vec<String> {
     ]
 }
 
-/// Returns the arguments of a command, or an empty text if it has none of its own. `described` has
-/// the first command of each row so far: an argument that is described there gets only a link.
+/// Renders the arguments of a command, or an empty string if it has none of its own. `described`
+/// maps each row so far to the first command that has it, so a repeated argument becomes a link.
 fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -> String {
     let is_everywhere =
         |argument: &&Arg| argument.is_global_set() && command.get_name() != "convene";
@@ -211,8 +210,8 @@ fn reasons() -> String {
     )
 }
 
-/// Returns a table row for each rule of a Role. The comment above a rule says what the rule is for,
-/// and what happens without it.
+/// Returns a table row for each rule of a Role. The comment above a rule gives its purpose and what
+/// happens without it.
 fn rules(file: &str) -> Vec<Vec<String>> {
     let text = read(file);
     let rules = text
@@ -303,7 +302,7 @@ fn files() -> String {
     )
 }
 
-/// Returns a table of the Helm chart's values. The comment above a value says what it is for.
+/// Returns a table of the Helm values, each described by the comment above it.
 fn values_table() -> String {
     let text = read("deploy/values.yaml");
     let (mut rows, mut comment, mut parent) = (Vec::new(), String::new(), String::new());
@@ -337,7 +336,7 @@ fn values() -> String {
     )
 }
 
-/// Returns a table row for each metric, as Prometheus reads it.
+/// Returns a table of the metrics, parsed from their Prometheus exposition.
 fn metrics() -> String {
     let metrics = Metrics::default();
     metrics.enter("running");
@@ -349,7 +348,7 @@ fn metrics() -> String {
         if let Some(words) = line.strip_prefix("# HELP ") {
             help = words.split_once(' ').unwrap().1;
         } else if !line.starts_with('#') {
-            // Leave out the value of the metric and of its label.
+            // Drop the metric's value and its label value.
             let name = line.split([' ', '=']).next().unwrap();
             let end = if name.contains('{') { "}" } else { "" };
             rows.push(vec![code(format!("{name}{end}")), help.to_owned()]);

@@ -14,7 +14,7 @@ use support::server::{Server, new_ip};
 
 #[test]
 #[ignore = "needs root"]
-fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
+fn agent_that_drops_root_can_read_convenes_files() {
     let mut server =
         fake("cat \"$DATA\"/convene/*.json >/dev/null && touch \"$DATA/ok\" && exit 7");
     // A volume gets this owner and mode if the Pod has `fsGroup: 1000`.
@@ -32,8 +32,8 @@ fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
     ]
     .concat();
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
-    // Give the volume to the user `consul`, as the image's entrypoint does. convene must give its
-    // own files to that user too, since a later convene may run as `consul`.
+    // Change the volume's owner to `consul`, as the image's entrypoint does. convene must change
+    // the owner of its own files too, since a later convene may run as `consul`.
     chown(&server.data, Some(Uid::from_raw(100)), None).unwrap();
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
     assert_eq!(
@@ -43,14 +43,14 @@ fn an_agent_that_drops_from_root_reads_what_convene_wrote() {
 }
 
 #[test]
-fn the_command_may_begin_with_the_subcommand() {
+fn command_may_start_with_the_agent_subcommand() {
     let mut server = fake("test \"$1\" = agent && exit 7");
     let command = agent(&server);
     assert_eq!(server.run_to_end(&ALONE, &command[1..]), 7);
 }
 
 #[test]
-fn a_deployments_server_keeps_its_name() {
+fn server_in_a_deployment_keeps_its_node_name() {
     let kubernetes = api();
     let mut server = fake("exit 7");
     server.in_kubernetes(&kubernetes);
@@ -58,14 +58,14 @@ fn a_deployments_server_keeps_its_name() {
         server.set("POD_NAME", pod);
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
         assert_eq!(server.rendered()["node_name"], "consul-5d8f9c7b6d-x2k9p");
-        // If this server lost its volume, it would return under another name. Then autopilot must
-        // remove the old name, so convene does not turn that off.
+        // If this server lost its volume, it would return under another name. Autopilot must then
+        // remove the old one, so convene leaves dead server cleanup enabled.
         assert_eq!(server.rendered()["autopilot"], Value::Null);
     }
 }
 
 #[test]
-fn a_service_mesh_that_answers_for_a_server_is_named() {
+fn service_mesh_that_intercepts_a_peer_is_reported() {
     let peer = new_ip();
     accept(SocketAddr::new(peer, 8300), drop);
     serve(SocketAddr::new(peer, 8500), |_| Some((503, Value::Null)));
@@ -86,7 +86,7 @@ fn a_service_mesh_that_answers_for_a_server_is_named() {
 }
 
 #[test]
-fn addresses_may_stand_in_brackets() {
+fn ipv6_addresses_may_be_bracketed() {
     for (pod_ip, discover, more) in [
         ("::1", "static:::1", ["-bind=[::]", "-client=[::]"]),
         ("[::1]", "static:[::1]", ["-advertise=[::1]", "-client=::"]),
@@ -113,7 +113,7 @@ fn addresses_may_stand_in_brackets() {
 }
 
 #[test]
-fn a_server_advertises_the_interface_that_it_binds() {
+fn server_advertises_the_interface_it_binds() {
     let mut server = fake("exit 7");
     let command = agent_with(&server, &[r#"-bind={{ GetInterfaceIP "lo" }}"#]);
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
@@ -141,13 +141,13 @@ fn a_server_advertises_the_interface_that_it_binds() {
 }
 
 #[test]
-fn what_the_images_entrypoint_does_with_its_variables_counts() {
+fn entrypoint_environment_variables_are_taken_into_account() {
     let peer = Server::new("consul-server-1");
     let mut answers = healthy(&peer);
     answers["/v1/catalog/datacenters"] = json!(["eu1"]);
     serve_peer(peer.ip, answers);
-    // The entrypoint writes the variable into local.json only when it starts the agent. Consul
-    // reads the files of a directory in the order of their names.
+    // The entrypoint writes the variable to local.json only when it starts the agent. Consul reads
+    // the files in a config directory in lexical order.
     for (variable, later_file, has_named_file) in [("eu1", "us1", true), ("us1", "eu1", false)] {
         let mut server = fake("exit 7");
         let directory = server.file("config").display().to_string();
@@ -172,7 +172,7 @@ fn what_the_images_entrypoint_does_with_its_variables_counts() {
 }
 
 #[test]
-fn a_server_is_asked_at_the_address_that_the_cluster_lists() {
+fn peer_is_queried_at_its_advertised_address() {
     let peer = Server::new("consul-server-1");
     let advertised = SocketAddr::new(new_ip(), 8300);
     let mut answers = healthy(&peer);
@@ -193,7 +193,7 @@ fn a_server_is_asked_at_the_address_that_the_cluster_lists() {
 
 #[test]
 #[ignore = "needs root, unshare"]
-fn a_read_only_volume_keeps_no_server_with_data_from_starting() {
+fn read_only_volume_does_not_block_a_server_with_data() {
     for (has_data, code, script) in [
         (true, 7, "case \"$*\" in *-hcl=*) exit 7; esac"),
         (false, 73, "exit 7"),

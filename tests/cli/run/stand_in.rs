@@ -3,7 +3,7 @@
 use crate::common::fake_agent::{ALONE, agent, fake};
 
 #[test]
-fn no_program_of_the_user_inherits_the_address_of_the_stand_in() {
+fn user_programs_do_not_inherit_the_stand_in_address() {
     const USERS: &str = "http://127.0.0.1:1";
     for (wrapper, flag, keeps_variable) in [
         (None, None, false),

@@ -1,4 +1,4 @@
-//! Tests servers whose cluster is not exactly one StatefulSet with all of its Pods.
+//! Tests clusters that do not consist of exactly one StatefulSet with all of its Pods.
 
 use crate::common::fake_agent::{RUNS, fake, run_fake, write_file};
 use crate::common::mock_agent::{healthy, serve_agent};
@@ -9,13 +9,12 @@ use support::kubernetes::Kubernetes;
 use support::rpc::serve_peer;
 use support::server::{Server, new_ip};
 
-/// Returns a server with a fake agent, which is one of three voters. Another server holds the
-/// restart lock. The other two answer at the addresses of their Pods, but not at those of their
-/// Services.
+/// Returns a server with a fake agent that is one of three voters, while another server holds the
+/// restart lock. Its peers respond at their Pod IPs, but not at their per-Pod Service addresses.
 fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
     let kubernetes = api();
     let mut server = fake(RUNS);
-    // A server with data starts at once.
+    // A server with data starts immediately.
     write_file(&server, "raft/raft.db", "");
     let pods = [server.ip, new_ip(), new_ip()];
     kubernetes.stateful_set("consul-server", &pods);
@@ -41,7 +40,7 @@ fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
 }
 
 #[test]
-fn servers_whose_services_are_all_new_restart_at_once() {
+fn servers_restart_immediately_if_all_service_addresses_changed() {
     let (kubernetes, server) = behind_the_lock(true);
     kubernetes.apply(
         "services/consul-server-0",
@@ -51,7 +50,7 @@ fn servers_whose_services_are_all_new_restart_at_once() {
 }
 
 #[test]
-fn without_a_leader_no_server_waits_for_the_restart_lock() {
+fn leaderless_server_does_not_wait_for_the_restart_lock() {
     let (kubernetes, mut server) = behind_the_lock(false);
     delete(&kubernetes, &mut server);
 }

@@ -1,4 +1,4 @@
-//! Tests the certificates themselves.
+//! Tests signing certificates with a user-provided CA.
 
 use convene_controllers::secrets::authority::{Authority, is_accepted};
 use std::fs;
@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::SystemTime;
 use support::command::run;
 
-/// Authorities that people bring have names and keys of other kinds.
+/// User-provided CAs have other subjects and key types than the generated one.
 #[test]
 #[ignore = "needs openssl"]
-fn every_usual_authority_can_sign() {
+fn common_ca_key_types_can_sign() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let openssl = |arguments: &str| {

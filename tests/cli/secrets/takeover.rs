@@ -1,5 +1,5 @@
-//! Tests what `convene secrets` makes of what it finds: the Secrets of the script that did this work
-//! before, Secrets that somebody has created, and Consul's configuration.
+//! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
+//! script or by the user, and Consul's configuration.
 
 use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, SERVER, TRUSTED};
 use convene_controllers::secrets::authority::is_accepted;
@@ -8,10 +8,10 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 use support::wait::until;
 
-/// The Secrets of a cluster that the script, `secure.sh`, has made.
+/// The Secrets of a cluster that was set up by `secure.sh`.
 pub const OF_SCRIPT: &str = include_str!("../../fixtures/secrets-of-script.json");
 
-/// The names in a certificate without any settings of Consul.
+/// The SANs of a server certificate with Consul's default datacenter and domain.
 pub const NAMES: [&str; 5] = [
     "server.dc1.consul",
     "consul",
@@ -20,8 +20,8 @@ pub const NAMES: [&str; 5] = [
     "consul.demo.svc.cluster.local",
 ];
 
-/// Whether clients that trust the ConfigMap `consul-ca` accept the servers' certificate for these
-/// names after some days.
+/// Whether a client that trusts the ConfigMap `consul-ca` accepts the servers' certificate for
+/// these names, `days` from now.
 pub fn is_valid(cluster: &Cluster, names: &[&str], days: u64) -> bool {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let time = SystemTime::now() + Duration::from_secs(days * 86400);
@@ -35,7 +35,7 @@ pub fn is_valid(cluster: &Cluster, names: &[&str], days: u64) -> bool {
 }
 
 #[test]
-fn a_key_that_cannot_be_read_is_never_replaced() {
+fn unreadable_ca_key_is_never_replaced() {
     for key in [
         "",
         "no key",
@@ -60,7 +60,7 @@ fn a_key_that_cannot_be_read_is_never_replaced() {
 }
 
 #[test]
-fn the_first_certificate_has_the_names_of_the_configuration() {
+fn certificate_sans_follow_consuls_config() {
     for (file, text, name) in [
         (
             "server.hcl",
@@ -104,7 +104,7 @@ fn the_first_certificate_has_the_names_of_the_configuration() {
         cluster.until_value(CERTIFICATE, "tls.crt");
         assert!(is_valid(&cluster, &[name, "localhost"], 0), "{text}");
         assert!(!is_valid(&cluster, &["server.c.consul"], 0));
-        // The Helm chart has more settings in a variable.
+        // The Helm chart passes more config in an environment variable.
         cluster
             .secrets
             .set("EXTRA_CONFIG", "{\"datacenter\":\"helm\",\"domain\":\"x\"}");
@@ -120,7 +120,7 @@ fn the_first_certificate_has_the_names_of_the_configuration() {
 }
 
 #[test]
-fn a_gossip_secret_without_a_key_stops_only_a_new_cluster() {
+fn gossip_secret_without_a_key_blocks_only_a_new_cluster() {
     let mut cluster = Cluster::new();
     cluster.write("secrets/consul-gossip", "key", "a2V5");
     cluster.secure();
@@ -134,7 +134,7 @@ fn a_gossip_secret_without_a_key_stops_only_a_new_cluster() {
 }
 
 #[test]
-fn a_certificate_has_the_names_of_all_services_and_pods() {
+fn certificate_covers_all_service_and_pod_names() {
     let mut cluster = Cluster::new();
     cluster.secure();
     cluster.until_value(CERTIFICATE, "tls.crt");
@@ -151,7 +151,7 @@ fn a_certificate_has_the_names_of_all_services_and_pods() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn an_authority_for_only_some_names_still_signs() {
+fn ca_with_name_constraints_still_signs() {
     let mut cluster = Cluster::new();
     let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 999 \
         -keyout tls.key -out tls.crt -subj /CN=own -addext 'nameConstraints=excluded;DNS:service.consul'";
