@@ -2,9 +2,11 @@
 
 use crate::common::fake_agent::{ALONE, agent, fake};
 use serde_json::Value;
+use std::fs::{self, Permissions};
 use std::io::Write;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use support::http::request;
@@ -67,19 +69,24 @@ fn full_pipe_does_not_block_exec() {
 #[test]
 fn log_is_flushed_before_exec_and_before_exit() {
     let server = fake(r#"echo '{"reason": "FromAgent"}' >&2"#);
-    let mut missing = agent(&server);
-    missing[0] = server.file("consul").display().to_string();
-    for (options, agent, last) in [
-        (&["--exec"][..], &agent(&server), "FromAgent"),
-        (&["--exec"], &missing, "CommandNotFound"),
-        (&[], &missing, "CommandNotFound"),
+    // A missing interpreter is only detected by `exec`, after the flush.
+    let (mut broken, mut missing) = (agent(&server), agent(&server));
+    broken[0] = server.file("consul").display().to_string();
+    missing[0] = server.file("missing/consul").display().to_string();
+    fs::write(&broken[0], "#!/missing/interpreter\n").unwrap();
+    fs::set_permissions(&broken[0], Permissions::from_mode(0o755)).unwrap();
+    for (options, agent, is_prepared, last) in [
+        (&["--exec"][..], &agent(&server), true, "FromAgent"),
+        (&["--exec"], &broken, true, "CommandNotFound"),
+        (&[], &missing, false, "CommandNotFound"),
     ] {
         let output = run(&server, options, agent).output().unwrap();
         let log: Vec<Value> = String::from_utf8_lossy(&output.stderr)
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect();
-        assert!(log.iter().any(|line| line["rule"].is_string()), "{log:?}");
+        let has_decision = log.iter().any(|line| line["rule"].is_string());
+        assert_eq!(has_decision, is_prepared, "{log:?}");
         assert_eq!(log.last().unwrap()["reason"], last, "{log:?}");
     }
 }
