@@ -1,6 +1,6 @@
-# The servers with which `make bench-cluster` compares convene: plain Consul, set up like the servers of HashiCorp's chart. They advertise
-# the addresses of their Pods, leave the cluster at every stop, and are Ready as soon as they know a leader. Elections have Consul's default
-# timing.
+# The baseline for `make bench-cluster`: plain Consul, configured like the servers of HashiCorp's
+# chart. The servers advertise their Pod IPs, leave the cluster on every shutdown, and are Ready as
+# soon as they report a leader. Elections use Consul's default timing.
 apiVersion: v1
 kind: Service
 metadata:
@@ -56,8 +56,8 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector: {matchLabels: *labels}
-      # The chart has an init container too. DNS learns the Pod's address while the init container runs. Without that delay, the first join
-      # would fail.
+      # The chart has an init container too. It gives DNS time to publish the Pod IP, without which
+      # the first join would fail.
       initContainers:
         - name: before
           image: hashicorp/consul

@@ -1,13 +1,12 @@
-//! `make bench-cluster`: measures how long servers on Kubernetes take until all are Ready and vote:
-//! when they form a cluster, and after restarts and losses. It also counts the locks that
-//! applications lose meanwhile. The bench compares servers with convene to servers that are set up
-//! as in HashiCorp's chart.
+//! `make bench-cluster`: measures how long servers on Kubernetes take to all become Ready voters,
+//! both at cluster formation and after restarts and failures. It also counts the locks that
+//! applications lose in the meantime. Servers with convene are compared with servers configured
+//! like HashiCorp's chart.
 //!
-//! Prints a Markdown table, and the aims that were missed. The exit code is 1 if an aim was missed.
-//! `CONVENE_BENCH_RUNS` is the number of runs (default: 5). `CONVENE_BENCH_SIDES` and
-//! `CONVENE_BENCH_ROWS` select a part, such as `convene,chart-shaped` and `formation,rolling
-//! restart`. `CONVENE_BENCH_AT_ONCE` is the number of clusters that are measured at the same time
-//! (default: 1).
+//! Prints a Markdown table and any missed targets, and exits with 1 if there are any.
+//! `CONVENE_BENCH_RUNS` sets the number of runs (default: 5). `CONVENE_BENCH_SIDES` and
+//! `CONVENE_BENCH_ROWS` select a subset, such as `convene,chart-shaped` and `formation,rolling
+//! restart`. `CONVENE_BENCH_AT_ONCE` sets how many clusters are measured concurrently (default: 1).
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -28,34 +27,33 @@ use support::writer::Writes;
 
 /// How long to wait for a cluster. Without convene, some clusters never recover.
 const LIMIT: Duration = Duration::from_secs(240);
-/// A pause after each measurement, so that Kubernetes can finish its work before the next
-/// measurement.
+/// The delay between measurements, which lets Kubernetes settle.
 const SETTLE: Duration = Duration::from_secs(5);
-/// How long CoreDNS keeps an answer. If all Pods are replaced sooner after the last measurement,
-/// DNS returns only addresses that are gone.
+/// The TTL of the CoreDNS cache. If all Pods are replaced within this time of the last measurement,
+/// DNS returns only stale addresses.
 const DNS_CACHE: Duration = Duration::from_secs(30);
-/// The aim for the longest write pause when servers stop gracefully.
+/// The target for the longest write pause during graceful shutdowns.
 const PAUSE: Duration = Duration::from_secs(1);
 const SERVERS: usize = 3;
-/// How long a slow restart takes longer, and how long a drained node stays away.
+/// The extra delay of a slow restart, and how long a drained node stays cordoned.
 const SLOW: Duration = Duration::from_secs(12);
 
-/// The measurements, in this order. Measurements after a formation use the cluster that has formed.
+/// The measurements, in execution order. Those after a formation reuse its cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Row {
     Formation,
-    /// All objects and volumes are deleted, and the objects are applied again at once in the same
+    /// All objects and volumes are deleted, and the objects are immediately reapplied in the same
     /// namespace.
     FormationAgain,
     RollingRestart,
-    /// A server's node is drained, and available again after a while.
+    /// A server's node is drained and later uncordoned.
     Drain,
     OneKilled,
     TwoKilled,
     TwoDeleted,
     AllDeleted,
     AllKilled,
-    /// Each server is away for longer, as when an image is pulled.
+    /// Each server is down for longer, as during an image pull.
     SlowRestart,
     /// All objects but the volumes are deleted, and applied again as soon as the Pods are gone.
     InstalledAgain,
@@ -75,8 +73,8 @@ const ROWS: [Row; 11] = [
     Row::InstalledAgain,
 ];
 
-/// The setups that are compared. Those of `deploy/server` have aims, and the number is the aim for
-/// the median of a formation, in seconds.
+/// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
+/// for the median formation time in seconds.
 const SIDES: [(&str, Option<f64>); 9] = [
     ("convene", Some(7.0)),
     ("init-container", Some(10.0)),
@@ -89,7 +87,7 @@ const SIDES: [(&str, Option<f64>); 9] = [
     ("chart-shaped-fast", None),
 ];
 
-/// The setups whose servers have new addresses after a kill, and the setup that they must beat.
+/// The setups whose servers get new addresses after a kill. They must beat [`PLAIN`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
 const PLAIN: &str = "chart-shaped";
 
@@ -97,13 +95,13 @@ const PLAIN: &str = "chart-shaped";
 struct Run {
     side: &'static str,
     row: Row,
-    /// The seconds until all servers were Ready and voted. Infinite if that never happened.
+    /// Seconds until all servers were Ready voters, or infinity if they never were.
     seconds: f64,
     seen: Option<Seen>,
 }
 
-/// What applications saw during a disturbance. A formation has no applications, since nobody can
-/// write before a cluster exists.
+/// The impact of a disturbance on applications. It is not measured for a formation, because no
+/// writes are possible before the cluster exists.
 struct Seen {
     writes: Writes,
     /// Ordinary locks, and locks without a node check.
@@ -117,7 +115,7 @@ struct Figures {
     fewest_voters: Option<usize>,
     /// The longest pause of writes in each run, in seconds.
     pause: Option<Spread>,
-    /// The seconds until the last write began that a server did not accept.
+    /// Seconds until the start of the last write that a server did not accept.
     all_accept: Option<Spread>,
     lost_writes: usize,
     locks: [Lost; 2],
@@ -171,8 +169,8 @@ fn measure_cluster(side: &Side, rows: &[Row]) -> Vec<Run> {
     runs
 }
 
-/// Runs a measurement once. Returns the seconds until all servers were Ready and voted, and what
-/// applications saw.
+/// Runs a measurement once. Returns the seconds until all servers were Ready voters, and the impact
+/// on applications.
 fn measure(servers: &Servers, manifest: &str, row: Row) -> (f64, Option<Seen>) {
     match row {
         Row::FormationAgain => {
@@ -217,7 +215,7 @@ fn disturb(servers: &Servers, manifest: &str, row: Row) {
     }
 }
 
-/// Prints a line for each measurement and setup, and returns the aims that were missed.
+/// Prints a row for each measurement and setup, and returns the missed targets.
 fn print_table(runs: &[Run]) -> Vec<String> {
     println!(
         "| | | runs | seconds | fewest voters | longest write pause s | each accepts writes s | lost writes | lost locks | without node check |"
@@ -265,7 +263,7 @@ impl Figures {
         })
     }
 
-    /// Returns the aim that an example has missed beside plain Consul.
+    /// Returns the target that an example missed relative to plain Consul, if any.
     fn missed_beside(&self, row: Row, plain: &Self) -> Option<String> {
         let all_accept =
             |figures: &Self| figures.all_accept.map_or(f64::INFINITY, |all| all.median);
@@ -283,7 +281,7 @@ impl Figures {
         (!is_met || self.seconds.median.is_infinite()).then(|| aim.to_owned())
     }
 
-    /// Returns the aims that were missed. `formation` is the aim for the median of a formation, in
+    /// Returns the missed targets. `formation` is the target for the median formation time in
     /// seconds.
     fn missed(&self, row: Row, formation: f64) -> Vec<String> {
         let (seconds, graceful) = match row {

@@ -1,8 +1,9 @@
-//! `make bench-inject MANIFESTS="FILE..."`: takes over the Consul servers of these manifests with
-//! `convene inject`, by the steps of docs/migrate.md, while clients write.
+//! `make bench-inject MANIFESTS="FILE..."`: migrates the Consul servers in these manifests with
+//! `convene inject` under write load, following docs/migrate.md.
 //!
-//! Each manifest first runs as it is, but with the images, volumes and nodes of the test cluster.
-//! Prints a Markdown table. The exit code is 1 if a cluster did not form, or lost a write.
+//! Each manifest is first deployed unchanged, apart from using the test cluster's images, volumes
+//! and nodes. Prints a Markdown table, and exits with 1 if a cluster failed to form or lost a
+//! write.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -19,7 +20,7 @@ use support::namespace::{Servers, items, offer_volumes};
 
 /// How long Kubernetes may take to replace all servers.
 const ROLLOUT: Duration = Duration::from_secs(600);
-/// A pause before each measurement, so that Kubernetes can finish its work.
+/// The delay before each measurement, which lets Kubernetes settle.
 const SETTLE: Duration = Duration::from_secs(5);
 /// Creates the Secret `consul` with certificates and a gossip key.
 const SECRET: &str = r#"
@@ -175,7 +176,7 @@ fn adapt(set: &mut Value) {
     }
 }
 
-/// Finds Consul's management token: in the container's environment, or by `acl bootstrap`.
+/// Gets Consul's management token from the container's environment, or by bootstrapping ACLs.
 fn find_token(servers: &Servers, pod: &Value) {
     let given = items(&pod["containers"][0]["env"]).find(|it| it["name"] == "CONSUL_HTTP_TOKEN");
     if let Some(token) = given.and_then(|given| given["value"].as_str()) {

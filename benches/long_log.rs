@@ -1,8 +1,8 @@
-//! `make bench-long-log`: restarts three servers one after the other, while clients write and read.
+//! `make bench-long-log`: does a rolling restart of three servers under read and write load.
 //!
-//! Before that, it writes 1 GB since the last Raft snapshot, or `CONVENE_BENCH_MB`. A server needs
-//! seconds to apply such a log after its start. The exit code is 1 if, with convene, an answer of a
-//! Ready server lacked data, a server became unready, or writes paused for more than 0.3 s.
+//! It first writes 1 GB (or `CONVENE_BENCH_MB`) since the last Raft snapshot, which takes a server
+//! several seconds to replay at startup. Exits with 1 if, with convene, a Ready server returned a
+//! response with missing data, a server became unready, or writes paused for more than 0.3 s.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -25,13 +25,13 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(300);
 const READ_EVERY: Duration = Duration::from_millis(50);
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// What a reader has noticed. Pods are known by their UIDs.
+/// The results of the reads. Pods are identified by UID.
 #[derive(Default)]
 struct Reads {
     answers: usize,
     without_data: usize,
     were_ready: BTreeSet<String>,
-    /// The Pods that became unready, although they were not stopped.
+    /// The Pods that became unready without being terminated.
     unready: BTreeSet<String>,
 }
 
@@ -87,7 +87,7 @@ fn write_long_log(servers: &Servers) {
 }
 
 impl Reads {
-    /// Asks each Ready server for what was there before the restart.
+    /// Queries each Ready server for data that was written before the restart.
     fn read(&mut self, servers: &Servers) {
         let uid = |pod: &Value| pod["metadata"]["uid"].to_string();
         let (ready, others): (Vec<_>, Vec<_>) =
@@ -106,8 +106,8 @@ impl Reads {
     }
 }
 
-/// Returns whether a server's own data has the key, and whether its DNS has the service. `None`
-/// stands for no answer.
+/// Returns whether a server's local state has the KV entry, and whether its DNS resolves the
+/// service. `None` means no response.
 fn has_data(servers: &Servers, ip: IpAddr) -> [Option<bool>; 2] {
     let key = match servers.agent(ip).status("/v1/kv/last?stale") {
         Some(200) => Some(true),

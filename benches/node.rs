@@ -1,12 +1,12 @@
-//! `make bench-node`: measures how long applications see errors after a node has died, or has lost
-//! its connection to one other node, or while the leader's disk hangs.
+//! `make bench-node`: measures how long applications get errors after a node dies, while two nodes
+//! are partitioned, and while the leader's disk hangs.
 //!
-//! All setups run at the same time, with one server on each of three nodes, so each failure hits
-//! them all. A client writes to each through the Service `consul`, on a new connection each time.
+//! All setups run concurrently with one server on each of three nodes, so every failure affects all
+//! of them. A client writes to each through the `consul` Service, with a new connection per write.
 //!
-//! Prints a Markdown table, and the aims that were missed. The exit code is 1 if an aim was missed.
-//! `CONVENE_BENCH_RUNS` is the number of runs (default: 3). `CONVENE_BENCH_SIDES` and
-//! `CONVENE_BENCH_ROWS` select a part.
+//! Prints a Markdown table and any missed targets, and exits with 1 if there are any.
+//! `CONVENE_BENCH_RUNS` sets the number of runs (default: 3). `CONVENE_BENCH_SIDES` and
+//! `CONVENE_BENCH_ROWS` select a subset.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -27,14 +27,14 @@ const SIDES: [&str; 4] = [
 ];
 const ROWS: [Row; 4] = [Row::LeaderDies, Row::FollowerDies, Row::Cut, Row::DiskHangs];
 const REPLICAS: usize = 3;
-/// A pause before each failure, so that each server knows the present Pods.
+/// The delay before each failure, which lets every server discover the current Pods.
 const SETTLE: Duration = Duration::from_secs(12);
 const WRITE_EVERY: Duration = Duration::from_millis(100);
-/// The aim of `fast-failover`: no write fails that begins later than this after a node's death.
+/// The target for `fast-failover`: writes that start this long after a node dies must succeed.
 const LAST_FAILURE_S: f64 = 8.0;
-/// The same aim after a cut, with and without fast failover.
+/// The same target for a partition, with or without fast failover.
 const LAST_FAILURE_IN_CUT_S: f64 = 12.0;
-/// The same aim while the leader's disk hangs.
+/// The same target for a hanging disk on the leader.
 const LAST_FAILURE_IN_HANG_S: f64 = 30.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,14 +46,14 @@ enum Row {
     DiskHangs,
 }
 
-/// What one failure did to one setup.
+/// The result of one failure in one setup.
 struct Run {
     side: &'static str,
     row: Row,
     writes: Writes,
-    /// The fewest servers that were Ready at the same time.
+    /// The minimum number of Ready servers.
     fewest_ready: usize,
-    /// The seconds from the repair until all servers were Ready and voted.
+    /// Seconds from the repair until all servers were Ready voters.
     repaired: f64,
 }
 
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
     conclude(&print_table(&runs))
 }
 
-/// Lets one node fail for all setups, and repairs it.
+/// Injects a failure on one node for all setups, and then repairs it.
 fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run> {
     let other_node = node % NODES.len() + 1;
     let leaders_node = match row {
@@ -130,8 +130,8 @@ fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run
     )
 }
 
-/// Writes through the Service `consul` for some time. Also returns the fewest servers that were
-/// Ready at the same time.
+/// Writes through the `consul` Service for `time`. Also returns the minimum number of Ready
+/// servers.
 fn observe(servers: &Servers, time: Duration) -> (Writes, usize) {
     let writer = Writer::new(WRITE_EVERY);
     let service = servers.agent(address(&servers.get("service consul")[0]).unwrap());
@@ -147,7 +147,7 @@ fn observe(servers: &Servers, time: Duration) -> (Writes, usize) {
     (writes, fewest)
 }
 
-/// Prints a line for each failure and setup, and returns the aims that were missed.
+/// Prints a row for each failure and setup, and returns the missed targets.
 fn print_table(runs: &[Run]) -> Vec<String> {
     println!(
         "| | | last failed write s | failed writes | all vote again s | fewest ready | lost writes |"
@@ -217,7 +217,7 @@ impl Row {
         }
     }
 
-    /// How long the failure lasts. The test cluster misses a node within 30 s.
+    /// How long the failure lasts. The test cluster marks a node NotReady within 30 s.
     fn duration(self) -> Duration {
         match self {
             Self::LeaderDies | Self::FollowerDies => Duration::from_secs(45),

@@ -1,11 +1,11 @@
-//! `make bench-rescue`: three plain servers lose two disks. How long does it take until Consul
-//! writes again, and until all vote?
+//! `make bench-rescue`: after three plain Consul servers lose two disks, measures the time until
+//! writes succeed again and until all servers are voters.
 //!
-//! Measures `convene rescue --yes` beside the steps of HashiCorp's guide, which a script types
-//! without a pause and without saving anything. It fails if a key is lost.
+//! Compares `convene rescue --yes` with the steps in HashiCorp's guide, scripted with no delays and
+//! no backup. Fails if a KV entry is lost.
 //!
-//! `CONVENE_BENCH_RUNS` is the number of runs of each (default: 3). With `CONVENE_BENCH_MB`, the
-//! keys also have so many megabytes of random text.
+//! `CONVENE_BENCH_RUNS` sets the number of runs per method (default: 3). `CONVENE_BENCH_MB` adds
+//! that many megabytes of random KV data.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -20,8 +20,8 @@ use support::wait::within;
 
 const VALUE_BYTES: usize = 500_000;
 const KEYS: usize = 50;
-/// After HashiCorp's steps, a server can stay outside of the cluster. That counts as infinite after
-/// this time.
+/// After HashiCorp's steps, a server may never rejoin. Times beyond this timeout are reported as
+/// infinite.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(180);
 
 type Repair = fn(&Servers);
@@ -47,7 +47,7 @@ fn by_rescue(servers: &Servers) {
     servers.sh("convene rescue --yes");
 }
 
-/// Writes `peers.json` with the first server alone, and restarts its agent.
+/// Writes a `peers.json` that lists only the first server, and restarts its agent.
 fn by_hand(servers: &Servers) {
     let id = servers
         .exec("consul-0", "cat /consul/data/node-id")
@@ -56,7 +56,7 @@ fn by_hand(servers: &Servers) {
     let peers = json!([{"id": id, "address": address, "non_voter": false}]);
     let write = format!("echo '{peers}' >/consul/data/raft/peers.json");
     servers.exec("consul-0", &write).unwrap();
-    // The container ends while the command runs.
+    // The container exits while the command is running.
     let _ = servers.exec("consul-0", "kill $(pidof consul)");
 }
 
@@ -82,7 +82,7 @@ fn measure(repair: Repair) -> [f64; 2] {
     times
 }
 
-/// Starts a cluster with keys, and breaks it. Returns the server that keeps its data.
+/// Starts a cluster, writes KV entries, and deletes two PVCs. Returns the surviving server.
 fn lose_two_disks(servers: &Servers) -> Agent {
     servers.apply_manifest(include_str!("../tests/e2e/plain.yaml"));
     servers.formed(3);

@@ -1,8 +1,8 @@
-//! `make bench-sync`: asks Consul 20 times a second for the service `web`, and measures what such a
-//! client notices. `web` has five Pods on three nodes.
+//! `make bench-sync`: queries Consul for the `web` service 20 times a second, and measures how
+//! disturbances affect the results. `web` has five Pods on three nodes.
 //!
-//! Prints a Markdown table. With an argument, runs only the disturbances whose names contain that
-//! argument. The nodes must run on this machine, since the bench kills processes on them.
+//! Prints a Markdown table. An argument selects the disturbances whose names contain it. The nodes
+//! must run on this host, because the bench kills processes on them.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -20,26 +20,25 @@ const REPLICAS: usize = 5;
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// How long a Pod may take to accept a connection.
 const CONNECT: Duration = Duration::from_millis(500);
-/// What a client notices within this time after a disturbance still counts as an effect of that
-/// disturbance.
+/// How long after a disturbance its effects are still measured.
 const SETTLE: Duration = Duration::from_secs(5);
-/// How long the lost node stays away.
+/// How long the lost node stays down.
 const NODE_LOST: Duration = Duration::from_secs(40);
-/// How long a rollout of `web` may take. That is much longer than usual.
+/// A generous timeout for a rollout of `web`.
 const ROLLOUT_S: u64 = 60;
 const WEB: &str = include_str!("../tests/e2e/web.yaml");
 
 type Disturbance = fn(&Servers);
 
-/// What the client noticed.
+/// Statistics of the client's queries during one disturbance.
 #[derive(Default)]
 struct Noticed {
     answers: usize,
     empty: usize,
-    /// How many answers contained a Pod that did not accept a connection.
+    /// The number of responses that listed a Pod that did not accept a connection.
     stale: usize,
     fewest: usize,
-    /// How long the answers contained fewer instances than the application has Pods.
+    /// How long the responses listed fewer instances than the application has Pods.
     missing: Duration,
     stale_for: Duration,
     lasted: Duration,
@@ -48,7 +47,7 @@ struct Noticed {
 fn main() -> ExitCode {
     let (servers, _) = Servers::formed_with(&[]);
     servers.allow_root();
-    // All nodes run on this machine, so only one client could use port 8500 of the machine.
+    // All nodes share this host, so only one client could bind host port 8500.
     let clients = servers.render("deploy/client", &["sync"], json!([]));
     servers.apply_manifest(&clients.replace("hostPort: 8500", ""));
     servers.rolled_out("daemonset/consul-client");
@@ -144,8 +143,7 @@ fn kill_node(servers: &Servers) {
     servers.rolled_out("daemonset/consul-client");
 }
 
-/// Kills the processes of `convene sync`, but only those in this bench's Pods. kubelet starts them
-/// again.
+/// Kills the `convene sync` processes in this bench's Pods. The kubelet restarts them.
 fn kill_sync(servers: &Servers) {
     let pods = servers.kubectl("get pods -l app.kubernetes.io/component=client -o name");
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -161,13 +159,13 @@ fn kill_sync(servers: &Servers) {
     }
 }
 
-/// Measures what the client notices during a disturbance, and for a short time afterwards.
+/// Measures the client's queries during a disturbance and for [`SETTLE`] afterwards.
 fn notice(servers: &Servers, disturb: Disturbance) -> Noticed {
     let mut noticed = Noticed {
         fewest: REPLICAS,
         ..Noticed::default()
     };
-    // The addresses of the servers' own Services stay when the servers restart.
+    // The addresses of the per-Pod Services are stable across restarts.
     let voters = servers.all_vote(3);
     let (begun, mut last) = (Instant::now(), Instant::now());
     let ask = || {
@@ -187,7 +185,7 @@ fn notice(servers: &Servers, disturb: Disturbance) -> Noticed {
 }
 
 impl Noticed {
-    /// Counts an answer that came some time after the last one.
+    /// Records a response that arrived `since` after the previous query.
     fn add(&mut self, answer: &Value, since: Duration) {
         let serve = in_parallel(items(answer), |instance| {
             let ip: IpAddr = instance["Service"]["Address"]

@@ -1,7 +1,7 @@
-//! Writes the completions for bash, fish and zsh, and the man pages, into a directory: `cargo run
-//! --example completions -- DIR`.
+//! Writes the bash, fish and zsh completions and the man pages to a directory: `cargo run --example
+//! completions -- DIR`.
 //!
-//! A release contains these files, for packages of other systems.
+//! Releases ship these files for downstream packagers.
 
 use clap_complete::{Shell, generate_to};
 use convene::cli;

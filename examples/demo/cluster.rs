@@ -1,4 +1,4 @@
-//! Three Consul servers on loopback addresses of this machine, and a client that writes to them.
+//! Three Consul servers on loopback addresses, and a client that writes to them.
 
 use nix::sys::signal::Signal;
 use std::fs;
@@ -15,31 +15,31 @@ use support::server::{ANSWER_TIMEOUT, Server};
 use support::wait::{DEADLINE, within};
 use support::writer::{WRITE_EVERY, Writer};
 
-/// How long after its start a server is ready at the earliest, as with the probe of HashiCorp's
-/// chart. Without this pause, servers would restart faster than on Kubernetes.
+/// The minimum time from start to ready, matching the probe in HashiCorp's chart. Without it,
+/// servers would restart faster than on Kubernetes.
 const FIRST_PROBE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Set after a signal such as Ctrl-C. Each wait then fails.
+/// Set on a signal such as Ctrl-C, which makes every wait fail.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 pub struct Cluster {
     pub name: &'static str,
     pub writer: Writer,
-    /// When all servers had restarted, and voted.
+    /// When all servers had restarted and were voters again.
     pub restarted: OnceLock<Instant>,
-    /// The number of each server that was stopped, and when.
+    /// The number and stop time of each stopped server.
     stops: Mutex<Vec<(usize, Instant)>>,
-    /// The command of all servers, without the flags that differ between them.
+    /// The command line shared by all servers, without the per-server flags.
     command: Vec<PathBuf>,
     servers: [Mutex<Server>; 3],
     agents: [Agent; 3],
 }
 
-/// The ports of all servers: for the HTTP API, for other servers, and for gossip.
+/// The HTTP, server RPC and gossip ports, which are the same for all servers.
 pub type Ports = [u16; 3];
 
-/// Returns ports that are free on all addresses, so that the demo runs beside any other Consul.
+/// Returns ports that are free on all addresses, so that the demo can run alongside another Consul.
 pub fn free_ports() -> Result<Ports> {
     let listen = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0));
     let listeners = [listen()?, listen()?, listen()?];
@@ -47,8 +47,8 @@ pub fn free_ports() -> Result<Ports> {
 }
 
 impl Cluster {
-    /// Returns servers that do not run yet. `program` is the beginning of their command, up to
-    /// Consul itself, and `settings` are Consul's.
+    /// Configures the servers without starting them. `program` is the command line up to and
+    /// including the Consul binary, and `settings` is extra Consul config in HCL.
     pub fn new(name: &'static str, program: &[&Path], settings: &str, ports: Ports) -> Self {
         let [http, rpc, gossip] = ports;
         let servers = [1, 2, 3].map(|number| Server::new(&format!("server-{number}")));
@@ -91,10 +91,10 @@ impl Cluster {
             .arg(format!("-bind={}", server.ip))
             .arg(format!("-client={}", server.ip))
             .arg(format!("-data-dir={}", server.data.display()))
-            // Variables such as CONSUL_HTTP_ADDR do not affect the demo.
+            // Keep environment variables such as CONSUL_HTTP_ADDR from affecting the demo.
             .env_clear()
             .stdin(Stdio::null())
-            // Ctrl-C in a terminal reaches only the demo, which then ends the servers.
+            // Deliver Ctrl-C only to the demo, which then kills the servers.
             .process_group(0);
         server.spawn(command);
     }
@@ -109,8 +109,8 @@ impl Cluster {
         self.writer.during(|| self.agents.to_vec(), disturb)
     }
 
-    /// Restarts one server after the other, as Kubernetes does: the last one first. Each must have
-    /// the newest write before the next one stops. Waits until all servers vote.
+    /// Does a rolling restart in reverse order, as Kubernetes does. Each server must have the
+    /// latest write before the next one stops. Waits until all servers are voters.
     pub fn restart_all(&self) -> Result<()> {
         let newest_write = || self.writer.writes().acknowledged.last().cloned();
         for index in (0..3).rev() {
@@ -134,7 +134,7 @@ impl Cluster {
         (0..3).try_for_each(|index| self.until(index, "to see three voters", sees_three))
     }
 
-    /// Returns the smallest number of voters, in words.
+    /// Describes the minimum number of voters.
     pub fn fewest_voters(&self) -> &'static str {
         match self.writer.writes().fewest_voters() {
             1 => "down to 1 voter",
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the index of a server that does not lead.
+    /// Returns the index of a follower.
     pub fn follower(&self) -> Result<usize> {
         let first = &self.agents[0];
         let leader = first
@@ -152,8 +152,8 @@ impl Cluster {
         Ok(usize::from(leader == first.address.ip()))
     }
 
-    /// Kills a server, and starts it without its data. Waits until it votes with the node ID that
-    /// it has then.
+    /// Kills a server and restarts it without its data. Waits until it is a voter under its current
+    /// node ID.
     pub fn lose_disk(&self, index: usize) -> Result<()> {
         self.server(index).kill();
         self.server(index).wipe();
@@ -175,8 +175,8 @@ impl Cluster {
         Ok(writes.acknowledged.len())
     }
 
-    /// Waits for a condition of one server. Fails with the end of its log if the server ends
-    /// instead, or takes too long.
+    /// Waits for a condition on one server. Fails with the tail of its log if the server exits or
+    /// the wait times out.
     fn until(&self, index: usize, what: &str, is_done: impl Fn(&Agent) -> bool) -> Result<()> {
         let server = self.server(index);
         let outcome = within(DEADLINE, POLL_INTERVAL, || {

@@ -1,15 +1,15 @@
-//! `make demo`: shows what a rolling restart costs with and without convene.
+//! `make demo`: shows the cost of a rolling restart with and without convene.
 //!
-//! Three clusters of three servers run on this machine with the same flags. The first is plain Consul.
-//! The second leaves the cluster at each stop, as HashiCorp's chart sets it. The third has `convene run
-//! --` in front. One client writes to each of them, while all servers restart, one after the other.
-//! Then a server with convene loses its disk.
+//! Three clusters of three servers run locally with the same flags. The first is plain Consul. The
+//! second sets `leave_on_terminate`, like HashiCorp's chart. The third is wrapped in `convene run
+//! --`. One client writes to each cluster during a rolling restart. Then a server with convene
+//! loses its disk.
 //!
 //!     demo CONVENE CONSUL [PICTURE.svg]
 //!
-//! Exit code 0 means that with convene all servers vote in the end, and no acknowledged write is lost.
-//! How long the writes paused does not count. In the end, or after Ctrl-C, no process and no file
-//! remains.
+//! Exits with 0 if, with convene, all servers end up as voters and no acknowledged write is lost.
+//! Write pauses do not affect the exit code. All processes and files are cleaned up on exit,
+//! including after Ctrl-C.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -33,16 +33,16 @@ use support::wait::{in_parallel, repeat_during};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
-/// How long the picture shows the clusters before the restarts, and after them.
+/// How long the timeline runs before and after the restarts.
 const MARGIN: Duration = Duration::from_secs(2);
-/// What HashiCorp's chart sets for three servers, as far as it matters in a restart.
+/// The settings of HashiCorp's chart for three servers that affect a restart.
 const HASHICORPS_CHART: &str = "leave_on_terminate = true, autopilot { min_quorum = 2 }";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let mut demo = pin!(async { spawn_blocking(demo).await? });
     let code = tokio::select! {
-        // Handle signals before the first process starts.
+        // Install the signal handlers before the first process starts.
         biased;
         code = interrupted() => code,
         result = &mut demo => {
@@ -53,7 +53,8 @@ async fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // Without its servers, the demo waits for no answer. It fails at once, and deletes its files.
+    // Killing the servers unblocks pending requests, so the demo fails immediately and deletes its
+    // files.
     INTERRUPTED.store(true, Ordering::Relaxed);
     for process in descendants(Pid::this()).into_iter().skip(1) {
         let _ = kill(process, Signal::SIGKILL);
@@ -62,7 +63,7 @@ async fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Waits for a signal that ends the demo, such as Ctrl-C. Returns the exit code.
+/// Waits for a termination signal such as Ctrl-C, and returns the matching exit code.
 async fn interrupted() -> u8 {
     let received = async |kind: SignalKind| match signal(kind) {
         Ok(mut signals) => _ = signals.recv().await,
@@ -105,7 +106,7 @@ fn demo() -> Result<()> {
     ))
 }
 
-/// Restarts all servers of all clusters, and draws meanwhile whether writes succeed.
+/// Does a rolling restart of all clusters while drawing a timeline of their writes.
 fn compare(clusters: &[Cluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
     say("One client writes to each cluster, while all servers restart, one after the other.")?;
     say(
@@ -156,7 +157,7 @@ fn lose_a_disk(cluster: &Cluster) -> Result<()> {
     ))
 }
 
-/// Prints a line. Unlike `println!`, fails if nobody reads it any more.
+/// Prints a line. Unlike `println!`, returns an error on a broken pipe instead of panicking.
 fn say(line: &str) -> Result<()> {
     writeln!(stdout(), "{line}")
 }

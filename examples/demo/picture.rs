@@ -1,4 +1,4 @@
-//! Draws over time whether writes succeeded: in the terminal, and as an SVG.
+//! Draws a timeline of successful writes, in the terminal and as an SVG.
 
 use super::cluster::Cluster;
 use std::fmt::Write as _;
@@ -8,29 +8,30 @@ use std::time::{Duration, Instant};
 use support::writer::Writes;
 
 pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-/// The shortest time that one character stands for.
+/// The minimum time span of one terminal column.
 const MIN_COLUMN: Duration = Duration::from_millis(500);
-/// The shortest pause that the SVG shows. On a busy machine, many writes take some tenths of a second.
+/// The shortest pause that the SVG shows. On a busy host, many writes take a few hundred
+/// milliseconds.
 const VISIBLE_PAUSE: Duration = Duration::from_millis(200);
-/// The width of a terminal that does not tell.
+/// The fallback if the terminal width is unknown.
 const DEFAULT_WIDTH: usize = 80;
-/// The width of the clusters' names.
+/// The width of the column of cluster names.
 const MARGIN: usize = 20;
-/// The size of the SVG, and of its rows without their names.
+/// The SVG's height, and the left offset and width of its plot area.
 const HEIGHT: u32 = 366;
 const LEFT: f64 = 190.0;
 const WIDTH: f64 = 660.0;
 /// The height of one voter in the SVG.
 const VOTER: usize = 18;
 
-/// The time of the restarts, as the terminal and the SVG show it.
+/// The timeline of the restarts.
 pub struct Picture<'a> {
     clusters: &'a [Cluster],
     width: usize,
-    /// Whether lines can be drawn again. Otherwise the picture is printed once, when it is complete.
+    /// Whether lines can be redrawn. Otherwise the timeline is printed once, when it is complete.
     is_terminal: bool,
     pub begun: Instant,
-    /// Whether the picture stands in the last lines of the terminal.
+    /// Whether the last lines of the terminal hold an earlier frame.
     is_drawn: bool,
 }
 
@@ -45,18 +46,18 @@ impl<'a> Picture<'a> {
         }
     }
 
-    /// Prints the picture so far, if a later one can replace it.
+    /// Redraws the timeline if stdout is a terminal.
     pub fn draw(&mut self) {
         if self.is_terminal {
-            // The last call of `print` reports an error.
+            // The final call to `print` reports any error.
             let _ = self.print();
         }
     }
 
-    /// Prints the picture, in place of the last one.
+    /// Prints the timeline over the previous frame.
     pub fn print(&mut self) -> Result<()> {
         let mut out = stdout().lock();
-        // Move up to the last picture, and delete it.
+        // Move the cursor up and erase the previous frame.
         if std::mem::replace(&mut self.is_drawn, true) {
             write!(out, "\x1b[{}A\x1b[J", self.clusters.len())?;
         }
@@ -66,7 +67,7 @@ impl<'a> Picture<'a> {
         out.flush()
     }
 
-    /// Returns a line with one character for each half second, or for a longer time if the terminal
+    /// Renders one cluster with a character per half second, or per longer interval if the terminal
     /// is too narrow.
     fn line(&self, cluster: &Cluster) -> String {
         let begun = self.begun;
@@ -97,7 +98,7 @@ impl<'a> Picture<'a> {
         line
     }
 
-    /// Returns the picture from its beginning until now.
+    /// Renders the timeline up to now as an SVG.
     pub fn svg(&self) -> String {
         let end = self.begun.elapsed();
         let mut svg = format!(
@@ -122,8 +123,8 @@ impl<'a> Picture<'a> {
         )
     }
 
-    /// Draws one cluster: green while writes succeed, red while none does, and as high as there are
-    /// voters. Pale after the restarts.
+    /// Renders one cluster as a bar that is green while writes succeed and red while they fail. Its
+    /// height is the number of voters, and it is faded after the restarts.
     fn row(&self, cluster: &Cluster, y: u32, end: Duration) -> String {
         let begun = self.begun;
         let mut row = String::new();
@@ -143,7 +144,7 @@ impl<'a> Picture<'a> {
                 rectangle(from, from + pause, 3 * VOTER, "fill='#cf222e'");
             }
         }
-        // Cover the top for each server that does not vote.
+        // Gray out one unit of height for each missing voter.
         let changes = writes
             .voters
             .iter()
@@ -178,18 +179,18 @@ impl<'a> Picture<'a> {
     }
 }
 
-/// Returns how many servers voted at that time.
+/// Returns the number of voters at time `at`.
 fn voters_at(writes: &Writes, at: Instant) -> usize {
     let before = writes.voters.iter().rfind(|(changed, _)| *changed <= at);
     before.map_or(3, |(_, count)| *count)
 }
 
-/// Returns where a time stands in the SVG.
+/// Returns the SVG x coordinate of time `at`.
 fn x(at: Duration, end: Duration) -> f64 {
     LEFT + WIDTH * at.div_duration_f64(end)
 }
 
-/// Asks the terminal of the standard input for its width.
+/// Returns the width of the terminal on stdin.
 fn terminal_width() -> Option<usize> {
     let size = Command::new("stty")
         .arg("size")

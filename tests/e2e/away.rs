@@ -1,18 +1,19 @@
-//! Tests planned stops in a cluster whose Pods are as slow as in a cloud.
+//! Tests planned shutdowns when Pods take as long to come back as they do in a cloud.
 
 use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
 use support::namespace::{SERVERS, Servers};
 
-/// How long each new Pod waits for its node. After 60 s, another server may take the restart lock.
+/// How long each new Pod stays unscheduled. This exceeds the 60 s after which another server may
+/// take over the restart lock.
 const AWAY: Duration = Duration::from_secs(90);
 
 fn is_gated(pod: &Value) -> bool {
     pod["spec"]["schedulingGates"].is_array()
 }
 
-/// Waits for the next Pod that a scheduling gate keeps from its node, and returns its name.
+/// Waits for the next Pod that is held by a scheduling gate, and returns its name.
 fn next_gated(servers: &Servers) -> String {
     let pod = servers.until("a new Pod", || {
         servers.pods(SERVERS).into_iter().find(is_gated)
@@ -20,7 +21,7 @@ fn next_gated(servers: &Servers) -> String {
     pod["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-/// Gives a Pod its node, after it has been away for long.
+/// Removes a Pod's scheduling gate after [`AWAY`].
 fn return_late(servers: &Servers, name: &str) {
     sleep(AWAY);
     let open = json!({"spec": {"schedulingGates": null}}).to_string();

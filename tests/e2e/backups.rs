@@ -21,8 +21,8 @@ fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     }
     servers.assert_whole(&state);
     assert_eq!(keys(), json!(["a", "whole/"]));
-    // The snapshot brings back the old servers' entries in the catalog, which have the same names
-    // but other IDs. Wait until the new servers have replaced them.
+    // The snapshot restores the previous servers' catalog entries, which have the same names but
+    // different IDs. Wait until the new servers have replaced them.
     let after = servers.formed(3);
     servers.wait_for("the new nodes in the catalog", || {
         let nodes = servers.ask_any(Method::GET, "/v1/catalog/nodes", "");
@@ -46,7 +46,7 @@ fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
     servers.formed(3);
     assert_eq!(keys(), json!(["a", "whole/"]));
     servers.assert_whole(&state);
-    // The next backup is newer than the restored one. An older Consul could refuse it.
+    // The next backup is newer than the restored one, and an older Consul could reject it.
     let (_, newest) = consul_upgrade();
     let version = [("IMAGE", newest.as_str())];
     let rehearsed = servers.run_commands_with("upgrade.md", "Upgrade Consul", &version);

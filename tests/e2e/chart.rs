@@ -1,5 +1,5 @@
-//! Tests convene in the servers of HashiCorp's Helm chart. First, only the servers' image changes.
-//! Then `deploy/hashicorp-chart` is added. At the end, both changes are undone.
+//! Tests convene in the servers of HashiCorp's Helm chart. The test first changes only the server
+//! image, then adds `deploy/hashicorp-chart`, and finally reverts to the original image.
 
 use reqwest::Method;
 use serde_json::json;
@@ -9,8 +9,8 @@ use support::command::variable;
 use support::namespace::{Servers, TOKEN, addresses, is_ready};
 use support::whole_state::Acls;
 
-/// Creates the Secrets and settings for servers with gossip encryption, ACLs, and TLS for the HTTP
-/// API only. In a real release, the chart creates them.
+/// Creates the Secrets and config for gossip encryption, ACLs, TLS and an HTTPS-only API. In a real
+/// release, the chart creates them.
 const SECURE: &str = r#"
 kubectl create secret generic consul-gossip-encryption-key --from-literal=key=pXoaLOJmaSWyGqaGcbFhyEqxxlMF7r5C2R1vLD2xI4o=
 consul tls ca create && consul tls cert create -server
@@ -26,8 +26,8 @@ kubectl create configmap consul-secure --from-literal=address=https://localhost:
 }'
 "#;
 
-/// Applies the servers with an image. `image` is the name of the environment variable that has the
-/// image. Servers with an ordinal below `partition` are not updated.
+/// Applies the servers with the image in the environment variable named `image`. Servers with an
+/// ordinal below `partition` are not updated.
 fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
     let (image, partition) = (variable(image), partition.to_string());
     let words = [
@@ -44,7 +44,7 @@ fn release(servers: &Servers, image: &str, update: &str, partition: usize) {
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
 }
 
-/// Adds a Service for each server, and convene's Role.
+/// Adds the per-Pod Services and convene's Role.
 fn services(servers: &Servers) {
     servers.kubectl(concat!(
         "apply --warnings-as-errors -k ",
@@ -53,8 +53,8 @@ fn services(servers: &Servers) {
     ));
 }
 
-/// Updates the servers one at a time, as users do with the chart's value `server.updatePartition`.
-/// Asserts that no write is lost, and that two servers always vote.
+/// Updates the servers one at a time, as users do with the chart's `server.updatePartition`.
+/// Asserts that no write is lost and that there are always at least two voters.
 fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> {
     let mut voters = Vec::new();
     let writes = servers.under_writes(|| {
@@ -75,8 +75,8 @@ fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> 
     voters
 }
 
-/// Updates all servers in one rollout. Asserts that they keep their addresses, and that all three
-/// vote all the time.
+/// Updates all servers in one rollout. Asserts that they keep their addresses and that all three
+/// remain voters throughout.
 fn update_steadily(servers: &Servers) {
     let before = servers.all_vote(3);
     for voter in &before {
@@ -85,7 +85,7 @@ fn update_steadily(servers: &Servers) {
     }
     let (writes, after) =
         servers.disturb(3, || release(servers, "CONSUL_CONVENE_IMAGE", "later", 0));
-    // Do not check how long writes pause, since that depends on the CPU limit.
+    // The length of write pauses is not checked, because it depends on the CPU limit.
     writes.assert_kept();
     assert_eq!(writes.fewest_voters(), 3);
     assert_eq!(after, before);
@@ -99,11 +99,10 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
     let servers = Servers::new(&["tls"]);
     servers.sh(SECURE);
     release(&servers, "CONSUL_IMAGE", "first", 0);
-    // Create the first ACL token, as a Job of the chart does.
+    // Bootstrap ACLs, as the chart's Job does.
     let bootstrap = json!({"BootstrapSecret": TOKEN}).to_string();
     servers.wait_for("a token", || {
-        // If the answer to the first request was lost, the token exists already, and the second
-        // request succeeds.
+        // If the bootstrap response was lost, the token already exists and the lookup succeeds.
         servers.agents().iter().any(|agent| {
             let created = agent.ask(Method::PUT, "/v1/acl/bootstrap", &bootstrap);
             created.is_some() || agent.get("/v1/acl/token/self").is_some()
@@ -115,7 +114,7 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
     let before = ids(&servers.formed(3));
     let state = servers.store_whole_state(Acls::On);
 
-    // The image alone is enough. The rights and Services may come later.
+    // Changing the image is enough. The RBAC permissions and Services can follow later.
     for update in ["image", "services"] {
         if update == "services" {
             services(&servers);

@@ -1,5 +1,6 @@
-# Servers like those of HashiCorp's Helm chart, for tests. The names, labels, ports, probe, limits and command are the same. The Secrets and
-# the ConfigMap for gossip encryption, TLS and ACLs are optional, so this manifest works with and without them.
+# Test servers with the same names, labels, ports, probe, limits and command as those of HashiCorp's
+# Helm chart. The Secrets and the ConfigMap for gossip encryption, TLS and ACLs are optional, so
+# this manifest works with or without them.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: consul-server}
@@ -63,13 +64,13 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector: {matchLabels: {app: consul, release: consul, component: server}}
-      # The chart has an init container too. DNS learns the Pod's address while the init container runs. Without that delay, the first join
-      # would fail.
+      # The chart has an init container too. It gives DNS time to publish the Pod IP, without which
+      # the first join would fail.
       initContainers:
         - name: locality-init
           image: IMAGE
           command: [/usr/local/bin/docker-entrypoint.sh, version]
-          # Without this variable, the image's entrypoint runs su-exec, which only root may do.
+          # Otherwise the image's entrypoint runs su-exec, which requires root.
           env: [{name: CONSUL_DISABLE_PERM_MGMT, value: "true"}]
           securityContext: &restricted {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       containers:

@@ -1,4 +1,4 @@
-//! Tests that clients join the servers, and find the servers again at new addresses.
+//! Tests that clients join the servers, and rejoin them after the servers' addresses change.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -7,8 +7,7 @@ use support::namespace::{Servers, address, is_ready};
 
 const CLIENTS: &str = "app.kubernetes.io/component=client";
 
-/// Applies `deploy/client` without the port of the node, since the Pod Security level of the test's
-/// namespace forbids such ports.
+/// Applies `deploy/client` without its hostPort, which the namespace's Pod Security level forbids.
 fn apply_clients(servers: &Servers) {
     let no_host_port =
         json!([{"op": "remove", "path": "/spec/template/spec/containers/0/ports/0/hostPort"}]);
@@ -18,7 +17,7 @@ fn apply_clients(servers: &Servers) {
     );
 }
 
-/// Returns the address of the leader that a client knows.
+/// Returns the leader address that a client reports.
 fn leader(servers: &Servers, client: &Value) -> Option<IpAddr> {
     servers.agent(address(client)?).leader()
 }
@@ -56,8 +55,8 @@ fn clients_join_and_find_servers_that_all_moved() {
     servers.wait_for("clients that joined again", || know_one_of(&after));
 }
 
-/// With TLS, the clients lose connections when the servers restart. If a client then stops without
-/// leaving, Consul refuses the next client on its node.
+/// With TLS, clients lose their connections when the servers restart. If a client then stops
+/// without leaving, Consul rejects the next client on that node.
 #[test]
 fn all_clients_return_after_a_rollout_of_servers_and_clients() {
     let (mut servers, _) = Servers::formed_with(&["secure"]);
@@ -114,7 +113,7 @@ fn an_application_starts_once_its_agent_has_joined() {
 #[test]
 fn clients_that_already_run_get_both_ports_of_their_nodes() {
     let mut servers = Servers::new(&[]);
-    // The clients use ports of their nodes. This test looks only at the DaemonSet, so none run.
+    // The clients use hostPorts. This test only inspects the DaemonSet, so no Pod is scheduled.
     servers.allow_root();
     let nowhere =
         json!([{"op": "add", "path": "/spec/template/spec/nodeSelector", "value": {"no": "node"}}]);

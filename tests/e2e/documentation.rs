@@ -1,5 +1,5 @@
-//! Tests that Kubernetes accepts each YAML example in the documentation, with the images that the
-//! example names.
+//! Tests that the API server accepts every YAML example in the docs, and that the examples use only
+//! known images.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -11,17 +11,16 @@ use support::kustomize::relative;
 use support::markdown::Markdown;
 use support::namespace::Servers;
 
-/// The images in the examples: those that the documentation builds, and public ones.
+/// The images that examples may use: those that the docs build, and public ones.
 const IMAGES: [&str; 4] = [
     "convene:0.1.0",
     "REGISTRY/convene:0.1.0",
     "hashicorp/consul:1.22.6",
     "rclone/rclone:1.75.2",
 ];
-/// Examples that are not for Kubernetes have these keys: the values of HashiCorp's chart and of
-/// convene's.
+/// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
 const OTHERS: [&str; 3] = ["server", "replicaCount", "ingress"];
-/// The objects to which the patches of the examples belong.
+/// The bases that example patches are applied to.
 const PATCHED: [&str; 2] = ["server", "sync"];
 const PATCHED_WITH: [&str; 2] = ["external", "monitoring"];
 
@@ -33,8 +32,8 @@ fn examples(page: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Returns the kustomization or the object that shows what an example does, or `None` if the
-/// example is not for Kubernetes.
+/// Wraps an example in a kustomization or object that can be applied. Returns `None` for Helm
+/// values.
 fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> {
     if OTHERS.iter().any(|key| !example[key].is_null()) {
         return None;
@@ -58,7 +57,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
         }
         return Some(("kustomization.yaml", example));
     }
-    // The example is a part of a Pod or of its container.
+    // The example is a fragment of a Pod or a container.
     let is_pod = !example["spec"].is_null();
     let mut container = if is_pod { json!({}) } else { example.clone() };
     container["name"] = json!("app");
@@ -73,7 +72,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
 #[test]
 fn kubernetes_accepts_every_example() {
     let servers = Servers::new(&[]);
-    // Clients use ports of their nodes.
+    // Clients use hostPorts.
     let level =
         "pod-security.kubernetes.io/enforce=privileged pod-security.kubernetes.io/warn=privileged";
     servers.kubectl(&format!(

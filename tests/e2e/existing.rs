@@ -1,11 +1,12 @@
-//! Tests the steps of `docs/migrate.md`, which put convene into servers that already run.
-//! This test takes longest, so its module has a name that lets it start first.
+//! Tests the steps in `docs/migrate.md` that add convene to running servers. These tests are slow,
+//! so the module name sorts early to make them start first.
 
 use support::command::variable;
 use support::namespace::{SERVERS, Servers, address};
 use support::whole_state::Acls;
 
-/// Three servers as people write them. The tests find them by the label `component`.
+/// A typical hand-written manifest for three servers. The tests select them by the `component`
+/// label.
 pub const MANIFEST: &str = "
 apiVersion: v1
 kind: Service
@@ -64,8 +65,8 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
         servers.rolled_out("statefulset/consul");
         assert_eq!(servers.formed(3), after);
     });
-    // Do not check how long writes pause. These servers have Consul's default timing, with which a
-    // request can wait for 7 s when the leader changes.
+    // The length of write pauses is not checked. With Consul's default timing, a request can block
+    // for 7 s during a leader change.
     writes.assert_kept();
     assert_eq!(writes.fewest_voters(), 3);
     servers.assert_whole(&state);

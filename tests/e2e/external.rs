@@ -1,13 +1,13 @@
-//! Tests servers that advertise the addresses of load balancers. The test cluster has no load
-//! balancers, so the test writes the addresses into the Services itself.
+//! Tests servers that advertise load balancer addresses. The test cluster has no load balancers, so
+//! the test writes the addresses to the Services' status itself.
 
 use serde_json::json;
 use std::net::IpAddr;
 use support::agent::Voter;
 use support::namespace::Servers;
 
-/// Returns an address that no machine has, in the family of `inside`, from a range for documentation
-/// (RFC 5737, RFC 3849). On each node, kube-proxy forwards the address to the server.
+/// Returns an address from a documentation range (RFC 5737, RFC 3849), in the IP family of
+/// `inside`. On each node, kube-proxy forwards it to the server.
 fn external(inside: IpAddr, number: usize) -> IpAddr {
     let network = match inside {
         IpAddr::V4(_) => "198.51.100.",

@@ -1,5 +1,5 @@
-//! Tests that servers form a cluster with each component of `deploy/components`, and keep the
-//! cluster during a rollout.
+//! Tests that servers form a cluster with each component in `deploy/components`, and that the
+//! cluster survives a rollout.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -7,15 +7,14 @@ use support::agent::{Voter, ids};
 use support::command::variable;
 use support::namespace::{SERVERS, Servers, address};
 
-/// Restarts the servers. Asserts that clients notice nothing, and that the same servers vote
-/// afterwards.
+/// Restarts the servers. Asserts that writes are not disrupted and that the voters are unchanged.
 fn restart_steadily(servers: &Servers, before: &[Voter]) {
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_steady();
     assert_eq!(after, before);
 }
 
-/// Asserts that each server has every metric that the alerts use.
+/// Asserts that each server exports every metric that the alerts use.
 fn has_metrics(servers: &Servers) {
     let alerts = include_str!("../../deploy/components/monitoring/alerts.yaml");
     let words = alerts.split(|next: char| !next.is_alphanumeric() && next != '_');
@@ -52,8 +51,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
             .is_some_and(|owners| owners.len() == 3)
     });
     has_metrics(&servers);
-    // On OpenShift, convene can change the owners of the cluster marker only if it has the right to
-    // delete the marker.
+    // On OpenShift, changing the cluster marker's owners requires permission to delete it.
     let account = format!(
         "--as=system:serviceaccount:{}:consul-server",
         servers.namespace
@@ -99,8 +97,8 @@ fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
     let images = variable("CONSUL_UPGRADES");
     let servers = Servers::new(&["locks"]);
     let apply = |image: &str| {
-        // Use the image's full name. If the name were short, the kustomization would replace the
-        // tag.
+        // Use the fully qualified name, because the kustomization would replace the tag of a short
+        // one.
         let image = image.replacen("hashicorp/", "docker.io/hashicorp/", 1);
         let patch = json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": image}]);
         servers.apply(
@@ -129,7 +127,7 @@ fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
     assert_eq!(phase, "Running", "the lock was lost");
 }
 
-/// Starts a Pod that holds a lock with Consul's Go client. The Pod ends when it loses the lock.
+/// Starts a Pod that holds a lock with Consul's Go client, and exits if it loses the lock.
 fn hold_lock(servers: &Servers) {
     let restricted = json!({
         "allowPrivilegeEscalation": false, "runAsNonRoot": true, "runAsUser": 100,
@@ -157,7 +155,7 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
     let before = servers.formed(3);
     servers.rolled_out("deployment/consul-secure");
 
-    // The clients' namespace can be another one.
+    // The clients may be in a different namespace.
     let clients = [("CLIENTS", servers.namespace.as_str())];
     servers
         .run_commands_with("security.md", "Secrets", &clients)

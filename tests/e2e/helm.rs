@@ -14,7 +14,7 @@ fn helm(servers: &Servers, arguments: &[&str]) -> Result<String, String> {
     run(Command::new("helm").args(arguments).args(namespace))
 }
 
-/// Returns the values that name the images of the test cluster.
+/// Returns the Helm values that select the test cluster's images.
 fn images() -> String {
     let image = |value: &str, variable: &str| {
         let (repository, tag) = kustomize::image(variable);
@@ -27,7 +27,7 @@ fn images() -> String {
     .join(",")
 }
 
-/// Installs or upgrades a release with backups, and with the images of the test cluster.
+/// Installs or upgrades a release with backups enabled and the test cluster's images.
 fn apply(servers: &Servers, command: &str, release: &str, values: &str) -> Result<String, String> {
     let images = images();
     let values = format!("backup.enabled=true,{values}");
@@ -78,7 +78,7 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
         assert!(refused.contains(named), "{refused}");
     }
 
-    // The servers' data and the volume with the backups stay for the next release.
+    // The servers' data and the backup volume are kept for the next release.
     let claim = || servers.get("pvc consul-backup")[0]["metadata"]["uid"].clone();
     let old = claim();
     helm(&servers, &["uninstall", "first", "--wait"]).unwrap();
@@ -110,7 +110,7 @@ fn a_template_that_is_applied_twice_changes_nothing() {
         };
         servers.sh(&apply);
         servers.formed(3);
-        // At the full hour, a scheduled backup would be a new object.
+        // Otherwise a scheduled backup could create a new Job at the top of the hour.
         servers.kubectl(r#"patch cronjob consul-backup -p {"spec":{"suspend":true}}"#);
         let before = (generations(), servers.containers());
         servers.sh(&apply);

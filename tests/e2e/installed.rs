@@ -1,4 +1,4 @@
-//! Unpacks a release as users do, and examines a cluster with its plugin of `kubectl`.
+//! Unpacks a release archive as a user would, and runs `doctor` through the kubectl plugin.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -20,8 +20,8 @@ fn the_archive_of_a_release_has_the_program_and_the_plugin() {
     bash.args(["-ec", release])
         .env("ROOT", ROOT)
         .current_dir(&directory);
-    // The script runs cargo. With the variables that cargo sets for a test, it would compile ring
-    // and everything that needs ring again.
+    // The script runs cargo. The environment variables that cargo sets for tests would trigger a
+    // rebuild of ring and all its dependents.
     for (name, _) in std::env::vars() {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
             bash.env_remove(name);
@@ -38,6 +38,6 @@ fn the_archive_of_a_release_has_the_program_and_the_plugin() {
         .args(["convene", "doctor", "--namespace", &servers.namespace])
         .env("PATH", path)
         .current_dir(&elsewhere);
-    // `doctor` also names what lasts only for a moment, such as an election.
+    // Retry, because `doctor` also reports transient conditions such as an election.
     servers.repeat("an examination without findings", || run(&mut plugin));
 }

@@ -1,8 +1,8 @@
-//! One installation of the chart goes through what people do in a year, by the manual's own
-//! commands. After each step, all servers vote, each has the whole state, and `doctor` has no
-//! finding.
+//! Lifecycle tests, which take one Helm release through a year's worth of operations using the
+//! commands in the docs. After each step, all servers must be voters and have the complete state,
+//! and `doctor` must report no findings.
 //!
-//! There are three such lives, so that they can run at the same time.
+//! The operations are split into three lifecycles so that they can run concurrently.
 
 mod bitnami;
 mod security;
@@ -16,10 +16,10 @@ use support::kustomize;
 use support::namespace::Servers;
 use support::whole_state::WholeState;
 
-/// The longest pause of writes in a planned step. A longer one means that the quorum was lost. The
-/// tests of `restarts` have a tighter limit, and run on a calmer machine.
+/// The maximum write pause in a planned step. A longer one means that quorum was lost. The
+/// `restarts` tests have a tighter limit and run under less load.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// A light load, since the lives run beside other tests.
+/// Keeps the load light, because these tests run alongside others.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 struct Life {
@@ -29,20 +29,20 @@ struct Life {
     state: WholeState,
 }
 
-/// What a client may notice of a step.
+/// The disruption to writes that a step is allowed to cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Writes {
-    /// No write is lost, and writes hardly pause.
+    /// No write is lost, and no pause reaches [`MAX_PAUSE`].
     Continue,
-    /// No write is lost.
+    /// No write is lost, but writes may pause for any length of time.
     Pause,
-    /// The step gives up writes, so the client does not run.
+    /// The step discards writes by design, so no writer runs.
     Stop,
 }
 
 impl Life {
-    /// Creates a namespace. The test's directory has the chart `deploy`, with the images of the
-    /// test cluster as its defaults.
+    /// Creates a namespace, and copies the chart to `deploy` in the test directory with the test
+    /// cluster's images as its defaults.
     fn new(values: Value) -> Self {
         let mut servers = Servers::new(&[]);
         servers.write_every = WRITE_EVERY;
@@ -63,7 +63,7 @@ impl Life {
         }
     }
 
-    /// Takes one step, and checks the cluster afterwards. A failure names the step.
+    /// Runs a step and then checks the cluster. A failure message includes the step's name.
     fn step(&mut self, name: &str, writes: Writes, take: impl FnOnce(&Self)) {
         eprintln!("step: {name}");
         let begun = Instant::now();
@@ -96,7 +96,7 @@ impl Life {
             .write("my-values.yaml", &self.values.to_string());
     }
 
-    /// Installs the chart as `install.md` says, but into the test's namespace.
+    /// Installs the chart as described in `install.md`, but into the test's namespace.
     fn install(&self) {
         self.write_values();
         self.servers
@@ -108,7 +108,7 @@ impl Life {
         self.run("operate.md", "Settings, memory, restart", &[]);
     }
 
-    /// Runs all commands below a heading of the manual.
+    /// Runs all commands under a heading of a docs page.
     #[track_caller]
     fn run(&self, page: &str, heading: &str, variables: &[(&str, &str)]) {
         if let Err(error) = self.servers.run_commands_with(page, heading, variables) {
@@ -116,7 +116,7 @@ impl Life {
         }
     }
 
-    /// Returns the status code with which Consul answers a token: 200 if it knows the token.
+    /// Returns the HTTP status of a token lookup, which is 200 if the token is valid.
     fn status_of(&self, token: &str) -> u16 {
         let ip = self.servers.addresses()[0];
         self.servers.status(ip, "/v1/acl/token/self", token)

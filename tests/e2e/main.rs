@@ -1,10 +1,9 @@
-//! Tests on a real Kubernetes cluster: `make e2e`.
+//! End-to-end tests on a real Kubernetes cluster. Run them with `make e2e`.
 //!
 //! Each test applies a directory of `deploy/` as a user would, and checks the result in Kubernetes
 //! and Consul.
 
-// Helper functions of tests may panic too. Without this line, Clippy allows that only in functions
-// with `#[test]`.
+// Clippy allows panics only in `#[test]` functions, but test helpers need them too.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,5 +1,4 @@
-//! Tests that the commands of the runbook and of the pages on operations do what they say, and keep
-//! the cluster.
+//! Tests that the commands in the runbook and the operations pages work and preserve the cluster.
 
 use reqwest::Method;
 use serde_json::json;
@@ -29,8 +28,8 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
     ];
     for (number, (page, situation)) in situations.into_iter().enumerate() {
         println!("{situation}");
-        // Write a key first. Consul takes no snapshot if the last entry of the Raft log is a change
-        // of the voters.
+        // Write a KV entry first. Consul cannot take a snapshot while the last log entry is a
+        // configuration change.
         let key = format!("/v1/kv/{number}");
         servers.ask_any(Method::PUT, &key, "x");
         if situation == "A bad rollout" {
@@ -47,7 +46,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         let lost = [("LOST", "consul-server-2")];
         let run = || servers.run_commands_with(page, situation, &lost);
         if situation == "Not sure what is wrong" {
-            // `doctor` also names what lasts only for a moment, such as an election.
+            // Retry, because `doctor` also reports transient conditions such as an election.
             servers.repeat(situation, run);
         } else if situation == "A bad rollout" {
             servers.run_block(page, situation, "rollout undo", &[]);

@@ -1,4 +1,5 @@
-# Three servers without convene, as people write them. The tests find them by the label `component`.
+# A typical hand-written manifest for three servers without convene. The tests select them by the
+# `component` label.
 apiVersion: v1
 kind: Service
 metadata: {name: consul}
@@ -21,9 +22,9 @@ spec:
           image: CONSUL_IMAGE
           args: [agent, -server, -bootstrap-expect=3, -retry-join=consul, -client=0.0.0.0, -advertise=$(POD_IP)]
           env:
-            # By itself, Consul finds only an IPv4 address.
+            # Consul auto-detects only IPv4 addresses.
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            # Without this variable, the image's entrypoint runs chown and su-exec, which only root may do.
+            # Otherwise the image's entrypoint runs chown and su-exec, which require root.
             - {name: CONSUL_DISABLE_PERM_MGMT, value: "true"}
           envFrom: [{configMapRef: {name: consul, optional: true}}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

@@ -1,5 +1,5 @@
-//! Tests the steps of `docs/recovery.md` on secure servers: for lost volumes, and for servers that
-//! return with old data.
+//! Tests the steps in `docs/recovery.md` on secure servers, for lost volumes and for servers that
+//! come back with stale data.
 
 mod after_init;
 mod copies;
@@ -13,7 +13,7 @@ use support::whole_state::{Acls, WholeState};
 
 const BOTH: &str = "--lost=consul-server-1,consul-server-2";
 
-/// Creates three servers with ACLs and TLS. Each has the whole state.
+/// Creates three servers with ACLs and TLS, and waits until each has the complete test state.
 fn secure(components: &'static [&'static str]) -> (Servers, Vec<Voter>, WholeState) {
     let (servers, voters) = Servers::formed_with(components);
     servers.rolled_out("deployment/consul-secure");
@@ -22,8 +22,8 @@ fn secure(components: &'static [&'static str]) -> (Servers, Vec<Voter>, WholeSta
     (servers, voters, state)
 }
 
-/// Applies `deploy/recover` for the first server. Returns the exit code, and the preconditions that
-/// do not hold.
+/// Applies `deploy/recover` for the first server. Returns the exit code and the failed
+/// preconditions.
 fn recover(servers: &Servers, arguments: &[&str]) -> (i64, Vec<String>) {
     recover_with(servers, &[], arguments)
 }
@@ -57,20 +57,19 @@ fn scale(servers: &Servers, replicas: usize) {
     servers.wait_for("the Pods", || servers.pods(SERVERS).len() == replicas);
 }
 
-/// Empties two disks under their claims, and follows "Recover by hand".
+/// Wipes two disks while keeping their PVCs, and follows "Recover by hand".
 fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter], token: &str) {
     for server in &before[1..] {
         servers.wipe(&server.name);
     }
     servers.kill(&[1, 2]);
-    // Only this loss lasts, so that a test can wait for it. Ask Raft for the server's state: a
-    // candidate can still name its old leader.
+    // Unlike other leader losses, this one is permanent, so it can be awaited. Check the Raft
+    // state, because a candidate may still report its previous leader.
     servers.wait_for("the loss of the leader", || {
         let agent = servers.agent(before[0].ip).get("/v1/agent/self");
         agent.is_some_and(|agent| agent["Stats"]["raft"]["state"] == "Candidate")
     });
-    // The last command can end with an error, since the restart of the container closes the
-    // connection.
+    // The last command may fail, because the container restart closes its connection.
     servers.wait_for("the last command", || {
         let ended = servers.run_commands_with(
             "recovery.md",
@@ -88,8 +87,8 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter], token
     );
 }
 
-/// First, the claims of two servers are deleted, so the cluster returns by itself. Then the same data
-/// is lost under claims that still exist, so a person must decide.
+/// First the PVCs of two servers are deleted, and the cluster recovers automatically. Then the same
+/// data is lost while the PVCs still exist, which requires an operator's decision.
 #[test]
 fn a_server_with_data_leads_when_the_others_lost_theirs() {
     let (servers, before, state) = secure(&["secure"]);
@@ -112,7 +111,7 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
 fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     let (servers, before, state) = secure(&["secure"]);
     servers.customize("recover", &[], json!([]));
-    // The Pod refuses, since it names no lost servers. The servers must return all the same.
+    // The recovery is refused because it lists no lost servers. The servers must still come back.
     let refused = servers.run_commands("recovery.md", "The server's own container does not run");
     assert!(refused.unwrap_err().contains("kubectl logs"));
     assert_eq!(servers.formed(3), before);
@@ -126,8 +125,8 @@ fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
     scale(&servers, 1);
     servers.formed(1);
     servers.ask_any(Method::PUT, "/v1/kv/after", "x");
-    // The two servers that return were a majority of the old cluster. With their old data, they
-    // could elect a leader of their own.
+    // The two returning servers were a majority of the previous cluster, so with their stale data
+    // they could elect their own leader.
     scale(&servers, 3);
     let after = servers.formed(3);
     assert_eq!(after[0], before[0]);

@@ -9,7 +9,8 @@ use support::whole_state::{Acls, WholeState};
 
 const MANIFEST: &str = include_str!("plain.yaml");
 
-/// Adds ACLs and TLS to the servers, and the variables that people set for Consul's command.
+/// Enables ACLs and TLS, and sets the environment variables that users typically set for the Consul
+/// CLI.
 const SECURE: &str = r#"
 consul tls ca create && consul tls cert create -server
 kubectl create secret generic consul --from-file=ca.pem=consul-agent-ca.pem \
@@ -24,7 +25,7 @@ kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 -
   --from-literal=CONSUL_CACERT=/consul/config/ca.pem
 "#;
 
-/// Starts the servers. Each has the whole state.
+/// Starts the servers and waits until each has the complete test state.
 fn start(acls: Acls) -> (Servers, WholeState) {
     let servers = Servers::new(if acls == Acls::On { &["tls"] } else { &[] });
     if acls == Acls::On {
@@ -93,7 +94,7 @@ fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_c
 fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
     let (servers, state) = start(Acls::Off);
     servers.snapshot_logs();
-    // After a week, Consul refuses to start, and advises to delete the data.
+    // After a week offline, Consul refuses to start and advises deleting the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;
     for server in ["consul-1", "consul-2"] {
         servers.exec(server, old).unwrap();

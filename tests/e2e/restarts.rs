@@ -1,15 +1,14 @@
-//! Tests that the cluster keeps working, for every reason that Kubernetes has to stop a server.
+//! Tests that the cluster stays available through every way that Kubernetes can stop a server.
 
 use serde_json::Value;
 use support::namespace::{SERVERS, Servers, is_ready};
 use support::wait::in_parallel;
 
-/// Evicts two servers. Kubernetes allows the second eviction only when the first server has
-/// returned.
+/// Evicts two servers. Kubernetes allows the second eviction only after the first server is back.
 fn drain(servers: &Servers) {
     let first = || servers.get("pod consul-server-0").remove(0);
     let before = first();
-    // Kubernetes counts the server that became ready last only after a moment.
+    // The disruption budget takes a moment to count the last server that became ready.
     servers.wait_for("the first eviction", || servers.evict(0).is_ok());
     // On a slow machine, the first server may be back already.
     if let Err(refused) = servers.evict(1) {
@@ -21,9 +20,9 @@ fn drain(servers: &Servers) {
     assert!(is_ready(&after), "{after}");
 }
 
-/// Kills all agents at once, and waits until Kubernetes has restarted their containers.
+/// Kills all agents simultaneously, and waits until Kubernetes has restarted their containers.
 fn kill_agents(servers: &Servers) {
-    // The container ends while the command runs, so the command can fail.
+    // The command may fail, because the container exits while it is running.
     in_parallel(0..3, |ordinal| {
         servers
             .exec(&servers.pod(ordinal), "killall -9 consul")
@@ -36,8 +35,7 @@ fn kill_agents(servers: &Servers) {
     });
 }
 
-/// Stops the servers of one cluster for every reason that Kubernetes has. A planned stop must not
-/// be noticed. After a crash, nothing may be lost.
+/// A planned shutdown must not disrupt writes, and a crash must not lose any.
 #[test]
 fn whatever_stops_the_servers_they_stay_one_cluster() {
     let (servers, before) = Servers::formed_with(&[]);

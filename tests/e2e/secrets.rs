@@ -9,7 +9,7 @@ fn replaced_secrets_stay_replaced() {
     servers.apply("server", json!([]));
     let ip = servers.formed(3)[0].ip;
     servers.rolled_out("deployment/consul-secure");
-    // The Pod Security level of the test's namespace does not allow ports of the node.
+    // The namespace's Pod Security level forbids hostPorts.
     let patch =
         json!([{"op": "remove", "path": "/spec/template/spec/containers/0/ports/0/hostPort"}]);
     servers.components = &["acls", "tls", "gossip-encryption"];
@@ -30,13 +30,13 @@ fn replaced_secrets_stay_replaced() {
         servers.kubectl("rollout restart statefulset consul-server");
         servers.rolled_out("statefulset/consul-server");
         let new = value("consul-management-acl", "token");
-        // A server that has just started knows no tokens for a moment.
+        // A freshly started server briefly rejects all tokens.
         servers.wait_for("the new token", || servers.status(ip, path, &new) == 200);
         assert_eq!(servers.status(ip, path, &old), 403);
     }
 
     let old = value("consul-gossip", "gossip.json");
-    // Consul changes its keys only if every agent answers within 3 s.
+    // A keyring change succeeds only if every agent responds within 3 s.
     servers.repeat("a new gossip key", || {
         servers.run_commands("security.md", "A new gossip key")
     });
@@ -55,7 +55,7 @@ fn replaced_secrets_stay_replaced() {
     servers.formed(3);
 }
 
-/// The last commit whose component `secure` ran a shell script.
+/// The last commit in which the `secure` component ran a shell script.
 const WITH_SCRIPT: &str = "108c6a7";
 
 #[test]

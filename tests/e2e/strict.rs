@@ -1,5 +1,5 @@
-//! Tests that Kubernetes knows every field that `convene inject`, the chart and the kustomizations
-//! print. Server-side apply, Flux and Helm 4 refuse an unknown field, even if its value is null.
+//! Tests that every field rendered by `convene inject`, the chart and the kustomizations passes
+//! strict validation. Server-side apply, Flux and Helm 4 reject unknown fields, even null ones.
 
 use crate::existing::MANIFEST;
 use convene_tools::inject::inject;
@@ -11,14 +11,15 @@ use support::namespace::Servers;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
-/// Values that make the chart print each of its templates.
+/// Sets of values that together render every template of the chart.
 const VALUES: [&str; 3] = [
     "secure=false",
     "backup.enabled=true,client.enabled=true,sync.enabled=true,monitoring.enabled=true,ingress.enabled=true,ingress.hostname=consul.example,networkPolicy.enabled=true",
     "backup.enabled=true,backup.secret=bucket,client.enabled=true,components={openshift,external,locks,no-kubernetes-api,node-address}",
 ];
 
-/// Directories of `deploy/`, with components that together change everything that any component does.
+/// Bases in `deploy/`, with component lists that together cover every change that a component
+/// makes.
 const KUSTOMIZATIONS: [(&str, &[&str]); 13] = [
     ("server", &[]),
     (
@@ -51,7 +52,8 @@ const KUSTOMIZATIONS: [(&str, &[&str]); 13] = [
     ("sync", &[]),
 ];
 
-/// Returns what `convene inject` prints for a plain StatefulSet, and for one with rules that it extends.
+/// Returns the output of `convene inject` for a plain StatefulSet, and for one with topology spread
+/// constraints to extend.
 fn injected() -> [String; 2] {
     let spread = "      topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}]\n      containers:";
     [
@@ -65,7 +67,7 @@ fn injected() -> [String; 2] {
 fn kubernetes_knows_every_field_that_is_printed() {
     let mut servers = Servers::new(&[]);
     servers.allow_root();
-    // Kubernetes accepts the Pod of `deploy/recover` only with this account.
+    // The Pod of `deploy/recover` is admitted only if its ServiceAccount exists.
     servers.kubectl("create serviceaccount consul-server");
     let mut manifests = Vec::from(injected());
     for values in VALUES {
@@ -90,7 +92,7 @@ fn kubernetes_knows_every_field_that_is_printed() {
     }
     let file = servers.directory.path().join("all.json");
     std::fs::write(&file, Vec::from_iter(objects).join("\n")).unwrap();
-    // Objects without a namespace may belong to another test.
+    // Cluster-scoped objects may be owned by another test.
     servers.kubectl(&format!(
         "apply --server-side --force-conflicts --dry-run=server --validate=strict -f {}",
         file.display()

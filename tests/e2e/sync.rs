@@ -9,19 +9,18 @@ use support::namespace::{Servers, is_ready};
 const WEB: &str = "app.kubernetes.io/name=web";
 const REPLICAS: usize = 5;
 
-/// Applies clients with `convene sync`, but without the port of the node, since the Pod Security
-/// level of the test's namespace forbids such ports.
+/// Applies clients with `convene sync`, but without the hostPort, which the namespace's Pod
+/// Security level forbids.
 fn apply_clients(servers: &Servers) {
     let container = "/spec/template/spec/containers/0";
-    // The test stops all clients at once. With Consul's default, a server can then miss that one
-    // has left, and takes the next client of that name for failed until convene has repaired that.
+    // The test stops all clients at once. With Consul's default, a server can miss a leave message
+    // and then lists the next client with that name as failed until convene repairs it.
     let gossip = "-hcl=gossip_lan { retransmit_mult = 20 }";
     let client = json!([
         {"op": "remove", "path": format!("{container}/ports/0/hostPort")},
         {"op": "add", "path": format!("{container}/args/-"), "value": gossip},
     ]);
-    // Give the ClusterRoleBinding a name of its own, since other tests may create one at the same
-    // time.
+    // Give the ClusterRoleBinding a unique name, because concurrent tests may create one too.
     let own_name = json!([{"op": "replace", "path": "/metadata/name", "value": servers.namespace}]);
     let patches = json!([
         {"target": {"kind": "DaemonSet"}, "patch": client.to_string()},
@@ -30,7 +29,7 @@ fn apply_clients(servers: &Servers) {
     servers.apply("client", patches);
 }
 
-/// Lets the clients run on all nodes, or on none.
+/// Schedules the clients on all nodes or on none.
 fn run_clients(servers: &Servers, run: bool) {
     let selector = if run {
         Value::Null
@@ -43,14 +42,14 @@ fn run_clients(servers: &Servers, run: bool) {
         .unwrap();
 }
 
-/// The addresses that Consul's clients find for the application.
+/// Returns the addresses of the application's passing instances in Consul.
 fn instances(servers: &Servers) -> BTreeSet<String> {
     let found = servers.ask_any(Method::GET, "/v1/health/service/web?passing", "");
     let address = |one: &Value| one["Service"]["Address"].as_str().unwrap().to_owned();
     found.as_array().unwrap().iter().map(address).collect()
 }
 
-/// The addresses of the application's Pods, without those that stop.
+/// Returns the IPs of the application's Pods, excluding terminating ones.
 fn pods(servers: &Servers) -> BTreeSet<String> {
     let pods = servers.pods(WEB).into_iter();
     pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
@@ -90,7 +89,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     let new = pods(&servers);
     assert_eq!(new.len(), REPLICAS);
     assert!(instances(&servers).is_superset(&new));
-    // The last old Pod began to stop a moment ago.
+    // The last old Pod has only just started terminating.
     servers.wait_for("the end of the old instances", || {
         instances(&servers) == new
     });

@@ -7,7 +7,7 @@ use support::namespace::Servers;
 #[test]
 fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
     let servers = Servers::new(&["one-node"]);
-    // This does what the section "Prepare" does, with the images of the test cluster.
+    // Equivalent to the "Prepare" section, but with the test cluster's images.
     servers.customize("server", servers.components, json!([]));
     let run = |heading: &str| servers.run_commands("tutorial.md", heading).unwrap();
     run("Install three servers");
@@ -28,7 +28,7 @@ fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
 
     run("Read the key");
     let key = servers.ask_any(Method::GET, "/v1/kv/greeting", "");
-    // That is "hello" in Base64.
+    // "hello" in Base64.
     assert_eq!(key[0]["Value"], "aGVsbG8=");
 
     run("Clean up");

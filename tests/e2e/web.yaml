@@ -1,4 +1,5 @@
-# The example application of docs/applications.md. It has five Pods that listen at port 8080. A rollout replaces one Pod at a time.
+# The example application from docs/applications.md: five Pods that listen on port 8080 and are
+# replaced one at a time.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,7 +19,7 @@ spec:
       containers:
         - name: web
           image: CONSUL_IMAGE
-          # Accepts each connection, and closes it. The BusyBox of Consul's image has no httpd.
+          # Accepts and closes each connection. BusyBox in the Consul image has no httpd.
           command: [nc, -ll, -p, "8080", -e, /bin/true]
           ports: [{containerPort: 8080}]
           readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}

@@ -1,18 +1,20 @@
-//! `make chaos SECONDS=600 SETUP=fast-failover`: disturbs servers on Kubernetes at random, while
-//! clients write. `SETUP` can also be an example: `entrypoint-dns` or `init-container-selector`.
+//! `make chaos SECONDS=600 SETUP=fast-failover`: injects random disturbances into servers on
+//! Kubernetes under write load. `SETUP` can also be one of the examples, `entrypoint-dns` or
+//! `init-container-selector`.
 //!
-//! After each disturbance, all servers must be Ready and vote again within a time limit. Each one
-//! must be in the same cluster as before, accept a write, and have every acknowledged write and one
-//! object of each kind in its own data. A planned step, such as a rollout or a scale-down, must
-//! hardly pause the writes. No agent may be restarted in place while its disk is well. Otherwise
-//! this program saves the servers' logs, and fails.
+//! After each disturbance, all servers must become Ready voters again before a timeout. Each must
+//! still be in the original cluster, accept a write, and have every acknowledged write and one
+//! object of each kind in its local state. A planned step, such as a rollout or a scale-down, may
+//! pause writes only briefly. No agent may be restarted in place while its disk is healthy. On a
+//! violation, the run saves the servers' logs and fails.
 //!
-//! `CONVENE_CHAOS_SEED` repeats the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
-//! some kinds, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs kinds once in a given order,
-//! such as `restart,scale-1`. Several runs can share a cluster, if they break no node.
+//! `CONVENE_CHAOS_SEED` replays the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
+//! kinds of disturbance, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs the given kinds
+//! once in order, such as `restart,scale-1`. Several runs can share a cluster if none disrupts a
+//! node.
 //!
-//! With `CONVENE_CHAOS_NODE=2`, all servers run on that node, and get each other's addresses. The
-//! node takes no other Pods meanwhile, and no step breaks a node or the API server.
+//! With `CONVENE_CHAOS_NODE=2`, all servers run on that node and reuse each other's IPs. The node
+//! is cordoned for the run, and no step disrupts a node or the API server.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
@@ -29,31 +31,30 @@ use support::namespace::{NODES, Servers, cut, let_die};
 use support::whole_state::Acls;
 use support::writer::Writes;
 
-/// The time limit until all servers are Ready and vote again. It is long, since kubelet waits
-/// longer before each further restart of a container. And in a rollout of an example, each of five
-/// servers needs 40 s.
+/// The timeout for all servers to become Ready voters again. It is long because the kubelet backs
+/// off container restarts, and because a rollout of an example takes 40 s for each of five servers.
 const LIMIT: Duration = Duration::from_secs(400);
-/// How long a node, a connection or the API server stays away.
+/// The duration of a node outage, a partition or an API server outage.
 const AWAY: Duration = Duration::from_secs(15);
-/// How long a server can be paused: for an election, until autopilot removes it, and for longer than
-/// any wait of convene.
+/// Pause durations in seconds: long enough for an election, for autopilot to remove the server, and
+/// for all of convene's timeouts to expire.
 const PAUSES: [u64; 3] = [5, 25, 70];
-/// How long a disk can hang: too short for any rule, and long enough for all.
+/// Disk hang durations in seconds: too short to trigger any rule, and long enough to trigger all.
 const HANGS: [u64; 2] = [8, 45];
-/// The free bytes of a full disk, which are too few for the next file of the log.
+/// The bytes left free on a full disk, too few for the next WAL segment.
 const NO_ROOM: u64 = 600_000;
-/// How long a drained node takes no Pods.
+/// How long a drained node stays cordoned.
 const DRAINED: Duration = Duration::from_secs(3);
 /// The longest pause of writes that a planned step may cause.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
-/// The number of servers at the beginning.
+/// The initial number of servers.
 const SERVERS: usize = 3;
-/// The highest number of servers. Some nodes then run two servers.
+/// The maximum number of servers. Some nodes then run two.
 const MORE_SERVERS: usize = 5;
 /// A light load, so that several runs fit on one machine.
 const WRITE_EVERY: Duration = Duration::from_millis(150);
 
-/// The kinds of disturbances that concern only the servers.
+/// The kinds of disturbance that affect only the servers.
 const OF_SERVERS: [&str; 16] = [
     "delete",
     "kill",
@@ -72,35 +73,36 @@ const OF_SERVERS: [&str; 16] = [
     "hang-leader",
     "fill-disks",
 ];
-/// The kinds that break a part of the Kubernetes cluster.
+/// The kinds that disrupt part of the Kubernetes cluster.
 const OF_KUBERNETES: [&str; 5] = ["drain", "cut", "kill-node", "dead-node", "stop-api"];
 
-/// What happens to the servers.
+/// A fault or operation that is applied to the servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Disturbance {
     /// Pods are deleted.
     Delete(Vec<usize>),
     /// Pods are deleted without a grace period.
     Kill(Vec<usize>),
-    /// The StatefulSet is rolled out again.
+    /// A rolling restart of the StatefulSet.
     Restart,
     /// A Pod is deleted with its volume.
     Wipe(usize),
-    /// A server's agent does nothing for this many seconds.
+    /// A server's agent is suspended for this many seconds.
     Pause(usize, u64),
-    /// All servers stop, and return without the volume of one.
+    /// All servers stop, and one comes back without its volume.
     StopAllLoseDisk(usize),
-    /// Scales to five servers, and back as soon as they vote.
+    /// Scales to five servers, and back as soon as they are all voters.
     UpAndDown,
     /// Scales to this number of servers.
     Scale(usize),
-    /// One change both scales to this number of servers, and starts a rollout.
+    /// A single update scales to this many servers and starts a rollout.
     Apply(usize),
-    /// The server with the last ordinal becomes the leader, so a scale-down removes the leader.
+    /// The server with the highest ordinal becomes the leader, so that a scale-down removes the
+    /// leader.
     LeadLast,
     /// The disks of servers hang for this many seconds.
     HangDisks(Vec<usize>, u64),
-    /// The same for the leader's disk.
+    /// The leader's disk hangs for this many seconds.
     HangLeader(u64),
     /// The disks of servers are full while large values are written.
     FillDisks(Vec<usize>),
@@ -108,9 +110,9 @@ enum Disturbance {
     Drain(usize),
     /// The Pods of two nodes cannot reach each other.
     Cut(usize, usize),
-    /// All processes of a node are killed, and come back.
+    /// All processes on a node are killed and later restarted.
     KillNode(usize),
-    /// The same, but the node's addresses do not even refuse connections.
+    /// Like `KillNode`, but connections to the node time out instead of being refused.
     DeadNode(usize),
     /// The API server stops for a while.
     StopApi,
@@ -129,7 +131,7 @@ fn main() {
     let mut servers = side.servers();
     servers.write_every = WRITE_EVERY;
     servers.deadline = LIMIT;
-    // Only pauses are measured here, and each list of Pods costs CPU time.
+    // Poll slowly: only write pauses are measured, and listing Pods costs CPU.
     servers.poll = Duration::from_secs(1);
     let changes = [vec![servers.use_own_disks()], changes(side)].concat();
     reserve_node(&servers, "cordon", "on");
@@ -143,12 +145,12 @@ fn main() {
     servers.remove();
 }
 
-/// Returns the node on which all servers run.
+/// Returns the node that all servers are pinned to, if any.
 fn only_node() -> Option<usize> {
     Some(setting("CONVENE_CHAOS_NODE", 0)).filter(|node| *node > 0)
 }
 
-/// Keeps other Pods off that node and lets it reuse addresses, or ends that.
+/// Cordons or uncordons the pinned node, and turns Pod IP reuse on or off.
 fn reserve_node(servers: &Servers, cordon: &str, reuse: &str) {
     if let Some(node) = only_node() {
         servers.kubectl(&format!("{cordon} node{node}"));
@@ -156,7 +158,7 @@ fn reserve_node(servers: &Servers, cordon: &str, reuse: &str) {
     }
 }
 
-/// Returns a JSON patch for servers that may be more than the nodes, and can be paused.
+/// Returns a JSON patch that lets servers share a node and be suspended.
 fn changes(side: &Side) -> Vec<Value> {
     let set = |field: &str, value| json!({"op": "add", "path": format!("/spec/template/spec/{field}"), "value": value});
     let term = json!({
@@ -168,11 +170,11 @@ fn changes(side: &Side) -> Vec<Value> {
     ]});
     let mut changes = vec![
         set("affinity/podAntiAffinity", preferred),
-        // The first process of a container would ignore SIGSTOP.
+        // PID 1 of a container would ignore SIGSTOP.
         set("shareProcessNamespace", json!(true)),
     ];
     if side.has_convene_run() {
-        // A few writes fill one of these files of the log.
+        // Use small WAL segments, so that a few writes fill one.
         let small = "-hcl=raft_logstore { wal { segment_size_mb = 1 } }";
         changes.push(set("containers/0/args/-", json!(small)));
     }
@@ -245,16 +247,17 @@ fn disturb(
     );
 }
 
-/// Fails if convene has restarted an agent since `begun`, unless its disk was `unwell`.
+/// Fails if convene has restarted an agent since `begun`, unless its disk is in `unwell`.
 fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[usize]) {
-    // Servers that get each other's addresses can forget the leader, and must restart too.
+    // Servers that reuse each other's IPs can lose track of the leader, and then need a restart
+    // too.
     let may_forget = only_node().is_some();
     for server in 0..replicas {
-        // Kubernetes takes only whole seconds, and refuses 0.
+        // `--since` accepts only whole seconds and rejects 0.
         let (pod, since) = (servers.pod(server), begun.elapsed().as_secs() + 1);
         let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}s"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
-            // Consul's leader can stop sending its log to a server whose disk was full.
+            // Consul's leader can stop replicating to a server whose disk was full.
             let starves_another = !unwell.is_empty() && log.contains("ReplicationStuck");
             assert!(
                 unwell.contains(&server) || starves_another || may_forget,
@@ -265,7 +268,7 @@ fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[
     }
 }
 
-/// Stops a server's agent for this many seconds.
+/// Suspends a server's agent for this many seconds.
 fn pause(servers: &Servers, server: usize, seconds: u64) {
     let pod = servers.pod(server);
     servers.exec(&pod, "killall -STOP consul").unwrap();
@@ -281,8 +284,8 @@ fn hang(servers: &Servers, some: &[usize], seconds: u64) {
     sleep(Duration::from_secs(seconds));
 }
 
-/// Fills the disks of some servers until their logs are sealed, and gives them space one after the
-/// other. Waits until they store writes again, since they are Ready meanwhile.
+/// Fills the disks of some servers until their WAL segments are sealed, and then frees them one at
+/// a time. Waits until the servers persist writes again, because they stay Ready throughout.
 fn fill(servers: &Servers, some: &[usize]) {
     let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
     let agents = servers.agents();
@@ -301,15 +304,15 @@ fn fill(servers: &Servers, some: &[usize]) {
     }
 }
 
-/// Returns the trust domain of Connect's certificate authority. The first leader of a cluster
-/// creates a new trust domain, so each cluster has a different one.
+/// Returns the trust domain of the Connect CA. A cluster's first leader generates it, so it
+/// identifies the cluster.
 fn cluster_id(servers: &Servers, agent: &Agent) -> Value {
     let roots = servers.until("the authority", || agent.get("/v1/connect/ca/roots"));
     roots.get("TrustDomain").unwrap().clone()
 }
 
 impl Disturbance {
-    /// Returns `None` if this kind makes no sense with this number of servers.
+    /// Returns `None` if this kind does not apply to this number of servers.
     fn new(kind: &str, replicas: usize, random: &mut fastrand::Rng) -> Option<Self> {
         let mut some: Vec<usize> = (0..replicas).collect();
         random.shuffle(&mut some);
@@ -351,7 +354,7 @@ impl Disturbance {
         makes_sense.then_some(disturbance)
     }
 
-    /// Returns the servers whose disks this disturbs.
+    /// Returns the servers whose disks are affected.
     fn disks(&self, servers: &Servers) -> Vec<usize> {
         match self {
             Self::HangDisks(some, _) | Self::FillDisks(some) => some.clone(),
@@ -367,19 +370,19 @@ impl Disturbance {
         }
     }
 
-    /// Whether the manual names this as a limit of the setup. Without a Role, a scale-down to one
-    /// that also replaces server 0 looks like a stop of all servers. Only `convene run` restarts an
-    /// agent whose disk was full.
+    /// Whether this hits a documented limitation of the setup. Without a Role, a scale-down to one
+    /// that also replaces server 0 looks like a shutdown of all servers. Only `convene run`
+    /// restarts an agent whose disk was full.
     fn is_beyond(&self, side: &Side, replicas: usize) -> bool {
         !side.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
             || !side.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
 
-    /// Whether each server that stops has its grace period, and the others keep a leader.
+    /// Whether every stopping server gets its grace period and the remaining ones keep a leader.
     fn is_planned(&self, side: &Side, replicas: usize) -> bool {
         match self {
             Self::UpAndDown | Self::Scale(_) | Self::LeadLast => true,
-            // Without a Role, servers that stop together with server 0 keep their votes.
+            // Without a Role, servers that stop together with server 0 stay voters.
             Self::Delete(some) if !side.reads_stateful_set() && some.contains(&0) => {
                 2 * some.len() < replicas
             }
@@ -435,7 +438,7 @@ impl Disturbance {
     }
 }
 
-/// Breaks a part of the test cluster, and repairs it after a while.
+/// Disrupts part of the test cluster, and repairs it after [`AWAY`].
 fn away(break_it: impl FnOnce()) {
     break_it();
     sleep(AWAY);

@@ -1,4 +1,4 @@
-//! Runs a schedule in the [`World`], and checks what the cluster does afterwards.
+//! Runs a schedule in the [`World`] and checks the resulting cluster.
 
 use crate::raft::Cluster;
 use crate::rules::Rules;
@@ -6,15 +6,15 @@ use crate::schedule::{draws, elected, events, replicated};
 use crate::search::search;
 use crate::world::{Event, World};
 
-/// Returns a cluster after a schedule in which it may lose any number of servers.
+/// Plays a schedule with no limit on the number of lost servers, and returns the resulting cluster.
 pub fn run(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> Result<World, String> {
     let mut world = World::formed(size, rules, size);
     world.play(&schedule.concat())?;
     Ok(world)
 }
 
-/// Asserts that a schedule loses a write under the weaker `rules`, but not with convene. Returns
-/// the cluster with convene.
+/// Asserts that a schedule loses a write under the weakened `rules`, but not under convene's.
+/// Returns the cluster that convene's rules produce.
 #[track_caller]
 pub fn loses_only_under(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> World {
     let lost = run(rules, size, schedule).expect_err("nothing is lost");
@@ -22,8 +22,8 @@ pub fn loses_only_under(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> W
     run(Rules::Convene, size, schedule).unwrap()
 }
 
-/// Asserts [`loses_only_under`] for three servers. With convene, `server` must wait, and the
-/// cluster must be healthy after all servers have returned.
+/// Asserts [`loses_only_under`] for three servers. Under convene's rules, `server` must not have
+/// started, and the cluster must become healthy once all servers are back.
 #[track_caller]
 pub fn waits_unless(rules: Rules, server: usize, schedule: &[Vec<Event>]) {
     let world = loses_only_under(rules, 3, schedule);
@@ -31,7 +31,8 @@ pub fn waits_unless(rules: Rules, server: usize, schedule: &[Vec<Event>]) {
     all_return(world).unwrap();
 }
 
-/// Searches for a schedule in which a leader lacks a write, or after which `check` fails.
+/// Searches for a schedule in which a leader lacks an acknowledged write, or after which `check`
+/// fails.
 pub fn search_world(
     cases: usize,
     formed: &World,
@@ -49,8 +50,8 @@ pub fn search_world(
     })
 }
 
-/// Lets all servers return. Leaders remove servers that are down. They add servers that run, and
-/// give them a vote. Returns an error unless the cluster becomes healthy.
+/// Brings all servers back, while the leader removes stopped servers and adds and promotes running
+/// ones. Fails if the cluster does not become healthy, unless it had lost a majority.
 pub fn all_return(mut world: World) -> Result<(), String> {
     let all = world.all();
     repair(&mut world, &all)?;
@@ -83,7 +84,7 @@ pub fn all_return(mut world: World) -> Result<(), String> {
     ))
 }
 
-/// Lets all servers return but `absent`. Returns whether they have a leader.
+/// Brings back all servers except `absent`, and returns whether they elect a leader.
 pub fn lead_again(mut world: World, absent: Option<usize>) -> Result<bool, String> {
     let mut returning = world.all();
     returning.retain(|server| Some(*server) != absent);
@@ -97,7 +98,8 @@ pub fn lead_again(mut world: World, absent: Option<usize>) -> Result<bool, Strin
     Ok(false)
 }
 
-/// Repairs the network, the Kubernetes API and the replicas, and mounts the disks of these servers.
+/// Heals all partitions, restores the Kubernetes API and the replica count, and mounts the disks of
+/// `servers`.
 fn repair(world: &mut World, servers: &[usize]) -> Result<(), String> {
     let all = world.all();
     let mut events = vec![Event::Api(false), Event::Scale(all.len())];
@@ -108,7 +110,7 @@ fn repair(world: &mut World, servers: &[usize]) -> Result<(), String> {
     world.play(&events)
 }
 
-/// Lets these servers try once to start, and to elect a leader. Returns the leader.
+/// Runs one round in which `servers` try to start and hold an election. Returns the leader.
 fn start_and_elect(
     world: &mut World,
     servers: &[usize],
@@ -122,8 +124,8 @@ fn start_and_elect(
             Event::Start(*server),
         ])?;
     }
-    // In each round, another server is the first candidate. If a server with an old log always
-    // were the first, it could prevent every election.
+    // Rotate the first candidate. A server with a stale log that always went first could block
+    // every election.
     for server in servers.iter().cycle().skip(round).take(servers.len()) {
         if world.leader().is_none() {
             world.play(&elected(*server, &all))?;

@@ -1,4 +1,4 @@
-//! Schedules in which somebody copies, restores or moves volumes.
+//! Schedules in which the operator copies, restores or moves volumes.
 
 use crate::checks::{all_return, loses_only_under, run, waits_unless};
 use crate::raft::ALL_ENTRIES;
@@ -21,7 +21,7 @@ fn a_copy_on_a_new_claim_does_not_vote() {
     waits_unless(Rules::WithoutCopies, 1, &schedule);
 }
 
-/// Nobody can tell volumes that moved from volumes that somebody restored from an earlier backup.
+/// Moved volumes are indistinguishable from volumes restored from an older backup.
 #[test]
 fn two_copies_do_not_outvote_a_current_volume() {
     let copied = vec![Event::Copy(1), Event::Copy(2)];
@@ -42,8 +42,8 @@ fn two_copies_do_not_outvote_a_current_volume() {
     assert!(!world.runs(1) && !world.runs(2));
 }
 
-/// Servers that lost their disks together keep their node IDs, so these do not tell that their
-/// earlier volumes are old.
+/// Servers that lost their disks together keep their node IDs, so the IDs do not reveal that their
+/// previous volumes are stale.
 #[test]
 fn lost_volumes_that_turn_up_again_do_not_outvote_a_current_one() {
     let find = [1, 2].map(|server| Event::Discover(server, vec![0, 1, 2]));
@@ -71,7 +71,7 @@ fn volumes_that_all_moved_lead_again() {
     all_return(run(Rules::Convene, 3, &schedule).unwrap()).unwrap();
 }
 
-/// Server 1 begins again with an empty disk. Then an earlier copy replaces this disk.
+/// Server 1 rejoins with an empty disk, which is then replaced by a copy from before the wipe.
 #[test]
 fn a_disk_from_before_the_server_began_again_does_not_vote() {
     let schedule = [

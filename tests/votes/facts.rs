@@ -1,4 +1,4 @@
-//! What the models show to convene's rules.
+//! Builds the inputs of convene's rules from the state of a model.
 
 use crate::raft::{self, Raft, ip};
 use convene::server::cluster::ledger::{AgentStart, NodeId, Volume};
@@ -14,7 +14,7 @@ pub fn name(server: usize) -> String {
     format!("consul-server-{server}")
 }
 
-/// Returns another server as discovery finds it.
+/// Returns a peer as discovery would report it.
 pub fn peer(name: String, address: usize, status: Status) -> Peer {
     Peer {
         name,
@@ -27,7 +27,7 @@ pub fn peer(name: String, address: usize, status: Status) -> Peer {
     }
 }
 
-/// Returns the facts of a server without flags and without a marker, which has not waited yet.
+/// Returns the start facts of a server with no flags and no marker that has not waited yet.
 pub fn start_facts<'a>(
     name: &'a str,
     address: usize,
@@ -74,8 +74,9 @@ pub fn agent_start(
     }
 }
 
-/// Returns what the server at `address` finds out before it stops. `knows_leader` says whether the
-/// server at another address answers with a leader. If ACLs hide the votes, each peer counts.
+/// Returns the cluster view of the server at `address` during shutdown. `report` returns the
+/// response of the server at a given address, if any. With `hides_votes`, ACLs hide voter status,
+/// so every peer is treated as a voter.
 pub fn cluster_view(
     raft: &Raft,
     address: usize,

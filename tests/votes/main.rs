@@ -1,36 +1,35 @@
-//! Searches for a case in which a server with an empty disk costs an acknowledged write. The search
-//! uses a small model of Raft ([`raft`]), and of the servers' disks ([`world`]). In this model,
-//! convene's real code decides when a server may start ([`rules`]). Random schedules contain
-//! elections, writes, network failures, kills, lost disks and changes of the Raft peers.
+//! Searches for schedules in which a server with an empty disk causes the loss of an acknowledged
+//! write. The search runs on a small model of Raft ([`raft`]) and of the servers' disks
+//! ([`world`]), in which convene's production code decides when a server may start ([`rules`]). A
+//! schedule is a random sequence of elections, writes, partitions, kills, disk losses and Raft
+//! configuration changes.
 //!
 //! Three properties must hold:
 //!
-//! 1. Every leader has all acknowledged writes, however many disks are lost.
-//! 2. When all servers return, they have a leader and all vote. This must hold only if never more
-//!    than a minority was lost at a time.
-//! 3. With a lost minority, there is a leader whenever plain Consul has one ([`plain`]).
+//! 1. Every leader has all acknowledged writes, no matter how many disks are lost.
+//! 2. Once all servers are back, they elect a leader and all become voters, provided that at most a
+//!    minority was lost at any time.
+//! 3. With a minority lost, there is a leader whenever plain Consul would have one ([`plain`]).
 //!
-//! A server that lost its disk counts as lost until it has every committed entry again, and all
-//! servers that are not lost list it as a voter. So does a server that ran during `convene
-//! recover`, until it has recorded that. Two losses are allowed: `convene recover` can lose writes
-//! that only lost servers had, and deleting all volumes loses all writes.
+//! A server that lost its disk counts as lost until it has every committed entry again and all
+//! healthy servers list it as a voter. A server that was running during `convene recover` also
+//! counts as lost until it has recorded the recovery. Two kinds of data loss are allowed: `convene
+//! recover` may lose writes that only lost servers had, and deleting all volumes loses all writes.
 //!
-//! The model allows more than hashicorp/raft: servers vote even if they know a leader, there is no
-//! pre-vote, and leaders step down only at the end. The model has no leadership transfers, and only
-//! a recovery makes a snapshot. It also makes two assumptions. First, one disk is not rolled back
-//! in place: not even Consul notices that. Second, if the Kubernetes API fails, it answers again
-//! before a server with data stops waiting for the API.
+//! The model is more permissive than hashicorp/raft: servers grant votes even while they have a
+//! leader, there is no pre-vote, and leaders step down only at the end of a schedule. It has no
+//! leadership transfers, and only a recovery creates a snapshot. It also makes two assumptions.
+//! First, a single disk is never rolled back in place, which Consul cannot detect either. Second, a
+//! Kubernetes API outage ends before a server with data stops waiting for the API.
 //!
-//! Two more searches use the same model of Raft, with pre-vote. [`pods`] has servers without
-//! rights, whose addresses change. [`rescue`] has Pods, claims and time.
+//! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without RBAC
+//! permissions whose addresses change. [`rescue`] models Pods, PVCs and time.
 //!
-//! Each search uses the same random numbers in every run. If a search finds a failure, it prints
-//! the shortest schedule that causes the failure. `CONVENE_SCHEDULES=200000` sets the number of
-//! schedules for each search. A long search needs `cargo test --test votes --config
-//! profile.test.package.consul-convene.opt-level=2`.
+//! All searches use a fixed seed, and shrink a failing schedule before printing it. Set
+//! `CONVENE_SCHEDULES=200000` to change the number of schedules per search. Run long searches with
+//! `cargo test --test votes --config profile.test.package.consul-convene.opt-level=2`.
 
-// Helper functions of tests may panic too. Without this line, Clippy allows that only in functions
-// with `#[test]`.
+// Clippy allows panics only in `#[test]` functions, but test helpers need them too.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -85,8 +84,8 @@ fn a_server_that_starts_at_once_costs_an_acknowledged_write() {
     }
 }
 
-/// Returns a schedule for three servers. Server 0 leads, and servers 0 and 1 acknowledge a write.
-/// Then `loss` happens, followed by the events in `then`.
+/// Returns a three-server schedule in which leader 0 commits a write on servers 0 and 1, followed
+/// by `loss` and the events in `then`.
 fn after_a_loss(loss: Event, then: &[Vec<Event>]) -> [Vec<Event>; 5] {
     [
         elected(0, &[1]),
@@ -113,7 +112,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
                 written(0, &all),
                 vec![loss],
                 started(&[0], size),
-                // One empty server is killed after it wrote the marker.
+                // One empty server is killed right after writing the marker.
                 vec![Event::Discover(1, all), Event::Interrupt, Event::Start(1)],
             ];
             all_return(run(Rules::Convene, size, &schedule).unwrap()).unwrap();
@@ -121,8 +120,8 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     }
 }
 
-/// Asserts that a schedule of five servers loses a write under weaker `rules`, but not with
-/// convene. Server 0 leads, and all servers but the last one have the write.
+/// Asserts that a five-server schedule loses a write under the weakened `rules`, but not under
+/// convene's. Server 0 is the leader, and every server except the last has the write.
 #[track_caller]
 fn votes_only_under(rules: Rules, then: &[Vec<Event>]) {
     let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()];
@@ -135,12 +134,12 @@ fn empty_servers_do_not_vote_while_data_can_return() {
     let elected = || elected(4, &[1, 2, 3]);
     let others = || started(&[4, 1, 2, 3], 5);
     let prepared = || started(&[1, 2, 3], 5);
-    // Server 0 is away.
+    // Server 0 is down.
     votes_only_under(
         Rules::VoteWithoutAnswers,
         &[lost(), prepared(), others(), elected()],
     );
-    // Server 0 is there, but the others can elect server 4 without it.
+    // Server 0 is running, but the others can elect server 4 without it.
     let zero = || started(&[0], 5);
     votes_only_under(
         Rules::VoteBesideData,
@@ -209,8 +208,8 @@ fn servers_that_a_recovery_left_out_do_not_vote_after_a_power_loss() {
     waits_unless(Rules::WithoutId, 1, &after_a_loss(Event::Kill(1), &then));
 }
 
-/// Server 1 runs while `convene recover` makes server 0 the start of the cluster, and still has the
-/// earlier Raft peers. Then the lost servers 2 and 3 return.
+/// `convene recover` reseeds the cluster from server 0 while server 1 keeps running with the
+/// previous Raft configuration. Then the lost servers 2 and 3 come back.
 #[test]
 fn a_server_that_does_not_know_of_a_recovery_gets_no_votes() {
     let schedule = [
@@ -224,9 +223,8 @@ fn a_server_that_does_not_know_of_a_recovery_gets_no_votes() {
     all_return(run(Rules::Convene, 4, &schedule).unwrap()).unwrap();
 }
 
-/// Returns a schedule in which server 2 is removed by `removal` while it is down, and server 1
-/// leaves. Then server 1 loses its disk, and both return. At first, server 0 reaches neither of
-/// them.
+/// Returns a schedule in which `removal` removes server 2 while it is down, and server 1 leaves and
+/// loses its disk. Both then come back, initially partitioned from server 0.
 fn removed_while_down(removal: &[Event]) -> Vec<Vec<Event>> {
     vec![
         elected(0, &[1, 2]),
@@ -250,16 +248,16 @@ fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     waits_unless(Rules::WithoutRemovals, 2, &schedule);
 }
 
-/// `docs/limits.md` names this limit. The random schedules have removals by autopilot too, and
-/// show that one lost server costs no write.
+/// This limitation is documented in `docs/limits.md`. The random schedules also include autopilot
+/// removals, and show that no write is lost as long as only one server is.
 #[test]
 fn a_removal_by_autopilot_is_not_recorded() {
     let schedule = removed_while_down(&[Event::CleanUp(0, 2)]);
     assert!(run(Rules::Convene, 3, &schedule).is_err());
 }
 
-/// Server 2 is scaled down and keeps its volume. Then the other servers are deleted, and form
-/// another cluster.
+/// Server 2 is scaled down and keeps its volume. The other servers are then deleted and form a new
+/// cluster.
 #[test]
 fn a_volume_of_an_earlier_cluster_does_not_vote() {
     let schedule = [
@@ -275,7 +273,7 @@ fn a_volume_of_an_earlier_cluster_does_not_vote() {
         written(0, &[1]),
         written(0, &[1]),
         vec![Event::Ready(0), Event::Ready(1), Event::Scale(3)],
-        // Server 2 returns, and gets a vote.
+        // Server 2 comes back and is promoted to voter.
         started(&[2], 3),
         vec![Event::Add(0, 2)],
         replicated(0, &[1, 2]),

@@ -1,5 +1,5 @@
-//! Compares convene with plain Consul: with a lost minority, convene has a leader whenever plain
-//! Consul has one. Plain Consul may lose writes for that, and convene may not.
+//! Compares availability with plain Consul: with a minority lost, convene must have a leader
+//! whenever plain Consul has one. Plain Consul may lose writes along the way, but convene may not.
 
 use crate::checks::lead_again;
 use crate::rules::Rules;

@@ -1,19 +1,20 @@
-//! Servers as in `deploy/examples`: at their Pods' addresses, and without rights in Kubernetes.
-//! Each schedule runs twice, with convene and with plain Consul, and two properties must hold:
+//! Models the servers of `deploy/examples`, which advertise their Pod IPs and have no RBAC
+//! permissions. Each schedule runs twice, with convene and with plain Consul, and two properties
+//! must hold:
 //!
-//! 1. convene loses no write that plain Consul keeps, unless it says `DataLost`.
-//! 2. convene has a leader whenever plain Consul has one without a loss, if only a minority is lost
-//!    or away. A server counts as lost from the loss of its disk or of its vote, until it votes
-//!    again.
+//! 1. convene loses no write that plain Consul keeps, unless it reports `DataLost`.
+//! 2. With at most a minority lost or down, convene has a leader whenever plain Consul has one
+//!    without losing data. A server counts as lost from the moment it loses its disk or its vote
+//!    until it is a voter again.
 //!
-//! convene's own code decides when a server starts, which node ID it takes, and how it stops
-//! ([`decisions`]). [`consul`] has elections and autopilot. Servers return at a new address, at
-//! their own one, or at that of another server, and time passes in seconds.
+//! convene's production code decides when a server starts, which node ID it uses, and how it shuts
+//! down ([`decisions`]). [`consul`] models elections and autopilot. A server may come back at a new
+//! address, at its previous one, or at another server's. Time advances in seconds.
 //!
-//! The model leaves out what Consul does alike on both sides. Gossip knows each agent that runs. A
-//! server that has another one's address is asked in its place, but counts only once. And an empty
-//! server that finds no cluster starts as plain Consul does, so property 1 ends if Raft lists its
-//! address: `docs/limits.md` names this limit.
+//! The model omits Consul behavior that is the same in both runs. Gossip knows every running agent.
+//! A server that took over another's address receives its requests, but counts only once. An empty
+//! server that finds no cluster starts just as plain Consul would, so property 1 no longer applies
+//! if Raft lists its address. That limitation is documented in `docs/limits.md`.
 
 mod consul;
 mod decisions;
@@ -25,10 +26,10 @@ use crate::search::{Draw, Draws, search};
 use std::collections::BTreeSet;
 use world::{Event, Rules, World};
 
-/// One above the highest kind of event in a [`Draw`].
+/// The exclusive upper bound of [`Draw::kind`].
 const KINDS: u8 = 40;
 
-/// Both sides of one schedule.
+/// The same schedule, played with convene and with plain Consul.
 #[derive(Clone)]
 struct Sides {
     convene: World,
@@ -40,7 +41,7 @@ struct Sides {
 struct Setup {
     size: usize,
     rules: Rules,
-    /// With ACLs and no token, convene reads neither votes nor node IDs.
+    /// With ACLs and no token, convene can read neither voter status nor node IDs.
     has_acls: bool,
 }
 
@@ -72,7 +73,7 @@ impl Setup {
         sides
     }
 
-    /// Returns the shortest random schedule that breaks a property.
+    /// Searches for a schedule that violates a property, and returns it shrunk.
     fn search(self, cases: usize, fails: fn(&Sides) -> Option<String>) -> Option<String> {
         let draws = Draws {
             kinds: KINDS,
@@ -93,7 +94,7 @@ impl Setup {
 
 impl Sides {
     fn apply(&mut self, event: &Event) {
-        // A Pod that stops slowly still has its address and its disk.
+        // A terminating Pod still holds its address and its disk.
         if self.convene.allows(event) {
             self.convene.apply(event);
             self.plain.apply(event);
@@ -102,7 +103,7 @@ impl Sides {
     }
 }
 
-/// Turns random numbers into events.
+/// Maps a random draw to events.
 fn events(world: &World, draw: &Draw) -> Vec<Event> {
     let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
     let all = world.all();
@@ -128,7 +129,7 @@ fn events(world: &World, draw: &Draw) -> Vec<Event> {
     }
 }
 
-/// Property 1.
+/// Checks property 1, and describes the violation if there is one.
 fn loses_what_plain_consul_keeps(sides: &Sides) -> Option<String> {
     let convene = sides.convene.settled(None);
     if convene.lost.is_empty() || convene.has_said_data_lost || convene.has_started_blindly {
@@ -139,7 +140,7 @@ fn loses_what_plain_consul_keeps(sides: &Sides) -> Option<String> {
     (!lost.is_empty()).then(|| format!("only convene loses the writes {lost:?}"))
 }
 
-/// Property 2.
+/// Checks property 2, and describes the violation if there is one.
 fn lacks_the_leader_of_plain_consul(sides: &Sides) -> Option<String> {
     let mut sides = sides.clone();
     sides.convene.end_stops();
@@ -156,7 +157,7 @@ fn lacks_the_leader_of_plain_consul(sides: &Sides) -> Option<String> {
             return None;
         }
         let convene = sides.convene.settled(absent);
-        // Consul itself can remove a server while they return, if another one has its address.
+        // While servers come back, Consul itself may remove one whose address another has taken.
         if convene.leader().is_some() || !is_minority_gone(&convene) {
             return None;
         }
@@ -194,7 +195,7 @@ fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
     assert!(found.is_some());
 }
 
-/// A follower lags, the leader loses its disk, and the third server is away for 100 s.
+/// A follower lags, the leader loses its disk, and the third server is unresponsive for 100 s.
 #[test]
 fn a_server_without_its_disk_does_not_elect_one_that_lags() {
     let schedule = [
@@ -212,14 +213,14 @@ fn a_server_without_its_disk_does_not_elect_one_that_lags() {
     assert!(sides.convene.settled(None).is_whole());
 }
 
-/// Returns the events by which a server leads, and all servers have a write.
+/// Returns events that elect `leader` and replicate a write to all servers.
 fn led_by(leader: usize, size: usize) -> Vec<Event> {
     let all = || (0..size).collect();
     vec![Event::Elect(leader, all()), Event::Write(all())]
 }
 
-/// `kubectl delete -f`, one claim is deleted, and `kubectl apply -f`. The Pods begin to stop up to
-/// 2 s apart.
+/// Models `kubectl delete -f`, the deletion of one PVC, and `kubectl apply -f`. The Pods start
+/// terminating up to 2 s apart.
 #[test]
 fn if_all_servers_stop_any_one_disk_may_be_lost() {
     for (setup, weaker) in Setup::all(Rules::Convene)
@@ -247,8 +248,8 @@ fn if_all_servers_stop_any_one_disk_may_be_lost() {
     }
 }
 
-/// Server 0 stops first. If it lagged, Consul could elect it at the address of a lost server, where
-/// it gets that server's vote from itself.
+/// Server 0 stops first. If it lagged, it could come back at the address of a lost server and win
+/// an election by casting that server's vote for itself.
 #[test]
 fn if_all_of_three_servers_stop_each_has_all_writes() {
     for leader in 0..3 {
@@ -271,7 +272,8 @@ fn if_all_of_three_servers_stop_each_has_all_writes() {
     }
 }
 
-/// The new leader first removes server 2, whose address it has. Then it needs the empty server.
+/// The new leader first removes server 2, whose address it took over. It then needs the empty
+/// server for a quorum.
 #[test]
 fn servers_that_swap_their_addresses_beside_an_empty_one_lead_again() {
     for setup in &Setup::all(Rules::Convene)[..2] {
@@ -305,7 +307,7 @@ fn a_scale_down_leaves_a_leader_also_to_one_server() {
     }
 }
 
-/// Plain Consul would not heal, since nobody lists the new addresses.
+/// Plain Consul does not recover, because no Raft configuration lists the new addresses.
 #[test]
 fn a_lost_majority_votes_for_the_rest_and_says_so() {
     for (size, kept) in [(3, 1), (5, 2), (5, 1)] {

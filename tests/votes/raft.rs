@@ -1,8 +1,9 @@
-//! The model of Raft that all searches use. It follows hashicorp/raft. This file has one server's
-//! state, and [`cluster`] has the steps between servers: votes, replication and changes of the
-//! peers.
+//! The Raft model shared by all searches, based on hashicorp/raft. This file holds the state of a
+//! single server. [`cluster`] holds the interactions between servers: voting, replication and
+//! configuration changes.
 //!
-//! A search decides only who reaches whom, when each step happens, and what counts as a loss.
+//! Each search only supplies the connectivity, the order of the steps, and its definition of data
+//! loss.
 
 mod cluster;
 
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
-/// Stands for "all entries": no log is longer than this.
+/// An entry limit that exceeds the length of any log in the model.
 pub const ALL_ENTRIES: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -27,11 +28,11 @@ pub struct Peer {
 pub enum Entry {
     Noop,
     Write(usize),
-    /// All Raft peers. The latest such entry counts, even before it is committed.
+    /// A Raft configuration. The latest one takes effect even before it is committed.
     Peers(Rc<[Peer]>),
 }
 
-/// A change of one Raft peer.
+/// A single-server change of the Raft configuration.
 #[derive(Debug, Clone, Copy)]
 pub enum Change {
     /// Adds a peer, or replaces the peer that has this node ID.
@@ -39,26 +40,26 @@ pub enum Change {
     Remove(usize),
 }
 
-/// What Raft keeps on a server's disk.
+/// A server's persistent Raft state.
 #[derive(Debug, Clone, Default)]
 pub struct Raft {
     term: u64,
-    /// The node ID that got this server's vote in this term.
+    /// The node ID that this server voted for in the current term.
     pub vote: Option<usize>,
-    /// Each entry with its term.
+    /// The log, as pairs of term and entry.
     pub log: Vec<(u64, Entry)>,
-    /// The length of the log at the last recovery, and the only peer that the recovery has left.
+    /// The log length at the last recovery, and the single peer in the recovered configuration.
     snapshot: Option<(usize, Peer)>,
 }
 
-/// What Raft keeps in the memory of a running agent.
+/// The volatile Raft state of a running agent.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
     pub id: usize,
     role: Role,
-    /// The server that this agent takes for the leader.
+    /// The current leader, according to this agent.
     pub leader: Option<usize>,
-    /// Whether the agent has heard a leader or a candidate since its start.
+    /// Whether a leader or a candidate has contacted the agent since it started.
     pub has_contact: bool,
 }
 
@@ -66,18 +67,18 @@ pub struct Node {
 enum Role {
     #[default]
     Follower,
-    /// With the node IDs of the peers that have voted for it.
+    /// Holds the node IDs of the peers that granted their vote.
     Candidate(BTreeSet<usize>),
     Leader(Lead),
 }
 
-/// What only a leader knows.
+/// The volatile state of a leader.
 #[derive(Debug, Clone, Default)]
 pub struct Lead {
-    /// How many entries each node ID has confirmed.
+    /// The match index of each peer, by node ID.
     matched: BTreeMap<usize, usize>,
     pub committed: usize,
-    /// The length of the log with the first entry of the leader's term.
+    /// The index of the first entry in the leader's term.
     pub begun: usize,
 }
 
@@ -121,7 +122,7 @@ impl Raft {
         self.term = self.term.max(1);
     }
 
-    /// Does what a `peers.json` with one peer does: the whole log becomes a snapshot.
+    /// Applies a `peers.json` with a single peer, which compacts the whole log into a snapshot.
     pub fn recover(&mut self, peer: Peer) {
         self.snapshot = Some((self.log.len(), peer));
     }
@@ -144,7 +145,7 @@ impl Raft {
         self.snapshot.map_or(0, |(length, _)| length)
     }
 
-    /// Returns this state with only the first entries of its log.
+    /// Returns a copy with the log truncated to `length` entries.
     pub fn up_to(&self, length: usize) -> Self {
         Self {
             log: self.log[..length].to_vec(),
@@ -163,7 +164,7 @@ impl Raft {
         self.writes().any(|own| own == write)
     }
 
-    /// Returns the length of the log since which the latest Raft peers count, and these peers.
+    /// Returns the log index and the peers of the latest configuration.
     pub fn configuration(&self) -> (usize, &[Peer]) {
         for index in (self.snapshot_length()..self.log.len()).rev() {
             if let (_, Entry::Peers(peers)) = &self.log[index] {
@@ -189,8 +190,8 @@ impl Raft {
         peers.find(|peer| peer.address == address).copied()
     }
 
-    /// Returns the peers to which a leader sends its log. A peer still gets the entry that removes
-    /// it.
+    /// Returns the peers that a leader replicates to. A removed peer still receives the entry that
+    /// removes it.
     pub fn receivers(&self) -> Vec<Peer> {
         let (since, peers) = self.configuration();
         let mut receivers = peers.to_vec();
@@ -210,7 +211,7 @@ impl Raft {
         self.peer(id).is_some_and(|peer| peer.votes)
     }
 
-    /// Whether more than half of the voters pass the test.
+    /// Whether `test` holds for a majority of the voters.
     pub fn has_majority(&self, test: impl Fn(&Peer) -> bool) -> bool {
         let (mut passed, mut voters) = (0, 0);
         for peer in self.peers() {
@@ -220,17 +221,17 @@ impl Raft {
         2 * passed > voters
     }
 
-    /// Whether this server would vote for the node ID `id` in a new term. An empty server votes for
-    /// anybody.
+    /// Whether this server would vote for node ID `id` in a new term. An empty server votes for any
+    /// candidate.
     pub fn would_vote_for(&self, id: usize, candidate: &Self) -> bool {
         self.is_empty() || self.has_voter(id) && self.end() <= candidate.end()
     }
 
-    /// Takes up to `most` of a leader's entries, but always its whole snapshot. Returns how many of
-    /// the leader's entries this server then has.
+    /// Appends up to `most` of the leader's entries, but always installs its whole snapshot.
+    /// Returns the resulting match index.
     fn follow(&mut self, leader: &Self, most: usize) -> usize {
-        // Entries of the same index and term count as equal, and so do all entries before them.
-        // That can be wrong after a recovery, and for the entries of two clusters.
+        // Log matching: entries with the same index and term are assumed equal, as are all earlier
+        // entries. That can be false after a recovery, or across two clusters.
         let mut common = self.log.len().min(leader.log.len());
         while common > 0 && self.log[common - 1].0 != leader.log[common - 1].0 {
             common -= 1;
@@ -246,10 +247,10 @@ impl Raft {
         sent
     }
 
-    /// Returns the next change that a leader makes for a server that is alive in gossip.
-    /// `member.votes` says whether that server has caught up.
+    /// Returns the next change that the leader makes for an alive gossip member. `member.votes` is
+    /// whether that server has caught up.
     pub fn reconcile(&self, member: Peer) -> Option<Change> {
-        // Consul first removes another server that it lists at this address.
+        // Consul first removes any other server that is listed at this address.
         if let Some(other) = self.peer_at(member.address)
             && other.id != member.id
         {
@@ -279,7 +280,7 @@ impl Node {
 }
 
 impl Lead {
-    /// Returns how many entries a node ID has confirmed.
+    /// Returns the match index of the peer with node ID `id`.
     pub fn matched(&self, id: usize) -> usize {
         self.matched.get(&id).copied().unwrap_or_default()
     }

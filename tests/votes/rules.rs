@@ -1,5 +1,5 @@
-//! Decides whether a server may start. `Rules::Convene` is convene's real decision. The other rules
-//! are weaker, and lose writes. This proves that the tests can find lost writes.
+//! Decides whether a server may start. `Rules::Convene` calls convene's production code. The other
+//! variants are deliberately weakened, to prove that the tests detect the resulting failures.
 
 use crate::facts::{name, peer, start_facts};
 use crate::raft::{self, socket};
@@ -17,38 +17,38 @@ pub enum Rules {
     Convene,
     /// convene without access to the Kubernetes API, and so without a cluster marker.
     WithoutMarker,
-    /// convene with a marker that has no ID of the cluster.
+    /// The marker has no cluster ID.
     WithoutId,
-    /// convene with a marker that has no node IDs.
+    /// The marker has no node IDs.
     WithoutNodeIds,
-    /// convene, but removals are not recorded in the marker.
+    /// Removals are not recorded in the marker.
     WithoutRemovals,
-    /// convene, but copies of volumes are not recognized.
+    /// Copied volumes are not detected.
     WithoutCopies,
-    /// convene, but an empty server votes although another voter is silent.
+    /// An empty server votes even though another voter is unresponsive.
     VoteWithoutAnswers,
-    /// convene, but empty servers vote although two servers have data.
+    /// Empty servers vote even though two servers have data.
     VoteBesideData,
-    /// convene, but empty servers vote although the data of one of them can return.
+    /// Empty servers vote even though the data of one of them may still come back.
     VoteBesideClaims,
-    /// convene, but a server gives up its part in the marker even if it could not leave.
+    /// A scaled-down server deletes its marker entries even if its leave failed.
     GivesUpItsPart,
-    /// convene, but a server that does not know whether it has left is recorded as removed.
+    /// A server whose leave is unconfirmed is recorded as removed.
     AssumesRemoval,
-    /// convene, but the server that writes a new marker forgets where the others have their data.
+    /// The server that recreates the marker omits the PVCs of the other servers.
     ForgetsClaims,
-    /// convene, but data of plain Consul is old if the marker has another node ID.
+    /// Data written by plain Consul is treated as stale if the marker has a different node ID.
     DistrustsPlainData,
-    /// convene, but a server relies on the voters of another StatefulSet although these leave too.
+    /// A server relies on the voters of another StatefulSet even though they are leaving too.
     LeavesAnyway,
-    /// convene, but an error of the Kubernetes API is treated like a missing marker.
+    /// A Kubernetes API error is treated as a missing marker.
     ErrorsAreAnswers,
     /// An empty server starts as soon as one other server does not list it as a Raft peer.
     OneList,
-    /// An empty server starts if none of the servers that answer lists it as a Raft peer. Silent
-    /// servers are ignored.
+    /// An empty server starts if no responding server lists it as a Raft peer. Unresponsive servers
+    /// are ignored.
     EveryListThatAnswers,
-    /// A server starts at once, like plain Consul.
+    /// Every server starts immediately, like plain Consul.
     None,
 }
 
@@ -75,7 +75,7 @@ fn not_asked() -> Status {
     Status::Unknown("was not asked yet".to_owned())
 }
 
-/// Returns what a server has found out about the others.
+/// Returns the peers that a server has discovered.
 pub fn peers(number: usize, replicas: usize, server: &Server) -> Vec<Peer> {
     let is_listed = |other: usize| {
         let mut views = server
@@ -102,8 +102,8 @@ impl Rules {
         !matches!(self, Self::None | Self::WithoutMarker)
     }
 
-    /// Returns how a server starts after its discovery, or `None` if it must wait. `replicas` is
-    /// the number of servers in the StatefulSet.
+    /// Returns how a server starts after discovery, or `None` if it must wait. `replicas` is the
+    /// StatefulSet's replica count.
     pub fn start(
         self,
         number: usize,
@@ -142,7 +142,8 @@ impl Rules {
                 if self == Self::DistrustsPlainData {
                     volume.state.get_or_insert_default();
                 }
-                // The Kubernetes API answers again before a server with data stops waiting for it.
+                // The model assumes that an API outage ends before a server with data stops
+                // waiting.
                 let waited = match marker {
                     MarkerStatus::Unreadable(_) => Duration::ZERO,
                     _ => Duration::from_secs(3600),
@@ -162,7 +163,7 @@ impl Rules {
         at_once.filter(|_| is_enough)
     }
 
-    /// Treats servers like those that have lost their data.
+    /// Treats the peers that these rules overlook as if they had lost their data.
     fn ignore(self, peers: &mut [Peer], marker: &mut MarkerStatus) {
         let mut has_data = false;
         for peer in peers {

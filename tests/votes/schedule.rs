@@ -1,10 +1,10 @@
-//! Schedules: random numbers become events, and events that usually happen together have a name.
+//! Builds schedules from random draws, and provides named helpers for common event sequences.
 
 use crate::raft::{ALL_ENTRIES, Cluster};
 use crate::search::{Draw, Draws};
 use crate::world::{Event, World};
 
-/// Returns the limits of the draws for [`events`].
+/// Returns the bounds of the draws for [`events`].
 pub fn draws(size: usize) -> Draws {
     Draws {
         kinds: 184,
@@ -13,8 +13,7 @@ pub fn draws(size: usize) -> Draws {
     }
 }
 
-/// Turns random numbers into events. The result is often several events that usually happen
-/// together.
+/// Maps a random draw to an event, or to a sequence of events that usually occur together.
 pub fn events(world: &World, draw: &Draw) -> Vec<Event> {
     let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
     let (size, all) = (world.size(), world.all());
@@ -78,7 +77,7 @@ pub fn events(world: &World, draw: &Draw) -> Vec<Event> {
     }
 }
 
-/// Returns the events by which a server leaves the cluster and stops.
+/// Returns the events of a server leaving the cluster and stopping.
 pub fn left(leader: usize, server: usize) -> Vec<Event> {
     vec![
         Event::Leave(server),
@@ -89,13 +88,14 @@ pub fn left(leader: usize, server: usize) -> Vec<Event> {
     ]
 }
 
-/// Returns the events by which the servers above `replicas` stop, before any of them has left.
+/// Returns the events of a scale-down to `replicas` in which the surplus servers stop without
+/// having left.
 pub fn scaled_down(replicas: usize, size: usize) -> Vec<Event> {
     let stops = (replicas..size).map(Event::Stop);
     [Event::Scale(replicas)].into_iter().chain(stops).collect()
 }
 
-/// Returns the events by which a server starts, joins, and becomes a voter.
+/// Returns the events of a server starting, joining and being promoted to voter.
 fn joined(leader: usize, server: usize, size: usize) -> Vec<Event> {
     [
         started(&[server], size),
@@ -116,19 +116,19 @@ pub fn elected(server: usize, by: &[usize]) -> Vec<Event> {
     ]
 }
 
-/// Returns the events of a write that the leader `at` sends to the servers `to`. The write is
+/// Returns the events of a write that leader `at` replicates to the servers `to`. The write is
 /// acknowledged if a majority has it.
 pub fn written(at: usize, to: &[usize]) -> Vec<Event> {
     [vec![Event::Write(at)], replicated(at, to)].concat()
 }
 
-/// Returns the events by which the leader `at` sends its log to the servers `to`, and commits.
+/// Returns the events of leader `at` replicating its log to the servers `to` and committing.
 pub fn replicated(at: usize, to: &[usize]) -> Vec<Event> {
     let sends = to.iter().map(|to| Event::Send(at, *to, ALL_ENTRIES));
     sends.chain([Event::Commit(at)]).collect()
 }
 
-/// Returns the events by which servers find each other and start.
+/// Returns the events of `servers` discovering their peers and starting.
 pub fn started(servers: &[usize], all: usize) -> Vec<Event> {
     let start = |server: &usize| {
         let others = (0..all).collect();

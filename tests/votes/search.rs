@@ -1,34 +1,33 @@
-//! Runs random schedules, and finds the shortest one that fails.
+//! Runs random schedules and shrinks the first one that fails.
 
 use fastrand::Rng;
 
 pub const SEED: u64 = 7;
 
-/// Random numbers from which a model makes one or more events.
+/// Random values that a model maps to one or more events.
 #[derive(Clone)]
 pub struct Draw {
     pub kind: u8,
-    /// Two servers.
+    /// `a` and `b` are server ordinals.
     pub a: usize,
     pub b: usize,
-    /// Whether an event of a leader happens at the current leader, and not at server `a`.
+    /// Whether a leader event applies to the current leader rather than to server `a`.
     pub is_at_leader: bool,
     pub some: Vec<usize>,
 }
 
-/// The limits of random schedules.
+/// The bounds of a random schedule.
 #[derive(Clone, Copy)]
 pub struct Draws {
-    /// One above the highest kind of event.
+    /// The exclusive upper bound of [`Draw::kind`].
     pub kinds: u8,
-    /// The highest number of draws in a schedule.
+    /// The maximum number of draws in a schedule.
     pub length: usize,
     /// The number of servers.
     pub size: usize,
 }
 
-/// Runs this number of random schedules. Returns the failure of the first one that fails, after it
-/// was made as short as possible.
+/// Runs `cases` random schedules. Shrinks the first one that fails, and returns its failure.
 pub fn search(
     cases: usize,
     limits: Draws,
@@ -57,13 +56,13 @@ pub fn search(
     })
 }
 
-/// Returns how many schedules a search runs.
+/// Returns the number of schedules to run: `CONVENE_SCHEDULES` if set, otherwise `short`.
 pub fn schedules(short: usize) -> usize {
     let long = std::env::var("CONVENE_SCHEDULES").ok();
     long.and_then(|it| it.parse().ok()).unwrap_or(short)
 }
 
-/// Leaves out each draw without which the schedule still fails.
+/// Shrinks a failing schedule by dropping every draw that the failure does not depend on.
 pub fn shortest<T: Clone, Failure>(
     mut failure: Failure,
     mut draws: Vec<T>,

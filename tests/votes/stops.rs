@@ -1,4 +1,4 @@
-//! Schedules in which servers stop, leave or return. Each fails under one weaker rule.
+//! Schedules in which servers stop, leave or come back. Each one fails under a weakened rule.
 
 use crate::checks::{all_return, lead_again, loses_only_under, run};
 use crate::raft::{ALL_ENTRIES, socket};
@@ -6,15 +6,15 @@ use crate::rules::Rules;
 use crate::schedule::{elected, replicated, scaled_down, started, written};
 use crate::world::{Event, World};
 
-/// Asserts that all servers return to a healthy cluster after a schedule, but not under weaker
-/// `rules`.
+/// Asserts that the cluster becomes healthy after a schedule under convene's rules, but not under
+/// the weakened `rules`.
 #[track_caller]
 fn returns_unless(rules: Rules, size: usize, schedule: &[Vec<Event>]) {
     all_return(run(rules, size, schedule).unwrap()).expect_err("the cluster returns");
     all_return(run(Rules::Convene, size, schedule).unwrap()).unwrap();
 }
 
-/// Server 0 is lost with its disk. Somebody scales to 1, replaces that disk, and scales to 3.
+/// Server 0 loses its disk. The operator scales to 1, replaces that disk, and scales back to 3.
 #[test]
 fn a_server_that_could_not_leave_keeps_its_part_in_the_marker() {
     let ready = [0, 1, 2].map(Event::Ready).to_vec();
@@ -31,7 +31,7 @@ fn a_server_that_could_not_leave_keeps_its_part_in_the_marker() {
     all_return(loses_only_under(Rules::GivesUpItsPart, 3, &schedule)).unwrap();
 }
 
-/// All servers are stopped at once, and each has asked to leave while it still saw the leader.
+/// All servers stop simultaneously, and each requested a leave while it still had a leader.
 #[test]
 fn servers_that_do_not_know_whether_they_have_left_lead_again() {
     let schedule = [
@@ -43,8 +43,7 @@ fn servers_that_do_not_know_whether_they_have_left_lead_again() {
     returns_unless(Rules::AssumesRemoval, 3, &schedule);
 }
 
-/// All claims are new, and only one volume was restored. It does not matter which server starts
-/// first.
+/// All PVCs are new and only one volume was restored. The start order must not matter.
 #[test]
 fn one_restored_volume_leads_again() {
     let only = |restored: usize| {
@@ -65,7 +64,7 @@ fn one_restored_volume_leads_again() {
         let schedule = [only(restored), started(&order, 3)];
         all_return(run(rules, 3, &schedule).unwrap())
     };
-    // The first server bootstraps. It votes for the restored one, which then adds it anew.
+    // The first server bootstraps and votes for the restored one, which then re-adds it.
     let replaced = |restored: usize, first: usize| {
         let last = 3 - restored - first;
         let schedule = [
@@ -93,9 +92,9 @@ fn one_restored_volume_leads_again() {
     assert!(fails, "the marker is not needed");
 }
 
-/// Server 2 is not mounted while somebody deletes the marker. Server 0 writes a new one, and then
-/// loses its claim. The marker must not go with that claim, since server 2 has a write that server
-/// 1 lacks.
+/// The marker is deleted while server 2's disk is unmounted. Server 0 recreates it and then loses
+/// its PVC. The marker must not be garbage-collected with that PVC, because server 2 has a write
+/// that server 1 lacks.
 #[test]
 fn a_new_marker_outlives_the_claim_of_its_writer() {
     let schedule = [
@@ -112,7 +111,7 @@ fn a_new_marker_outlives_the_claim_of_its_writer() {
     loses_only_under(Rules::ForgetsClaims, 3, &schedule);
 }
 
-/// convene is taken away, plain Consul gets two new disks, and then all servers start with convene.
+/// convene is removed, two disks are replaced under plain Consul, and convene is added back.
 #[test]
 fn data_that_plain_consul_wrote_is_not_old() {
     let schedule = [
@@ -129,8 +128,8 @@ fn data_that_plain_consul_wrote_is_not_old() {
     returns_unless(Rules::DistrustsPlainData, 3, &schedule);
 }
 
-/// One cluster has its servers in two StatefulSets. Both are scaled to 0 at once, and each of them
-/// would leave for the voters in the other one.
+/// One cluster spans two StatefulSets that are scaled to 0 simultaneously. The servers of each
+/// could wrongly leave by relying on the voters of the other.
 #[test]
 fn stateful_sets_that_stop_together_keep_their_votes() {
     let stopped = |rules| {

@@ -1,5 +1,4 @@
-//! The servers and the network between them. An [`Event`] that is impossible at the moment changes
-//! nothing.
+//! The model's servers, disks and network. An [`Event`] whose preconditions do not hold is a no-op.
 
 mod consul;
 mod disks;
@@ -15,113 +14,111 @@ use convene::volume::State;
 use records::{is_old, owner};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Something that happens in the model. The numbers are ordinals of servers, unless a comment says
-/// otherwise.
+/// A step in a schedule. Numbers are server ordinals unless noted otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// A voter begins a new term as a candidate.
+    /// A voter becomes a candidate in a new term.
     Stand(usize),
-    /// A candidate asks these servers to vote for it.
+    /// A candidate requests the votes of these servers.
     Ask(usize, Vec<usize>),
     /// A candidate that has the votes of a majority becomes the leader.
     Win(usize),
-    /// A leader that reaches no majority of the voters becomes a follower.
+    /// A leader that cannot reach a majority of the voters steps down.
     StepDown(usize),
     Write(usize),
-    /// A leader sends a server the entries that the server lacks, up to this number.
+    /// A leader sends a server at most this many of its missing entries.
     Send(usize, usize, usize),
     /// A leader commits the entries that a majority has, and acknowledges their writes.
     Commit(usize),
     /// A leader removes a server from the Raft peers.
     Remove(usize, usize),
-    /// Autopilot removes a server that does not run, and nobody records that in the marker. This
-    /// happens where convene cannot remove Raft peers itself.
+    /// Autopilot removes a stopped server, which is not recorded in the marker. This happens in
+    /// setups where convene cannot remove Raft peers itself.
     CleanUp(usize, usize),
-    /// A leader adds a server to the Raft peers, without a vote.
+    /// A leader adds a server as a non-voter.
     Add(usize, usize),
-    /// A leader gives a Raft peer a vote, if the peer has caught up.
+    /// A leader promotes a peer to voter if it has caught up.
     Promote(usize, usize),
-    /// The network between two servers fails.
+    /// Two servers are partitioned from each other.
     Cut(usize, usize),
     Heal(usize, usize),
     /// A server stops, and keeps its disk.
     Kill(usize),
-    /// A server stops and loses its disk, but keeps its PersistentVolumeClaim. Nothing happens if
-    /// the schedule may not lose another server.
+    /// A server stops and loses its disk, but keeps its PVC. A no-op if that would exceed the
+    /// schedule's loss limit.
     Wipe(usize),
-    /// These servers stop, and their PersistentVolumeClaims are deleted. Nothing happens to those
-    /// that the schedule may not lose.
+    /// These servers stop and their PVCs are deleted, as far as the loss limit allows.
     Lose(Vec<usize>),
-    /// A server stops. From now on, its directory is empty, since its disk is not mounted. Nothing
-    /// happens if the server has never started on its claim.
+    /// A server stops and its disk is unmounted, leaving an empty data directory. A no-op if the
+    /// server has never started on its PVC.
     Unmount(usize),
     /// A server stops, and its disk is mounted again.
     Mount(usize),
-    /// Somebody copies a server's disk.
+    /// The operator copies a server's disk.
     Copy(usize),
-    /// A server stops, and one of its earlier copies replaces its disk. With `true`, the server
-    /// also gets a new PersistentVolumeClaim.
+    /// A server stops and its disk is replaced by the copy with this index. With `true`, the server
+    /// also gets a new PVC.
     Restore(usize, usize, bool),
-    /// A server stops, and its disk moves to a new PersistentVolumeClaim.
+    /// A server stops and its disk moves to a new PVC.
     Move(usize),
-    /// Somebody copies all disks at the same moment.
+    /// The operator takes a simultaneous copy of all disks.
     Backup,
-    /// All servers stop, and the last backup replaces all disks. With `true`, all servers also get
-    /// new PersistentVolumeClaims.
+    /// All servers stop and their disks are restored from the last backup. With `true`, they also
+    /// get new PVCs.
     RestoreAll(bool),
-    /// The Kubernetes API fails from now on, or works again.
+    /// A Kubernetes API outage starts (`true`) or ends (`false`).
     Api(bool),
-    /// The StatefulSet gets this number of replicas.
+    /// The StatefulSet is scaled to this many replicas.
     Scale(usize),
-    /// A ready server records that in the marker and on its volume.
+    /// A ready server records its readiness in the marker and on its volume.
     Ready(usize),
-    /// The marker records that a server is removed while it does not run.
+    /// The removal of a stopped server is recorded in the marker.
     RecordRemoval(usize),
-    /// A server asks to leave the cluster, if the others keep a quorum without it.
+    /// A server requests a leave, if the others keep quorum without it.
     Leave(usize),
-    /// A server stops that was asked to leave, whether it has left or not.
+    /// A server completes its shutdown, whether or not its leave succeeded.
     Stop(usize),
-    /// Somebody deletes the marker, and the leader creates it again.
+    /// The operator deletes the marker, and the leader recreates it.
     DeleteMarker,
-    /// The StatefulSet is deleted and created again. The claims of these servers are deleted too,
-    /// except those that the schedule may not lose.
+    /// The StatefulSet is deleted and recreated. The PVCs of these servers are deleted too, as far
+    /// as the loss limit allows.
     Reinstall(Vec<usize>),
-    /// Somebody runs `convene recover` on this server, and declares the data of all stopped servers
-    /// lost. With `true`, the agent runs, so that the recovery counts from the next start.
+    /// The operator runs `convene recover` on this server and declares the data of all stopped
+    /// servers lost. With `true`, the agent is running, so the recovery takes effect at its next
+    /// start.
     Recover(usize, bool),
-    /// A stopped server asks these servers about the cluster. It skips those that have answered
-    /// since it stopped.
+    /// A stopped server queries these peers, skipping those that have responded since it stopped.
     Discover(usize, Vec<usize>),
     /// A server that is down starts if the rules allow it.
     Start(usize),
-    /// The next server that records something is killed between its two writes.
+    /// The next ledger update is interrupted by a kill between its marker and volume writes.
     Interrupt,
-    /// While convene is away, a server gets a new disk and a new claim under plain Consul.
+    /// With convene temporarily removed, a server gets a new disk and PVC under plain Consul.
     Replace(usize),
 }
 
-/// The highest number of servers in a schedule.
+/// The maximum number of servers in a schedule.
 pub const MOST: usize = 5;
 
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     pub raft: Raft,
-    /// What convene knows of this data.
+    /// convene's records on this disk.
     pub volume: Volume,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Server {
     pub disk: Disk,
-    /// The PersistentVolumeClaim that the server mounts.
+    /// The UID of the PVC that the server mounts.
     claim: usize,
-    /// The agent, while it runs.
+    /// The agent, if it is running.
     node: Option<Node>,
-    /// Whether convene prepares the server's start.
+    /// Whether convene is running and preparing the agent's start.
     is_prepared: bool,
-    /// Whether the server has asked to leave the cluster.
+    /// Whether the server has requested a leave.
     has_asked: bool,
-    /// What the other servers have answered since this server stopped.
+    /// The peers' responses since this server stopped.
     pub discovered: BTreeMap<usize, Status>,
     /// Earlier copies of the server's disk.
     copies: Vec<Disk>,
@@ -133,30 +130,30 @@ pub struct Server {
 #[derive(Debug, Clone)]
 pub struct World {
     rules: Rules,
-    /// The cluster marker. The servers' claims own the marker, so Kubernetes deletes it together
-    /// with the last claim.
+    /// The cluster marker. It is owned by the servers' PVCs, so Kubernetes garbage-collects it with
+    /// the last one.
     pub marker: Option<Marker>,
-    /// How many claims and node IDs have been used, so that new ones get new names.
+    /// A counter for generating unique PVC UIDs and node IDs.
     names: usize,
-    /// The node ID with which each server last started. The Raft peers list it, also if the disk is
-    /// away.
+    /// The node ID that each server last started with. The Raft configuration lists it even while
+    /// the disk is missing.
     node_ids: Vec<String>,
-    /// The ID of the last recovery that counts.
+    /// The ID of the last recovery that took effect.
     last_recovery: Option<String>,
-    /// How many servers a schedule may lose at a time.
+    /// The loss limit: how many servers a schedule may have lost at the same time.
     losses: usize,
     pub servers: Vec<Server>,
     cut: BTreeSet<(usize, usize)>,
-    /// The servers that lost their disk or were removed. Each stays here until it votes again and
-    /// has every committed entry.
+    /// The servers that lost their disk or were removed. Each stays in the set until it is a voter
+    /// again and has every committed entry.
     lost: BTreeSet<usize>,
-    /// Whether too many voters were lost at a time for the cluster to return.
+    /// Whether too many voters were lost at once for the cluster to recover.
     pub has_lost_majority: bool,
     /// The voters at the last commit.
     voters: BTreeSet<usize>,
     pub replicas: usize,
     api_fails: bool,
-    /// Whether the next server that records something is killed between its two writes.
+    /// Whether the next ledger update is interrupted between its two writes.
     interrupts: bool,
     /// Whether a leader may lack acknowledged writes, as with plain Consul.
     pub forgives: bool,
@@ -166,7 +163,7 @@ pub struct World {
     backup: Option<Backup>,
 }
 
-/// All disks at one moment, and the writes that were acknowledged then.
+/// A simultaneous copy of all disks, with the writes acknowledged at that time.
 #[derive(Debug, Clone)]
 struct Backup {
     disks: Vec<Disk>,
@@ -178,7 +175,7 @@ impl Disk {
         !self.volume.has_data
     }
 
-    /// Whether convene has recorded that this data is on this claim.
+    /// Whether the state file records that this data is on PVC `claim`.
     fn is_on(&self, claim: usize) -> bool {
         let state = self.volume.state.as_ref();
         state.is_some_and(|state| state.claim_uid == Some(claim.to_string()))
@@ -186,7 +183,7 @@ impl Disk {
 }
 
 impl World {
-    /// Returns a cluster that has formed. All servers vote, and nothing was written yet.
+    /// Returns a newly formed cluster in which all servers are voters and nothing has been written.
     pub fn formed(size: usize, rules: Rules, losses: usize) -> Self {
         let owners: Vec<_> = (0..size).map(|server| owner(server, server)).collect();
         let node_id = |server: usize| format!("id-{server}");
@@ -256,7 +253,7 @@ impl World {
         }
     }
 
-    /// Applies events up to the first error.
+    /// Applies events in order, stopping at the first error.
     pub fn play(&mut self, events: &[Event]) -> Result<(), String> {
         events.iter().try_for_each(|event| self.apply(event))
     }
@@ -286,7 +283,7 @@ impl World {
             Event::Wipe(server) => self.wipe(*server),
             Event::Copy(server) => {
                 let copy = self.servers[*server].disk.clone();
-                // Kubernetes lists the claims only of servers that were ready.
+                // Only a server that has been ready has recorded the cluster's PVCs.
                 let volume = &copy.volume;
                 let state = volume.state.as_ref();
                 if !volume.has_peers_json && state.is_some_and(|state| !state.claims.is_empty()) {
@@ -295,7 +292,7 @@ impl World {
             }
             Event::Restore(server, copy, replaces_claim) => {
                 let copies = &self.servers[*server].copies;
-                // On the same claim, nobody notices a copy of the latest disk.
+                // A copy of the current disk on the same PVC is undetectable.
                 let is_noticed =
                     |copy: &&Disk| *replaces_claim || is_old(self.marker.as_ref(), *server, copy);
                 let copy = copies.get(copy % copies.len().max(1));
@@ -306,7 +303,7 @@ impl World {
                     }
                 }
             }
-            // Nobody moves a disk that is not there.
+            // An unmounted disk cannot be moved.
             Event::Move(server) if self.servers[*server].unmounted.is_none() => {
                 let disk = self.servers[*server].disk.clone();
                 self.lose(*server, disk);
@@ -364,7 +361,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the schedule may lose what an event loses.
+    /// Whether an event stays within the loss limit.
     fn allows(&self, event: &Event) -> bool {
         match event {
             Event::Wipe(server)
@@ -380,7 +377,8 @@ impl World {
         }
     }
 
-    /// Returns the part of an event that is allowed here, so that another world can repeat it.
+    /// Returns the part of an event that stays within the loss limit, so that another world can
+    /// replay it.
     pub fn allowed(&self, event: &Event) -> Option<Event> {
         match event {
             Event::Lose(servers) => Some(Event::Lose(self.may_lose_claims(servers))),
@@ -389,7 +387,7 @@ impl World {
         }
     }
 
-    /// Returns those of these servers whose claims the schedule may lose one after the other.
+    /// Returns the `servers` whose PVCs can be deleted, in order, within the loss limit.
     fn may_lose_claims(&self, servers: &[usize]) -> Vec<usize> {
         let mut after = self.clone();
         after.lose_claims(servers);
@@ -402,15 +400,15 @@ impl World {
         self.node(server).is_some()
     }
 
-    /// Returns whether all servers vote and have the same log as the leader, with every
-    /// acknowledged write.
+    /// Whether all servers are voters and have the leader's log, including every acknowledged
+    /// write.
     pub fn is_healthy(&self, leader: usize) -> bool {
         let raft = self.raft(leader);
         (0..self.size()).all(|at| self.raft(at).log == raft.log && raft.has_voter(at))
             && self.acknowledged.keys().all(|write| raft.has(*write))
     }
 
-    /// Returns what the server `asking` finds out about the server `asked`.
+    /// Returns the status that server `asking` gets when it queries server `asked`.
     fn status(&self, asking: usize, asked: usize) -> Status {
         let server = &self.servers[asked];
         if self.is_cut(asking, asked) {
@@ -428,14 +426,14 @@ impl World {
     pub fn may_lose(&self, server: usize) -> bool {
         let is_lost = |other: &usize| *other == server || self.lost.contains(other);
         let mut others = (0..self.servers.len()).filter(|other| !is_lost(other));
-        // Check the majority in each server's own list of voters, since a recovery makes that list
-        // shorter.
+        // Check the majority against each server's own configuration, because a recovery shrinks
+        // it.
         self.losses == self.servers.len()
             || (self.lost.len() < self.losses || self.lost.contains(&server))
                 && others.all(|other| self.raft(other).has_majority(|voter| !is_lost(&voter.id)))
     }
 
-    /// Autopilot removes less than half of the voters, and only while a majority runs.
+    /// Autopilot removes only a minority of the voters, and only while a majority is running.
     fn may_clean_up(&self, leader: usize, server: usize) -> bool {
         !self.runs(server)
             && self.raft(leader).has_majority(|voter| self.runs(voter.id))
@@ -451,7 +449,7 @@ impl World {
     }
 
     fn kill(&mut self, server: usize) {
-        // A server that stops before it has recorded the last recovery returns without its data.
+        // A server that stops before recording the last recovery comes back without its data.
         let disk = &self.servers[server].disk;
         if self.runs(server) && is_old(self.marker.as_ref(), server, disk) && !self.may_lose(server)
         {
@@ -500,7 +498,8 @@ impl World {
             self.deleted_claims(number),
             is_lone_copy,
         );
-        // Forget the answers, so that the server asks again before its next decision.
+        // Discard the responses, so that the server queries its peers again before the next
+        // decision.
         if is_asked {
             self.servers[number].discovered.clear();
         }

@@ -1,4 +1,4 @@
-//! The servers of Bitnami's chart give way to new ones, which then become secure.
+//! Migrates from Bitnami's chart to new servers, and then enables security.
 
 use super::{Life, Writes};
 use serde_json::json;

@@ -1,4 +1,5 @@
-# Stands in for a release of Bitnami's chart with a gossipKey: Consul's own image, with that chart's names, labels and preStop hook.
+# Imitates a release of Bitnami's chart with a gossipKey: the official Consul image with that
+# chart's names, labels and preStop hook.
 apiVersion: v1
 kind: Secret
 metadata: {name: consul-gossip-key}

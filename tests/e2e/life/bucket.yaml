@@ -1,4 +1,4 @@
-# A server that has the API of S3.
+# An S3-compatible server.
 apiVersion: v1
 kind: Pod
 metadata: {name: bucket, labels: {app: bucket}}

@@ -1,5 +1,5 @@
-//! Open servers become secure, change, lose a disk, and are installed again. At last, they run
-//! without convene.
+//! Enables security on an insecure cluster, changes and rolls back values, replaces a disk,
+//! reinstalls, and finally removes convene.
 
 use super::{Life, Writes};
 use serde_json::json;
@@ -36,7 +36,7 @@ fn turn_on_security(life: &mut Life) {
     life.step("security, step 1", Writes::Continue, Life::apply_values);
     life.values = json!({"components": ["secure/step-2"]});
     life.step("security, step 2", Writes::Continue, Life::apply_values);
-    // Before step 3, applications begin to use tokens and port 8501.
+    // Applications switch to tokens and port 8501 before step 3.
     life.servers.components = &["secure"];
     life.state = life.servers.store_whole_state(Acls::On);
     life.values = json!({"components": []});
@@ -88,7 +88,7 @@ fn change_and_roll_back(life: &mut Life) {
 
     life.values = json!({"components": []});
     life.step("roll back to three servers", Writes::Continue, |life| {
-        // That is the revision of the third step to security.
+        // The revision of security step 3.
         let revision = [("REVISION", "4")];
         life.servers
             .run_block("runbook.md", "A bad rollout", "helm rollback", &revision);
@@ -96,8 +96,9 @@ fn change_and_roll_back(life: &mut Life) {
     assert_eq!(log_levels(life), before);
 }
 
-/// During a rollout, Kubernetes 1.37 deletes all old Pods at once that it takes for not ready, for
-/// example after it has lost their nodes. The servers must still restart one at a time.
+/// Marks the old Pods as unready. During a rollout, Kubernetes 1.37 deletes all unready old Pods at
+/// once, for example after their nodes became NotReady. The servers must still restart one at a
+/// time.
 fn take_for_not_ready(life: &Life) {
     let servers = &life.servers;
     servers.wait_for("five Pods", || servers.pods(SERVERS).len() == 5);

@@ -1,5 +1,5 @@
-//! Secure servers get new secrets and a new Consul. Then they lose everything, and return from
-//! their backups in an encrypted bucket.
+//! Rotates the secrets of a secure cluster and upgrades Consul. Then deletes everything and
+//! restores from backups in an encrypted bucket.
 
 use super::{Life, Writes};
 use reqwest::Method;
@@ -10,11 +10,11 @@ use support::namespace::manual::block;
 use support::namespace::{SERVERS, Servers, consul_upgrade};
 use support::whole_state::Acls;
 
-/// The pause between two checks that each start programs.
+/// The poll interval for checks that spawn processes.
 const POLL: Duration = Duration::from_secs(5);
-/// The most operations that Consul accepts in one transaction.
+/// The maximum number of operations in a Consul transaction.
 const TRANSACTION: usize = 64;
-/// The Secrets with a token that Consul must know.
+/// The Secrets whose tokens must be valid in Consul.
 const TOKENS: [&str; 5] = ["management", "server", "client", "sync", "probe"];
 
 #[test]
@@ -67,14 +67,14 @@ fn secure_servers_are_kept_up_and_return_from_their_backups() {
         Writes::Stop,
         lose_secrets,
     );
-    // No leader has created the stolen token again.
+    // No leader has recreated the stolen token.
     assert_eq!(
         [&stolen, &current].map(|token| life.status_of(token)),
         [403, 200]
     );
 }
 
-/// Starts a server that has the API of S3, and creates the Secret that leads there.
+/// Starts an S3-compatible server and creates the Secret with its rclone config.
 fn create_bucket(servers: &Servers) {
     let values = std::fs::read_to_string(servers.directory.path().join("deploy/values.yaml"));
     let values: Value = serde_json::from_str(&values.unwrap()).unwrap();
@@ -100,7 +100,7 @@ fn token(life: &Life, name: &str) -> String {
         .until(&secret, || life.servers.secret(&secret, "token"))
 }
 
-/// Each server uses the new certificate, without a restart.
+/// Renews the certificate, and asserts that every server picks it up without a restart.
 fn renew_certificate(life: &Life) {
     let servers = &life.servers;
     let serials = || -> Vec<String> {
@@ -128,7 +128,7 @@ fn replace_gossip_key(life: &Life) {
         serde_json::from_str::<Value>(&file).unwrap()["encrypt"].take()
     };
     let old = key();
-    // Consul changes its keys only if every agent answers within 3 s.
+    // A keyring change succeeds only if every agent responds within 3 s.
     servers.repeat("a new gossip key", || {
         servers.run_commands("security.md", "A new gossip key")
     });
@@ -138,12 +138,13 @@ fn replace_gossip_key(life: &Life) {
     assert_eq!(rings[0]["Keys"], json!({new.as_str().unwrap(): 3}));
 }
 
-/// How many keys the last backup has, beside the whole state. `make bench-backup` sets more.
+/// The number of extra KV entries in the last backup. `make bench-backup` raises it.
 fn many() -> usize {
     std::env::var("BACKUP_KEYS").map_or(5_000, |keys| keys.parse().unwrap())
 }
 
-/// Writes many keys, and makes a backup. The key `app/late` is in no backup.
+/// Writes many KV entries and takes a backup. `app/late` is written afterwards, so no backup has
+/// it.
 fn back_up(life: &Life) {
     let servers = &life.servers;
     let value = "A".repeat(200);
@@ -182,7 +183,7 @@ fn lose_volumes(life: &Life) {
     assert_newest_backup(life);
 }
 
-/// Installs new servers with new Secrets, and restores a snapshot of the old ones by hand.
+/// Installs new servers with new Secrets, and manually restores a snapshot of the old cluster.
 fn lose_secrets(life: &Life) {
     let servers = &life.servers;
     let by_hand = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);

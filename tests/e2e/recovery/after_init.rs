@@ -1,4 +1,4 @@
-//! Servers that start after `convene init`. Nothing of convene runs when their agent applies
+//! Tests recovery with `convene init`, where no convene process is running when the agent applies
 //! `peers.json`.
 
 use super::{BOTH, lose_two_disks_and_recover_by_hand, recover_with, scale, secure};
@@ -17,7 +17,7 @@ fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
     lose_two_disks_and_recover_by_hand(&servers, &before, "");
     servers.assert_whole(&state);
 
-    // Consul drops only entries that no snapshot has yet.
+    // Consul drops only entries that are not yet in a snapshot.
     let state = store_again(&servers);
     scale(&servers, 0);
     let recovered = recover_with(&servers, &["consul-for-recovery"], &[BOTH, "--yes"]);
@@ -47,7 +47,7 @@ fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
     servers.assert_whole(&state);
 }
 
-/// Deletes an intention and a resolver, and stores them again.
+/// Deletes and recreates an intention and a resolver.
 fn store_again(servers: &Servers) -> WholeState {
     for entry in ["service-intentions/db", "service-resolver/web"] {
         servers.ask_any(Method::DELETE, &format!("/v1/config/{entry}"), "");
@@ -72,7 +72,8 @@ fn of_two_clusters_one_stays_and_gets_the_data_of_the_other() {
             .collect())
     };
 
-    // Neither a missing token nor the Pod's own one makes an empty answer look good.
+    // With no token or with the Pod's own token, the script must fail rather than accept an empty
+    // response.
     let own = servers.secret("consul-server-acl", "token").unwrap();
     for token in ["", &own] {
         servers
@@ -105,13 +106,13 @@ fn of_two_clusters_one_stays_and_gets_the_data_of_the_other() {
     servers.assert_whole(&state);
 }
 
-/// Lets `consul-server-2` leave, and begin a cluster of its own. Returns what that one has stored.
+/// Makes `consul-server-2` leave and bootstrap its own cluster. Returns the state stored there.
 fn split_off_the_last_server(servers: &Servers) -> WholeState {
     // A restart of the container does not run `convene init`.
     let script = r#"cd /consul/data && mkdir old && mv raft serf node-id convene/state.json old &&
         jq '.bootstrap_expect = 1 | .retry_join = []' convene/agent.json >new.json &&
         mv new.json convene/agent.json && consul leave"#;
-    // The container ends while the command runs.
+    // The container exits while the command is running.
     let _ = servers.exec("consul-server-2", script);
     let ip = servers.addresses()[2];
     servers.until("a second cluster with the whole state", || {

@@ -1,4 +1,4 @@
-//! Volumes that were moved to new claims, or copied into another namespace.
+//! Tests volumes that were moved to new PVCs or copied to another namespace.
 
 use super::{recover, scale, secure};
 use serde_json::json;
@@ -11,11 +11,12 @@ fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
     let (servers, before, state) = secure(&["secure"]);
     let archive = |number: usize| servers.directory.path().join(format!("{number}.tar.gz"));
     let move_volumes = |numbers: &[usize]| {
-        // A server knows that its volume is a copy by the claims that it has seen.
+        // A server detects a copied volume from the PVC UIDs that it has recorded.
         servers.wait_for("the claims of all servers", || knows_all_claims(&servers));
         scale(&servers, 0);
         for &number in numbers {
-            // `kubectl exec` can lose the end of megabytes. Most of Consul's log file is empty.
+            // Compress, because `kubectl exec` can truncate large output. Consul's log file is
+            // mostly empty.
             let save = format!("tar cz -C /data . >{}", archive(number).display());
             on_claim(&servers, number, &save);
             servers.kubectl(&format!("delete pvc data-consul-server-{number}"));
@@ -31,7 +32,7 @@ fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
     for server in ["consul-server-1", "consul-server-2"] {
         until_logged(&servers, server, "VolumeOutdated");
     }
-    // Once one of them has a leader, the other one would take that leader's data.
+    // Once one of them has a leader, the other would replicate from that leader.
     servers.kubectl("exec consul-server-1 -- /convene/convene recover --moved --yes");
     assert_eq!(servers.formed(3)[..2], before[..2]);
     servers.assert_whole(&state);
@@ -70,7 +71,7 @@ fn until_logged(servers: &Servers, server: &str, reason: &str) {
     });
 }
 
-/// Creates a server's claim with the content of an archive.
+/// Creates a server's PVC and fills it from an archive.
 fn create_claim(servers: &Servers, number: usize, archive: &Path) {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -85,7 +86,7 @@ fn create_claim(servers: &Servers, number: usize, archive: &Path) {
     );
 }
 
-/// Runs a command in a Pod that mounts a server's claim at `/data`.
+/// Runs a command in a Pod that mounts a server's PVC at `/data`.
 fn on_claim(servers: &Servers, number: usize, command: &str) {
     let claim = json!({"claimName": format!("data-consul-server-{number}")});
     let pod = json!({

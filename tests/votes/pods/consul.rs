@@ -1,12 +1,12 @@
-//! Raft and autopilot, as far as node IDs and addresses matter. An election is one step.
+//! Models Raft and autopilot as far as they depend on node IDs and addresses. Elections are atomic.
 
 use super::world::{Phase, Pod, World};
 use crate::raft::{ALL_ENTRIES, Change, Cluster, Entry, Node, Peer, Raft};
 
-/// Autopilot can remove a server that has not run for this many seconds.
+/// Seconds of downtime after which autopilot may remove a server.
 const FAILED_AFTER: u64 = 6;
 
-/// For Raft, a paused agent does not run.
+/// Raft treats a paused agent as stopped.
 impl Cluster for World {
     fn size(&self) -> usize {
         self.pods.len()
@@ -31,8 +31,8 @@ impl Cluster for World {
         }
     }
 
-    /// A request goes to the agent that gossip knows by the peer's node ID, and else to the agent
-    /// at the peer's address. No agent counts for two voters.
+    /// Routes to the agent that gossip lists under the peer's node ID, and falls back to the agent
+    /// at the peer's address. No agent counts as two voters.
     fn route(&self, from: usize, peer: &Peer) -> Option<usize> {
         let has_id = |pod: &Pod| pod.agent().is_some_and(|agent| agent.id == peer.id);
         let has_address = |pod: &Pod| {
@@ -46,7 +46,7 @@ impl Cluster for World {
 }
 
 impl World {
-    /// As with Raft's pre-vote, an election that would fail changes nothing.
+    /// Holds an election. As with Raft's pre-vote, one that would fail has no effect.
     pub fn hold_election(&mut self, candidate: usize, reached: &[usize]) {
         let Some(supporters) = self.pre_vote(candidate, reached) else {
             return;
@@ -66,7 +66,8 @@ impl World {
         }
     }
 
-    /// Sends the whole log, and acknowledges its writes if a majority has it.
+    /// Sends the whole log to the `reached` servers, and acknowledges its writes once a majority
+    /// has it.
     fn replicate(&mut self, leader: usize, reached: &[usize]) {
         let raft = self.raft(leader).clone();
         for peer in &raft.receivers() {
@@ -81,7 +82,7 @@ impl World {
             return;
         }
         self.acknowledged.extend(raft.writes());
-        // A server that lags may not know yet that a lost one votes again.
+        // A lagging server may not have learned yet that a lost server is a voter again.
         let all_know = (self.pods.iter()).all(|pod| pod.is_lost || pod.raft.log == raft.log);
         for pod in &mut self.pods {
             if all_know && pod.raft.log == raft.log && pod.id.is_some_and(|id| raft.has_voter(id)) {
@@ -108,13 +109,14 @@ impl World {
     pub fn autopilot(&mut self, reached: &[usize]) {
         let Some(leader) = self.leader() else { return };
         self.replicate(leader, reached);
-        // In the chart, servers keep their addresses and their votes.
+        // With the chart, servers keep their addresses and stay voters.
         if let Some(change) = self.next_change(leader).filter(|_| !self.rules.is_chart()) {
             self.change_peers(leader, change, reached);
         }
     }
 
-    /// Autopilot removes servers that have left or failed, and then admits those that run.
+    /// Returns autopilot's next change. It removes servers that have left or failed before it
+    /// admits running ones.
     fn next_change(&self, leader: usize) -> Option<Change> {
         let (own_id, raft) = (self.node(leader)?.id, self.raft(leader));
         let owner = |peer: &Peer| &self.pods[self.owners[peer.id]];

@@ -1,8 +1,9 @@
-//! Servers as in the chart: they keep their addresses and votes, and restart with the lock. No stop
-//! whose turn has come may cost the quorum, whichever Pods are deleted and whichever disks stall.
+//! Models the chart's servers, which keep their addresses, stay voters, and restart under the
+//! restart lock. A restart that the rules allow must never break quorum, whichever Pods are deleted
+//! and whichever disks stall.
 //!
-//! An agent ends a second after the rules have allowed it. The model leaves out that the lock is
-//! taken over in just that second.
+//! An agent exits one second after the rules allow it. The model does not cover a takeover of the
+//! lock during that second.
 
 use super::world::{Event, Rules, World};
 use crate::raft::Cluster;
@@ -53,7 +54,7 @@ fn the_search_finds_that_a_restart_needs_the_lock_and_the_ends_of_the_logs() {
     }
 }
 
-/// Server 1 has the lock, and waits for server 0 until server 2 has taken the lock over.
+/// Server 1 holds the lock and waits for server 0, until server 2 takes the lock over.
 #[test]
 fn a_server_that_has_lost_the_lock_does_not_stop_together_with_its_holder() {
     let mut world = World::formed(3, Rules::Chart, false);

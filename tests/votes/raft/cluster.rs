@@ -1,24 +1,24 @@
-//! The steps of Raft between servers. A step that is impossible at the moment changes nothing.
+//! Raft interactions between servers. A step whose preconditions do not hold is a no-op.
 
 use super::{Change, Entry, Lead, Node, Peer, Raft, Role};
 use std::collections::BTreeSet;
 
-/// Servers that run Raft. A number is a server's ordinal, unless it is named `id`.
+/// A set of servers running Raft. Numbers are server ordinals, except those named `id`.
 pub trait Cluster {
     fn size(&self) -> usize;
     fn raft(&self, at: usize) -> &Raft;
     fn raft_mut(&mut self, at: usize) -> &mut Raft;
-    /// Returns `None` if the server's agent does not run.
+    /// Returns the server's volatile state, or `None` if its agent is not running.
     fn node(&self, at: usize) -> Option<&Node>;
     fn node_mut(&mut self, at: usize) -> Option<&mut Node>;
-    /// Returns the running server that answers a request for a Raft peer.
+    /// Returns the running server that receives a request addressed to `peer`.
     fn route(&self, from: usize, peer: &Peer) -> Option<usize>;
 
     fn all(&self) -> Vec<usize> {
         (0..self.size()).collect()
     }
 
-    /// Returns the server that this one takes for the leader.
+    /// Returns the current leader according to server `at`.
     fn leader_of(&self, at: usize) -> Option<usize> {
         self.node(at)?.leader
     }
@@ -44,7 +44,7 @@ pub trait Cluster {
         leaders.max_by_key(|at| self.raft(*at).term)
     }
 
-    /// A voter begins a new term as a candidate.
+    /// Makes a voter a candidate in a new term.
     fn stand(&mut self, at: usize) {
         let Some(id) = self.node(at).map(|node| node.id) else {
             return;
@@ -56,7 +56,7 @@ pub trait Cluster {
         }
     }
 
-    /// A candidate asks a server for its vote. The server answers even if it knows a leader.
+    /// Requests the vote of `server`, which responds even if it already has a leader.
     fn ask(&mut self, candidate: usize, server: usize) {
         let Some(Role::Candidate(_)) = self.node(candidate).map(|node| &node.role) else {
             return;
@@ -72,7 +72,7 @@ pub trait Cluster {
         }
     }
 
-    /// A candidate with the votes of a majority becomes the leader. Returns whether it did.
+    /// Makes a candidate the leader if it has a majority of the votes. Returns whether it did.
     fn win(&mut self, at: usize) -> bool {
         let Some(Role::Candidate(votes)) = self.node(at).map(|node| &node.role) else {
             return false;
@@ -89,8 +89,8 @@ pub trait Cluster {
         true
     }
 
-    /// Returns the servers among `reached` that would vote for a candidate, with the candidate
-    /// itself, if they are a majority.
+    /// Returns the candidate and the `reached` servers that would vote for it, or `None` if they
+    /// are not a majority.
     fn pre_vote(&self, candidate: usize, reached: &[usize]) -> Option<Vec<usize>> {
         let (id, raft) = (self.node(candidate)?.id, self.raft(candidate));
         if self.leads(candidate) || !raft.has_voter(id) {
@@ -105,7 +105,7 @@ pub trait Cluster {
             .then(|| raft.peers().iter().filter_map(supporter).collect())
     }
 
-    /// Holds a whole election, among the servers that [`Self::pre_vote`] has returned.
+    /// Holds a complete election among the servers returned by [`Self::pre_vote`].
     fn elect(&mut self, candidate: usize, supporters: &[usize]) {
         for at in supporters {
             see_term(self, candidate, self.raft(*at).term);
@@ -115,7 +115,7 @@ pub trait Cluster {
         assert!(self.win(candidate), "the pre-vote was wrong");
     }
 
-    /// A leader that reaches no majority of the voters becomes a follower.
+    /// Demotes a leader that cannot reach a majority of the voters.
     fn step_down(&mut self, at: usize) {
         let answers = |peer: &Peer| self.route(at, peer).is_some();
         if self.leads(at) && !self.raft(at).has_majority(answers) {
@@ -123,7 +123,8 @@ pub trait Cluster {
         }
     }
 
-    /// Leaders without a majority step down, and followers forget a leader that is silent.
+    /// Simulates timeouts: leaders without a majority step down, and followers drop an unreachable
+    /// leader.
     fn expire_leaders(&mut self) {
         (0..self.size()).for_each(|at| self.step_down(at));
         for at in 0..self.size() {
@@ -137,13 +138,13 @@ pub trait Cluster {
         }
     }
 
-    /// A leader appends an entry to its own log.
+    /// Appends an entry to the leader's own log.
     fn append(&mut self, leader: usize, entry: Entry) {
         let raft = self.raft_mut(leader);
         raft.log.push((raft.term, entry));
     }
 
-    /// A leader sends a peer up to `most` entries. Returns whether the peer has accepted them.
+    /// Sends up to `most` entries to `peer`. Returns whether the peer accepted them.
     fn send(&mut self, leader: usize, peer: &Peer, most: usize) -> bool {
         let Some(to) = self.route(leader, peer) else {
             return false;
@@ -155,7 +156,7 @@ pub trait Cluster {
             see_term(self, leader, self.raft(to).term);
             return false;
         }
-        // The leader's state is taken out for a moment, since two servers cannot be borrowed.
+        // Move the leader's state out temporarily to avoid borrowing two servers at once.
         let raft = std::mem::take(self.raft_mut(leader));
         see_term(self, to, raft.term);
         running(self, to).follow(Some(leader));
@@ -166,8 +167,8 @@ pub trait Cluster {
         true
     }
 
-    /// A leader commits the latest entry of its own term that a majority has, and with that all
-    /// earlier entries. Returns how many entries are committed, if these are more than before.
+    /// Commits up to the latest entry of the leader's term that a majority has. Returns the new
+    /// commit index if it advanced.
     fn commit(&mut self, leader: usize) -> Option<usize> {
         let (id, lead, raft) = (self.node(leader)?.id, self.lead(leader)?, self.raft(leader));
         let mut open = lead.begun.max(lead.committed + 1)..=raft.log.len();
@@ -183,8 +184,8 @@ pub trait Cluster {
             .is_some_and(|lead| lead.committed == self.raft(leader).log.len())
     }
 
-    /// A leader appends a change of the Raft peers. It must first have committed the previous
-    /// change, and an entry of its own term. It never removes itself. Returns whether it appended.
+    /// Appends a configuration change, and returns whether it did. The leader must first have
+    /// committed the previous change and an entry of its own term, and it never removes itself.
     fn change(&mut self, leader: usize, change: Change) -> bool {
         let (since, peers) = self.raft(leader).configuration();
         let may_change = |lead: &Lead| lead.committed >= since.max(lead.begun);
@@ -219,7 +220,7 @@ fn leading(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Lead {
     }
 }
 
-/// A server that sees a later term becomes a follower in that term.
+/// Makes a running server a follower in `term`, if that is newer than its own.
 fn see_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
     if cluster.node(at).is_some() && term > cluster.raft(at).term {
         let raft = cluster.raft_mut(at);
@@ -228,7 +229,7 @@ fn see_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
     }
 }
 
-/// Returns whether a server votes for a candidate, by the rules of `requestVote` in hashicorp/raft.
+/// Returns whether server `at` grants its vote, following `requestVote` in hashicorp/raft.
 fn request_vote(cluster: &mut (impl Cluster + ?Sized), candidate: usize, at: usize) -> bool {
     let (id, term) = (running(cluster, candidate).id, cluster.raft(candidate).term);
     let raft = cluster.raft(at);

@@ -1,5 +1,5 @@
-//! Raft in single steps, so that anything can happen between two of them. Each server's ordinal is
-//! its node ID in Raft and its address.
+//! Runs Raft in fine-grained steps, so that any event can occur between two of them. A server's
+//! ordinal is also its Raft node ID and its address.
 
 use super::records::is_old;
 use super::{Server, World, name};
@@ -50,9 +50,9 @@ impl World {
     /// Returns an error if a new leader lacks an acknowledged write.
     pub(super) fn check_writes(&self, leader: usize) -> Result<(), String> {
         let (raft, term) = (self.raft(leader), self.raft(leader).term());
-        // Check only writes up to the term of this leader. Votes can arrive late, so a leader of a
-        // later term may already have acknowledged more writes. The late leader may lack those,
-        // since it can commit nothing.
+        // Check only writes up to this leader's term. Votes can arrive late, so the leader of a
+        // later term may already have acknowledged more. The stale leader may lack those, because
+        // it cannot commit anything.
         let lacks: Vec<_> = (self.acknowledged.iter())
             .filter(|(write, acknowledged_in)| **acknowledged_in <= term && !raft.has(**write))
             .map(|(write, _)| write)
@@ -70,14 +70,15 @@ impl World {
         let Some(peer) = receivers.iter().find(|peer| peer.id == to) else {
             return;
         };
-        // A server that has started to vote without data gets the whole log at once. So the only
-        // server with data does not fail while it copies its log, which takes about a second.
+        // A server that started voting without data gets the whole log in one step. This assumes
+        // that the only server with data survives the second or so that replication takes.
         let marker = self.marker.as_ref();
         let votes = marker.is_some_and(|marker| marker.started_to_vote(&name(to)));
         self.send(leader, peer, if votes { ALL_ENTRIES } else { most });
     }
 
-    /// Commits, and acknowledges the writes. A lost server is back if it has all of them.
+    /// Commits and acknowledges writes. A lost server that has all of them no longer counts as
+    /// lost.
     pub(super) fn acknowledge(&mut self, leader: usize) {
         if !self.leads(leader) || !self.confirm_first(leader) {
             return;
@@ -112,7 +113,7 @@ impl World {
         }
     }
 
-    /// A leader adds a server that runs, or gives it a vote if it has caught up.
+    /// Adds a running server as a non-voter or, with `votes`, promotes it if it has caught up.
     pub(super) fn admit(&mut self, leader: usize, server: usize, votes: bool) {
         let Some(lead) = self.lead(leader) else {
             return;

@@ -1,5 +1,4 @@
-//! What happens to the servers' disks and PersistentVolumeClaims: they are lost, copied, restored
-//! and replaced.
+//! Loses, copies, restores and replaces the servers' disks and PVCs.
 
 use super::records::{is_old, owner};
 use super::{Backup, Disk, Server, World};
@@ -8,7 +7,7 @@ use convene::server::cluster::ledger::Volume;
 use std::collections::BTreeSet;
 
 impl World {
-    /// Gives a server a new claim. Kubernetes then removes the old one from the marker's owners.
+    /// Gives a server a new PVC. Kubernetes then removes the old one from the marker's owners.
     pub(super) fn replace_claim(&mut self, server: usize) {
         self.names += 1;
         let old = std::mem::replace(&mut self.servers[server].claim, self.names);
@@ -26,7 +25,7 @@ impl World {
         self.forget_lost_writes();
     }
 
-    /// Nothing brings back writes that no disk has any more.
+    /// Stops tracking writes that are no longer on any disk, because nothing can recover them.
     fn forget_lost_writes(&mut self) {
         let disks = || {
             let servers = self.servers.iter();
@@ -36,7 +35,7 @@ impl World {
         self.acknowledged.retain(|write, _| kept.contains(write));
     }
 
-    /// Loses a server's disk, and keeps its claim.
+    /// Erases a server's disk but keeps its PVC.
     pub(super) fn wipe(&mut self, server: usize) {
         let looks_new = !self.servers[server].disk.is_empty() && !self.knows_claim(server);
         self.lose(server, Disk::default());
@@ -45,7 +44,7 @@ impl World {
         }
     }
 
-    /// Deletes the claims of these servers, with their disks.
+    /// Deletes the PVCs and disks of these servers.
     pub(super) fn lose_claims(&mut self, servers: &[usize]) {
         for server in servers {
             if self.may_lose(*server) {
@@ -56,13 +55,13 @@ impl World {
         }
     }
 
-    /// Whether convene has recorded that a server's data is on its present claim. If not, nobody
-    /// can tell an empty disk there from a new one.
+    /// Whether convene has recorded that a server's data is on its current PVC. Otherwise a wiped
+    /// disk is indistinguishable from a new one.
     pub(super) fn knows_claim(&self, server: usize) -> bool {
         self.servers[server].disk.is_on(self.servers[server].claim)
     }
 
-    /// Whether a disk is a copy on a new claim, while another server still has its claim.
+    /// Whether a disk is a copy on a new PVC while another server still has its original PVC.
     pub(super) fn is_lone_copy(&self, server: usize) -> bool {
         let Server { disk, claim, .. } = &self.servers[server];
         let Some(state) = &disk.volume.state else {
@@ -75,8 +74,8 @@ impl World {
         !disk.is_on(*claim) && state.claims.values().any(exists)
     }
 
-    /// Copies all disks, if the cluster is healthy: volumes from before a server had caught up are
-    /// no backup of the cluster.
+    /// Copies all disks if the cluster is healthy. Copies taken before every server has caught up
+    /// are not a valid backup.
     pub(super) fn back_up(&mut self) {
         if self.leader().is_some_and(|leader| self.is_healthy(leader)) {
             self.backup = Some(Backup {
@@ -117,7 +116,7 @@ impl World {
         self.lost.clear();
     }
 
-    /// Deletes the marker, if a leader can create it again.
+    /// Deletes the marker if there is a leader that can recreate it.
     pub(super) fn delete_marker(&mut self) {
         if let Some(leader) = self.leader().filter(|leader| self.is_ready(*leader))
             && !self.api_fails
@@ -128,8 +127,8 @@ impl World {
         }
     }
 
-    /// While convene is away, plain Consul runs all servers, and somebody replaces a server's disk
-    /// and claim. Then the servers stop, to return with convene.
+    /// Replaces a server's disk and PVC while the cluster runs under plain Consul. The server then
+    /// stops, so that its next start uses convene again.
     pub(super) fn replace_without_convene(&mut self, server: usize) {
         let Some(leader) = self.leader().filter(|leader| self.is_healthy(*leader)) else {
             return;

@@ -1,6 +1,5 @@
-//! What the servers record, by convene's own code: [`Ledger`] changes a server's volume and the
-//! marker. The model only decides when that happens, and whether the server is killed between the
-//! two writes.
+//! Updates the servers' volumes and the marker through convene's production [`Ledger`]. The model
+//! only decides when an update happens, and whether the server is killed between its two writes.
 
 use super::{Disk, World};
 use crate::facts::{agent_start, cluster_view, name};
@@ -16,7 +15,7 @@ use convene::volume::RaftPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
 
-/// Returns a server's claim in the form in which Kubernetes stores the marker's owners.
+/// Returns a server's PVC as an owner reference of the marker.
 pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
     OwnerReference {
         uid: claim.to_string(),
@@ -25,7 +24,7 @@ pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
     }
 }
 
-/// Returns whether the marker says that a server's data is old.
+/// Whether a server's data is stale according to the marker.
 pub(super) fn is_old(marker: Option<&Marker>, server: usize, disk: &Disk) -> bool {
     let Volume { node_id, state, .. } = &disk.volume;
     marker.is_some_and(|marker| {
@@ -47,7 +46,7 @@ impl World {
         }
     }
 
-    /// Records a change. Returns false if the server was killed between the two writes.
+    /// Applies a ledger update. Returns false if the server was killed between the two writes.
     pub(super) fn record(
         &mut self,
         number: usize,
@@ -70,7 +69,7 @@ impl World {
         }
         if first == WriteFirst::Volume || !is_killed {
             let disk = &mut self.servers[number].disk;
-            // The old data is archived.
+            // The stale data is archived.
             if disk.volume.has_data && !volume.has_data {
                 *disk = Disk::default();
             }
@@ -82,8 +81,8 @@ impl World {
         !is_killed
     }
 
-    /// Writes the marker if it has changed. After a recovery, all data but that of one server is
-    /// old. Writes that only the others had are lost.
+    /// Writes the marker if it has changed. A recovery makes the data of all other servers stale,
+    /// so writes that only they had are lost.
     fn write_marker(&mut self, writer: usize, mut new: Marker) {
         let is_same = match &self.marker {
             Some(old) => *old == new,
@@ -113,14 +112,14 @@ impl World {
                 owner.uid == writer.uid || old.is_some_and(|old| old.owners.contains(owner))
             });
         }
-        // Kubernetes removes owners that do not exist.
+        // Kubernetes removes owner references to deleted objects.
         let claims = self.servers.iter().map(|server| server.claim.to_string());
         let claims: Vec<String> = claims.collect();
         new.owners.retain(|owner| claims.contains(&owner.uid));
         self.marker = Some(new);
     }
 
-    /// Records if the data of a server with an empty disk is lost for good.
+    /// For a server with an empty disk, records whether its data is permanently lost.
     pub(super) fn record_loss(&mut self, number: usize) {
         if !self.servers[number].disk.is_empty() {
             return;
@@ -130,13 +129,14 @@ impl World {
         self.record(number, |ledger| ledger.find_empty(deleted.as_deref()));
     }
 
-    /// Returns the claim with a server's latest data, if it was deleted.
+    /// Returns the UID of the PVC that held a server's latest data, if that PVC was deleted.
     fn deleted(&self, marker: &Marker, server: usize) -> Option<String> {
         let uid = &marker.claim_of(&name(server))?.uid;
         (*uid != self.servers[server].claim.to_string()).then(|| uid.clone())
     }
 
-    /// If its own data is lost, a server also finds the deleted claims of other empty servers.
+    /// Returns the deleted PVCs of other empty servers. A server looks them up only if its own data
+    /// is lost.
     pub(super) fn deleted_claims(&self, number: usize) -> BTreeSet<String> {
         let Some(marker) = self
             .marker
@@ -153,15 +153,14 @@ impl World {
             .collect()
     }
 
-    /// Does what convene does before an agent starts. Returns false if the server was killed
-    /// meanwhile.
+    /// Records an agent start in the ledger. Returns false if the server was killed in the process.
     pub(super) fn record_start(&mut self, number: usize, start: Start) -> bool {
         let new = self.new_name("id");
         let starting = agent_start(start, new.clone(), Some(new), self.new_name("cluster"));
         self.record(number, |ledger| ledger.start(&starting))
     }
 
-    /// Returns whether a server votes and receives the leader's log.
+    /// Whether a server is a voter and is receiving the leader's log.
     pub(super) fn is_ready(&self, server: usize) -> bool {
         let Some(at) = self.leader() else {
             return false;
@@ -178,8 +177,8 @@ impl World {
         }
     }
 
-    /// Records that a server is ready. Returns false if the API fails, or if the server was killed
-    /// meanwhile.
+    /// Records that a server is ready. Returns false during an API outage, or if the server was
+    /// killed in the process.
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
@@ -190,8 +189,7 @@ impl World {
         self.record(server, |ledger| ledger.ready(&ready)) && !self.api_fails
     }
 
-    /// The first commit of a cluster waits until the marker is written. Returns false if that
-    /// fails.
+    /// Writes the marker before a cluster's first commit. Returns false if that fails.
     pub(super) fn confirm_first(&mut self, leader: usize) -> bool {
         !self.rules.have_marker()
             || self.marker.as_ref().is_some_and(|marker| marker.formed)
@@ -208,7 +206,7 @@ impl World {
         self.raft(server).peers().iter().map(peer).collect()
     }
 
-    /// Whether a majority has the Raft peers that a server knows.
+    /// Whether a server's latest Raft configuration is committed.
     fn has_committed_peers(&self, server: usize) -> bool {
         let raft = self.raft(server);
         let (since, _) = raft.configuration();
@@ -218,7 +216,7 @@ impl World {
         })
     }
 
-    /// The leader is about to remove a server that does not run.
+    /// Records in the marker that the leader is about to remove a stopped server.
     pub(super) fn record_removal(&mut self, server: usize) {
         let Some(leader) = self.leader() else { return };
         if self.rules != Rules::WithoutRemovals {
@@ -227,7 +225,7 @@ impl World {
         }
     }
 
-    /// Returns what a server finds out about the other voters before it stops.
+    /// Returns a server's view of the other voters during shutdown.
     pub fn others(&self, server: usize) -> ClusterView {
         cluster_view(self.raft(server), server, false, |other| {
             self.reaches(server, other).then(|| Report {
@@ -237,7 +235,7 @@ impl World {
         })
     }
 
-    /// A server is about to ask whether it may leave, if the others keep a quorum.
+    /// Records that a server is about to request a leave, if the others keep quorum without it.
     pub(super) fn ask_to_leave(&mut self, server: usize) {
         let may_leave = self.others(server).keep_quorum_after_leave();
         if !self.runs(server) || !may_leave {
@@ -251,7 +249,7 @@ impl World {
         self.servers[server].has_asked = self.record(server, |ledger| ledger.leave(&raft_peers));
     }
 
-    /// Stops a server that was asked to leave, whether it has left or not.
+    /// Completes a server's shutdown, whether or not its leave succeeded.
     pub(super) fn stop(&mut self, server: usize) {
         if !self.runs(server) {
             return;
@@ -271,13 +269,13 @@ impl World {
         self.kill(server);
     }
 
-    /// Returns whether `convene recover` may run on a server. The user declares the data of all
-    /// stopped servers lost.
+    /// Whether `convene recover` may run on a server, given that the operator declares the data of
+    /// all stopped servers lost.
     pub(super) fn may_recover(&self, server: usize) -> bool {
         let raft = self.raft(server);
         let mut remain = (0..self.size()).filter(|other| *other != server && self.runs(*other));
         let rank = |server: usize| (self.raft(server).end(), std::cmp::Reverse(server));
-        // Without a state file, plain Consul has written the data, and nobody has copied it.
+        // Data without a state file was written by plain Consul and is assumed not to be a copy.
         let has_own_claim =
             self.servers[server].disk.volume.state.is_none() || self.knows_claim(server);
         !raft.is_empty()
@@ -289,11 +287,11 @@ impl World {
             && remain.all(|other| self.reaches(server, other) && rank(other) < rank(server))
     }
 
-    /// Writes `peers.json`. If the agent does not run, also gives the cluster its new ID.
+    /// Writes `peers.json`. If the agent is not running, also assigns the new cluster ID.
     pub(super) fn recover(&mut self, server: usize, runs: bool) {
         let raft_peers = self.raft_peers(server);
         self.kill(server);
-        // By the time of a recovery, the other servers have noticed that there is no leader.
+        // By the time of a recovery, the other servers have detected the loss of the leader.
         self.expire_leaders();
         let id = self.new_name("recovery");
         let node_id = self.servers[server].disk.volume.node_id.clone();
