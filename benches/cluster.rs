@@ -26,21 +26,21 @@ use support::wait::in_parallel;
 use support::writer::Writes;
 
 /// How long to wait for a cluster. Without convene, some clusters never recover.
-const LIMIT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// The delay between measurements, which lets Kubernetes settle.
 const SETTLE: Duration = Duration::from_secs(5);
 /// The TTL of the CoreDNS cache. If all Pods are replaced within this time of the last measurement,
 /// DNS returns only stale addresses.
 const DNS_CACHE: Duration = Duration::from_secs(30);
 /// The target for the longest write pause during graceful shutdowns.
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 const SERVERS: usize = 3;
 /// The extra delay of a slow restart, and how long a drained node stays cordoned.
 const SLOW: Duration = Duration::from_secs(12);
 
 /// The measurements, in execution order. Those after a formation reuse its cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Row {
+enum ClusterScenario {
     Formation,
     /// All objects and volumes are deleted, and the objects are immediately reapplied in the same
     /// namespace.
@@ -59,18 +59,18 @@ enum Row {
     InstalledAgain,
 }
 
-const ROWS: [Row; 11] = [
-    Row::Formation,
-    Row::FormationAgain,
-    Row::RollingRestart,
-    Row::Drain,
-    Row::OneKilled,
-    Row::TwoKilled,
-    Row::TwoDeleted,
-    Row::AllDeleted,
-    Row::AllKilled,
-    Row::SlowRestart,
-    Row::InstalledAgain,
+const ROWS: [ClusterScenario; 11] = [
+    ClusterScenario::Formation,
+    ClusterScenario::FormationAgain,
+    ClusterScenario::RollingRestart,
+    ClusterScenario::Drain,
+    ClusterScenario::OneKilled,
+    ClusterScenario::TwoKilled,
+    ClusterScenario::TwoDeleted,
+    ClusterScenario::AllDeleted,
+    ClusterScenario::AllKilled,
+    ClusterScenario::SlowRestart,
+    ClusterScenario::InstalledAgain,
 ];
 
 /// The setups to compare. Those based on `deploy/server` have targets, and the number is the target
@@ -92,24 +92,24 @@ const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
 const PLAIN: &str = "chart-shaped";
 
 /// One run of a measurement.
-struct Run {
+struct ClusterRun {
     side: &'static str,
-    row: Row,
+    row: ClusterScenario,
     /// Seconds until all servers were Ready voters, or infinity if they never were.
     seconds: f64,
-    seen: Option<Seen>,
+    impact: Option<Impact>,
 }
 
 /// The impact of a disturbance on applications. It is not measured for a formation, because no
 /// writes are possible before the cluster exists.
-struct Seen {
+struct Impact {
     writes: Writes,
     /// Ordinary locks, and locks without a node check.
     locks: [Lost; 2],
 }
 
 /// The summary of all runs of one measurement and setup.
-struct Figures {
+struct Summary {
     runs: usize,
     seconds: Spread,
     fewest_voters: Option<usize>,
@@ -123,43 +123,43 @@ struct Figures {
 
 fn main() -> ExitCode {
     let rounds: usize = setting("CONVENE_BENCH_RUNS", 5);
-    let at_once: usize = setting("CONVENE_BENCH_AT_ONCE", 1);
+    let concurrency: usize = setting("CONVENE_BENCH_AT_ONCE", 1);
     let sides = sides::chosen(&SIDES.map(|(name, _)| name));
-    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name));
+    let names = choose("CONVENE_BENCH_ROWS", &ROWS.map(ClusterScenario::name));
     // The formation always runs, since every other measurement needs its cluster.
-    let rows: Vec<Row> = ROWS
+    let rows: Vec<ClusterScenario> = ROWS
         .into_iter()
-        .filter(|row| *row == Row::Formation || names.contains(&row.name()))
+        .filter(|row| *row == ClusterScenario::Formation || names.contains(&row.name()))
         .collect();
     assert!(
-        at_once == 1 || !rows.contains(&Row::Drain),
+        concurrency == 1 || !rows.contains(&ClusterScenario::Drain),
         "CONVENE_BENCH_AT_ONCE: a drained node would disturb all clusters"
     );
     let clusters = Mutex::new(sides.repeat(rounds).into_iter());
     let next = || clusters.lock().unwrap().next();
-    let runs = in_parallel(0..at_once, |_| {
+    let runs = in_parallel(0..concurrency, |_| {
         let runs = std::iter::from_fn(next).flat_map(|side| measure_cluster(side, &rows));
         runs.collect::<Vec<_>>()
     });
-    let runs: Vec<Run> = runs.into_iter().flatten().collect();
+    let runs: Vec<ClusterRun> = runs.into_iter().flatten().collect();
     conclude(&print_table(&runs))
 }
 
 /// Creates a cluster, and runs the measurements until one fails.
-fn measure_cluster(side: &Side, rows: &[Row]) -> Vec<Run> {
+fn measure_cluster(side: &Side, rows: &[ClusterScenario]) -> Vec<ClusterRun> {
     let mut servers = side.servers();
-    servers.deadline = LIMIT;
+    servers.deadline = TIMEOUT;
     let manifest = side.manifest(&servers, &[]);
     let mut runs = Vec::new();
     for row in rows.iter().copied() {
         let measured = catch_unwind(AssertUnwindSafe(|| measure(&servers, &manifest, row)));
-        let (seconds, seen) = measured.unwrap_or((f64::INFINITY, None));
+        let (seconds, impact) = measured.unwrap_or((f64::INFINITY, None));
         eprintln!("{}: {}: {seconds:.1} s", side.name, row.name());
-        runs.push(Run {
+        runs.push(ClusterRun {
             side: side.name,
             row,
             seconds,
-            seen,
+            impact,
         });
         if seconds.is_infinite() {
             break;
@@ -171,44 +171,49 @@ fn measure_cluster(side: &Side, rows: &[Row]) -> Vec<Run> {
 
 /// Runs a measurement once. Returns the seconds until all servers were Ready voters, and the impact
 /// on applications.
-fn measure(servers: &Servers, manifest: &str, row: Row) -> (f64, Option<Seen>) {
+fn measure(servers: &Servers, manifest: &str, row: ClusterScenario) -> (f64, Option<Impact>) {
     match row {
-        Row::FormationAgain => {
+        ClusterScenario::FormationAgain => {
             servers.delete_manifest(manifest);
             servers.kubectl("delete pvc --all");
         }
-        Row::AllDeleted | Row::AllKilled | Row::InstalledAgain => sleep(DNS_CACHE),
+        ClusterScenario::AllDeleted
+        | ClusterScenario::AllKilled
+        | ClusterScenario::InstalledAgain => sleep(DNS_CACHE),
         _ => sleep(SETTLE),
     }
-    if matches!(row, Row::Formation | Row::FormationAgain) {
-        let begun = Instant::now();
+    if matches!(
+        row,
+        ClusterScenario::Formation | ClusterScenario::FormationAgain
+    ) {
+        let started = Instant::now();
         servers.apply_manifest(manifest);
         servers.formed(SERVERS);
-        return (begun.elapsed().as_secs_f64(), None);
+        return (started.elapsed().as_secs_f64(), None);
     }
     let ((writes, _), locks) = locks::hold_during(servers, || {
         servers.disturb(SERVERS, || disturb(servers, manifest, row))
     });
-    (writes.seconds(), Some(Seen { writes, locks }))
+    (writes.seconds(), Some(Impact { writes, locks }))
 }
 
-fn disturb(servers: &Servers, manifest: &str, row: Row) {
+fn disturb(servers: &Servers, manifest: &str, row: ClusterScenario) {
     match row {
-        Row::Formation | Row::FormationAgain => {}
-        Row::RollingRestart => servers.restart(),
-        Row::Drain => servers.drain(1, SLOW),
-        Row::OneKilled => servers.kill(&[1]),
-        Row::TwoKilled => servers.kill(&[0, 1]),
-        Row::TwoDeleted => servers.delete(&[0, 1]),
-        Row::AllDeleted => servers.delete(&[0, 1, 2]),
-        Row::AllKilled => servers.kill(&[0, 1, 2]),
-        Row::SlowRestart => {
+        ClusterScenario::Formation | ClusterScenario::FormationAgain => {}
+        ClusterScenario::RollingRestart => servers.restart(),
+        ClusterScenario::Drain => servers.drain(1, SLOW),
+        ClusterScenario::OneKilled => servers.kill(&[1]),
+        ClusterScenario::TwoKilled => servers.kill(&[0, 1]),
+        ClusterScenario::TwoDeleted => servers.delete(&[0, 1]),
+        ClusterScenario::AllDeleted => servers.delete(&[0, 1, 2]),
+        ClusterScenario::AllKilled => servers.kill(&[0, 1, 2]),
+        ClusterScenario::SlowRestart => {
             let command = json!(["sleep", SLOW.as_secs().to_string()]);
             let wait =
                 json!({"name": "slow", "image": variable("CONSUL_IMAGE"), "command": command});
             servers.patch(json!({"template": {"spec": {"initContainers": [wait]}}}));
         }
-        Row::InstalledAgain => {
+        ClusterScenario::InstalledAgain => {
             servers.delete_manifest(manifest);
             servers.apply_manifest(manifest);
         }
@@ -216,7 +221,7 @@ fn disturb(servers: &Servers, manifest: &str, row: Row) {
 }
 
 /// Prints a row for each measurement and setup, and returns the missed targets.
-fn print_table(runs: &[Run]) -> Vec<String> {
+fn print_table(runs: &[ClusterRun]) -> Vec<String> {
     println!(
         "| | | runs | seconds | fewest voters | longest write pause s | each accepts writes s | lost writes | lost locks | without node check |"
     );
@@ -224,78 +229,84 @@ fn print_table(runs: &[Run]) -> Vec<String> {
     let mut missed = Vec::new();
     for row in ROWS {
         for (side, formation) in SIDES {
-            let Some(figures) = Figures::new(runs, row, side) else {
+            let Some(summary) = Summary::new(runs, row, side) else {
                 continue;
             };
-            println!("| {} | {side} | {figures} |", row.name());
-            let mut aims = formation
-                .map(|formation| figures.missed(row, formation))
+            println!("| {} | {side} | {summary} |", row.name());
+            let mut targets = formation
+                .map(|formation| summary.missed(row, formation))
                 .unwrap_or_default();
             if EXAMPLES.contains(&side)
-                && let Some(plain) = Figures::new(runs, row, PLAIN)
+                && let Some(plain) = Summary::new(runs, row, PLAIN)
             {
-                aims.extend(figures.missed_beside(row, &plain));
+                targets.extend(summary.missed_against_plain(row, &plain));
             }
             missed.extend(
-                aims.into_iter()
-                    .map(|aim| format!("{}, {side}: {aim}", row.name())),
+                targets
+                    .into_iter()
+                    .map(|target| format!("{}, {side}: {target}", row.name())),
             );
         }
     }
     missed
 }
 
-impl Figures {
-    fn new(runs: &[Run], row: Row, side: &str) -> Option<Self> {
-        let runs: Vec<&Run> = runs
+impl Summary {
+    fn new(runs: &[ClusterRun], row: ClusterScenario, side: &str) -> Option<Self> {
+        let runs: Vec<&ClusterRun> = runs
             .iter()
             .filter(|run| run.row == row && run.side == side)
             .collect();
-        let seen = || runs.iter().filter_map(|run| run.seen.as_ref());
+        let impact = || runs.iter().filter_map(|run| run.impact.as_ref());
         Some(Self {
             runs: runs.len(),
             seconds: Spread::of(runs.iter().map(|run| run.seconds))?,
-            fewest_voters: seen().map(|seen| seen.writes.fewest_voters()).min(),
-            pause: Spread::of(seen().map(|seen| seen.writes.pause().as_secs_f64())),
-            all_accept: Spread::of(seen().map(|seen| seen.writes.last_failure())),
-            lost_writes: seen().map(|seen| seen.writes.lost.len()).sum(),
-            locks: [0, 1].map(|kind| seen().map(|seen| seen.locks[kind]).sum()),
+            fewest_voters: impact().map(|impact| impact.writes.fewest_voters()).min(),
+            pause: Spread::of(impact().map(|impact| impact.writes.pause().as_secs_f64())),
+            all_accept: Spread::of(impact().map(|impact| impact.writes.last_failure())),
+            lost_writes: impact().map(|impact| impact.writes.lost.len()).sum(),
+            locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })
     }
 
     /// Returns the target that an example missed relative to plain Consul, if any.
-    fn missed_beside(&self, row: Row, plain: &Self) -> Option<String> {
+    fn missed_against_plain(&self, row: ClusterScenario, plain: &Self) -> Option<String> {
         let all_accept =
-            |figures: &Self| figures.all_accept.map_or(f64::INFINITY, |all| all.median);
-        let (is_met, aim) = match row {
-            Row::OneKilled => (
+            |summary: &Self| summary.all_accept.map_or(f64::INFINITY, |all| all.median);
+        let (is_met, target) = match row {
+            ClusterScenario::OneKilled => (
                 self.seconds.median <= plain.seconds.median / 2.0,
                 "all vote in half of plain Consul's time",
             ),
-            Row::TwoKilled => (
+            ClusterScenario::TwoKilled => (
                 all_accept(self) <= all_accept(plain) / 3.0,
                 "each server accepts writes in a third of plain Consul's time",
             ),
             _ => return None,
         };
-        (!is_met || self.seconds.median.is_infinite()).then(|| aim.to_owned())
+        (!is_met || self.seconds.median.is_infinite()).then(|| target.to_owned())
     }
 
     /// Returns the missed targets. `formation` is the target for the median formation time in
     /// seconds.
-    fn missed(&self, row: Row, formation: f64) -> Vec<String> {
+    fn missed(&self, row: ClusterScenario, formation: f64) -> Vec<String> {
         let (seconds, graceful) = match row {
-            Row::Formation | Row::FormationAgain => (formation, false),
-            Row::RollingRestart => (20.0, true),
-            Row::Drain => (30.0, true),
-            Row::TwoDeleted => (16.0, true),
-            Row::AllDeleted => (25.0, true),
-            Row::OneKilled | Row::TwoKilled | Row::AllKilled => (20.0, false),
-            Row::SlowRestart => (60.0, true),
-            Row::InstalledAgain => (15.0, false),
+            ClusterScenario::Formation | ClusterScenario::FormationAgain => (formation, false),
+            ClusterScenario::RollingRestart => (20.0, true),
+            ClusterScenario::Drain => (30.0, true),
+            ClusterScenario::TwoDeleted => (16.0, true),
+            ClusterScenario::AllDeleted => (25.0, true),
+            ClusterScenario::OneKilled
+            | ClusterScenario::TwoKilled
+            | ClusterScenario::AllKilled => (20.0, false),
+            ClusterScenario::SlowRestart => (60.0, true),
+            ClusterScenario::InstalledAgain => (15.0, false),
         };
-        let is_formation = matches!(row, Row::Formation | Row::FormationAgain);
-        let aims = [
+        let is_formation = matches!(
+            row,
+            ClusterScenario::Formation | ClusterScenario::FormationAgain
+        );
+        let targets = [
             (
                 self.seconds.median <= seconds,
                 format!("a median of at most {seconds} s"),
@@ -312,8 +323,8 @@ impl Figures {
                 !graceful
                     || self
                         .pause
-                        .is_some_and(|pause| pause.max <= PAUSE.as_secs_f64()),
-                format!("no write pause over {PAUSE:?}"),
+                        .is_some_and(|pause| pause.max <= MAX_PAUSE.as_secs_f64()),
+                format!("no write pause over {MAX_PAUSE:?}"),
             ),
             (self.lost_writes == 0, "no lost write".to_owned()),
             (
@@ -321,14 +332,15 @@ impl Figures {
                 "no lost lock without a node check".to_owned(),
             ),
         ];
-        aims.into_iter()
+        targets
+            .into_iter()
             .filter(|(met, _)| !met)
-            .map(|(_, aim)| aim)
+            .map(|(_, target)| target)
             .collect()
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             runs,
@@ -350,7 +362,7 @@ impl fmt::Display for Figures {
     }
 }
 
-impl Row {
+impl ClusterScenario {
     fn name(self) -> &'static str {
         match self {
             Self::Formation => "formation",

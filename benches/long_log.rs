@@ -28,7 +28,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// The results of the reads. Pods are identified by UID.
 #[derive(Default)]
 struct Reads {
-    answers: usize,
+    responses: usize,
     without_data: usize,
     were_ready: BTreeSet<String>,
     /// The Pods that became unready without being terminated.
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
             writes.seconds(),
             writes.pause().as_secs_f64(),
             reads.without_data,
-            reads.answers,
+            reads.responses,
             reads.unready.len()
         );
         let is_steady = reads.unready.is_empty() && writes.pause() <= LONGEST_PAUSE;
@@ -98,9 +98,9 @@ impl Reads {
         self.unready
             .extend(running.map(uid).filter(|uid| self.were_ready.contains(uid)));
         self.were_ready.extend(ready.iter().map(uid));
-        let answers = in_parallel(ready.iter().filter_map(address), |ip| has_data(servers, ip));
-        for has_data in answers.into_iter().flatten().flatten() {
-            self.answers += 1;
+        let responses = in_parallel(ready.iter().filter_map(address), |ip| has_data(servers, ip));
+        for has_data in responses.into_iter().flatten().flatten() {
+            self.responses += 1;
             self.without_data += usize::from(!has_data);
         }
     }

@@ -25,7 +25,12 @@ const SIDES: [&str; 4] = [
     "chart-shaped",
     "chart-shaped-fast",
 ];
-const ROWS: [Row; 4] = [Row::LeaderDies, Row::FollowerDies, Row::Cut, Row::DiskHangs];
+const ROWS: [NodeFailure; 4] = [
+    NodeFailure::LeaderDies,
+    NodeFailure::FollowerDies,
+    NodeFailure::Cut,
+    NodeFailure::DiskHangs,
+];
 const REPLICAS: usize = 3;
 /// The delay before each failure, which lets every server discover the current Pods.
 const SETTLE: Duration = Duration::from_secs(12);
@@ -38,7 +43,7 @@ const LAST_FAILURE_IN_CUT_S: f64 = 12.0;
 const LAST_FAILURE_IN_HANG_S: f64 = 30.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Row {
+enum NodeFailure {
     LeaderDies,
     FollowerDies,
     /// The Pods of the leader's node and of one other node cannot reach each other.
@@ -47,9 +52,9 @@ enum Row {
 }
 
 /// The result of one failure in one setup.
-struct Run {
+struct NodeRun {
     side: &'static str,
-    row: Row,
+    row: NodeFailure,
     writes: Writes,
     /// The minimum number of Ready servers.
     fewest_ready: usize,
@@ -59,7 +64,7 @@ struct Run {
 
 fn main() -> ExitCode {
     let rounds: usize = setting("CONVENE_BENCH_RUNS", 3);
-    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(Row::name));
+    let rows = choose("CONVENE_BENCH_ROWS", &ROWS.map(NodeFailure::name));
     let setups = in_parallel(sides::chosen(&SIDES), |side| {
         let mut servers = side.servers();
         let own_disks = servers.use_own_disks();
@@ -80,11 +85,11 @@ fn main() -> ExitCode {
 }
 
 /// Injects a failure on one node for all setups, and then repairs it.
-fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run> {
+fn measure(setups: &[(&'static str, Servers)], row: NodeFailure, node: usize) -> Vec<NodeRun> {
     let other_node = node % NODES.len() + 1;
     let leaders_node = match row {
-        Row::LeaderDies | Row::Cut | Row::DiskHangs => node,
-        Row::FollowerDies => other_node,
+        NodeFailure::LeaderDies | NodeFailure::Cut | NodeFailure::DiskHangs => node,
+        NodeFailure::FollowerDies => other_node,
     };
     sleep(SETTLE);
     let leaders_disks = in_parallel(setups, |(_, servers)| {
@@ -95,20 +100,20 @@ fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run
         servers.disk(ordinal.unwrap())
     });
     let mut frozen = Vec::new();
-    if row == Row::DiskHangs {
+    if row == NodeFailure::DiskHangs {
         frozen.extend(leaders_disks.iter().map(|disk| disk.freeze().unwrap()));
     }
     let seen = std::thread::scope(|scope| {
         scope.spawn(|| match row {
-            Row::Cut => cut(node, other_node),
-            Row::LeaderDies | Row::FollowerDies => let_die(node),
-            Row::DiskHangs => {}
+            NodeFailure::Cut => cut(node, other_node),
+            NodeFailure::LeaderDies | NodeFailure::FollowerDies => let_die(node),
+            NodeFailure::DiskHangs => {}
         });
         in_parallel(setups, |(_, servers)| observe(servers, row.duration()))
     });
     drop(frozen);
     let healed = Instant::now();
-    if row != Row::DiskHangs {
+    if row != NodeFailure::DiskHangs {
         cluster(&["heal"]);
         cluster(&["up"]);
     }
@@ -119,7 +124,7 @@ fn measure(setups: &[(&'static str, Servers)], row: Row, node: usize) -> Vec<Run
             let repaired = healed.elapsed().as_secs_f64();
             writes.compare_with(&servers.agents());
             eprintln!("  {side}: {:.1} s", writes.last_failure());
-            Run {
+            NodeRun {
                 side,
                 row,
                 writes,
@@ -148,18 +153,18 @@ fn observe(servers: &Servers, time: Duration) -> (Writes, usize) {
 }
 
 /// Prints a row for each failure and setup, and returns the missed targets.
-fn print_table(runs: &[Run]) -> Vec<String> {
+fn print_table(runs: &[NodeRun]) -> Vec<String> {
     println!(
         "| | | last failed write s | failed writes | all vote again s | fewest ready | lost writes |"
     );
     println!("|---|---|--:|--:|--:|--:|--:|");
     let mut missed = Vec::new();
     for (row, side) in ROWS.iter().flat_map(|row| SIDES.map(|side| (*row, side))) {
-        let runs: Vec<&Run> = runs
+        let runs: Vec<&NodeRun> = runs
             .iter()
             .filter(|run| run.row == row && run.side == side)
             .collect();
-        let spread = |figure: fn(&Run) -> f64| Spread::of(runs.iter().copied().map(figure));
+        let spread = |figure: fn(&NodeRun) -> f64| Spread::of(runs.iter().copied().map(figure));
         let (Some(last), Some(failed), Some(repaired)) = (
             spread(|run| run.writes.last_failure()),
             spread(|run| run.writes.failed.len() as f64),
@@ -174,12 +179,12 @@ fn print_table(runs: &[Run]) -> Vec<String> {
             "| {name} | {side} | {last:.1} | {failed:.0} | {repaired:.1} | {fewest_ready} | {lost} |"
         );
         let has_convene = ["convene", "fast-failover"].contains(&side);
-        if row == Row::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {
+        if row == NodeFailure::Cut && has_convene && last.median > LAST_FAILURE_IN_CUT_S {
             missed.push(format!(
                 "{name}, {side}: no failed write after {LAST_FAILURE_IN_CUT_S} s"
             ));
         }
-        if row == Row::DiskHangs && has_convene {
+        if row == NodeFailure::DiskHangs && has_convene {
             if last.median > LAST_FAILURE_IN_HANG_S {
                 missed.push(format!(
                     "{name}, {side}: no failed write after {LAST_FAILURE_IN_HANG_S} s"
@@ -191,10 +196,10 @@ fn print_table(runs: &[Run]) -> Vec<String> {
                 ));
             }
         }
-        if side != "fast-failover" || row == Row::DiskHangs {
+        if side != "fast-failover" || row == NodeFailure::DiskHangs {
             continue;
         }
-        if row != Row::Cut && last.median > LAST_FAILURE_S {
+        if row != NodeFailure::Cut && last.median > LAST_FAILURE_S {
             missed.push(format!("{name}: no failed write after {LAST_FAILURE_S} s"));
         }
         if fewest_ready < REPLICAS - 1 {
@@ -207,7 +212,7 @@ fn print_table(runs: &[Run]) -> Vec<String> {
     missed
 }
 
-impl Row {
+impl NodeFailure {
     fn name(self) -> &'static str {
         match self {
             Self::LeaderDies => "the leader's node dies",

@@ -17,9 +17,9 @@ use support::namespace::{Servers, items};
 use support::wait::{in_parallel, repeat_during};
 
 const REPLICAS: usize = 5;
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a Pod may take to accept a connection.
-const CONNECT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long after a disturbance its effects are still measured.
 const SETTLE: Duration = Duration::from_secs(5);
 /// How long the lost node stays down.
@@ -32,8 +32,8 @@ type Disturbance = fn(&Servers);
 
 /// Statistics of the client's queries during one disturbance.
 #[derive(Default)]
-struct Noticed {
-    answers: usize,
+struct QueryStats {
+    responses: usize,
     empty: usize,
     /// The number of responses that listed a Pod that did not accept a connection.
     stale: usize,
@@ -72,9 +72,9 @@ fn main() -> ExitCode {
     ];
     for (name, manifest) in updates.into_iter().filter(|(name, _)| name.contains(&only)) {
         apply(&servers, manifest);
-        let noticed = notice(&servers, |servers| roll(servers, "deployment/web"));
-        noticed.print(name);
-        if noticed.empty + noticed.stale > 0 {
+        let stats = measure(&servers, |servers| roll(servers, "deployment/web"));
+        stats.print(name);
+        if stats.empty + stats.stale > 0 {
             missed.push(format!("{name}: the client notices nothing"));
         }
     }
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
     ];
     for (name, disturb) in disturbances {
         if name.contains(&only) {
-            notice(&servers, disturb).print(name);
+            measure(&servers, disturb).print(name);
         }
     }
     println!();
@@ -160,42 +160,42 @@ fn kill_sync(servers: &Servers) {
 }
 
 /// Measures the client's queries during a disturbance and for [`SETTLE`] afterwards.
-fn notice(servers: &Servers, disturb: Disturbance) -> Noticed {
-    let mut noticed = Noticed {
+fn measure(servers: &Servers, disturb: Disturbance) -> QueryStats {
+    let mut stats = QueryStats {
         fewest: REPLICAS,
-        ..Noticed::default()
+        ..QueryStats::default()
     };
     // The addresses of the per-Pod Services are stable across restarts.
     let voters = servers.all_vote(3);
     let (begun, mut last) = (Instant::now(), Instant::now());
-    let ask = || {
+    let query = || {
         let mut agents = voters.iter().map(|voter| servers.agent(voter.ip));
-        let answer = agents.find_map(|agent| agent.get("/v1/health/service/web?passing"));
+        let response = agents.find_map(|agent| agent.get("/v1/health/service/web?passing"));
         let since = std::mem::replace(&mut last, Instant::now()).elapsed();
-        if let Some(answer) = answer {
-            noticed.add(&answer, since);
+        if let Some(response) = response {
+            stats.add(&response, since);
         }
     };
-    repeat_during(ASK_EVERY, ask, || {
+    repeat_during(QUERY_INTERVAL, query, || {
         disturb(servers);
         sleep(SETTLE);
     });
-    noticed.lasted = begun.elapsed().saturating_sub(SETTLE);
-    noticed
+    stats.lasted = begun.elapsed().saturating_sub(SETTLE);
+    stats
 }
 
-impl Noticed {
+impl QueryStats {
     /// Records a response that arrived `since` after the previous query.
-    fn add(&mut self, answer: &Value, since: Duration) {
-        let serve = in_parallel(items(answer), |instance| {
+    fn add(&mut self, response: &Value, since: Duration) {
+        let serve = in_parallel(items(response), |instance| {
             let ip: IpAddr = instance["Service"]["Address"]
                 .as_str()
                 .unwrap()
                 .parse()
                 .unwrap();
-            TcpStream::connect_timeout(&SocketAddr::new(ip, 8080), CONNECT).is_ok()
+            TcpStream::connect_timeout(&SocketAddr::new(ip, 8080), CONNECT_TIMEOUT).is_ok()
         });
-        self.answers += 1;
+        self.responses += 1;
         self.fewest = self.fewest.min(serve.len());
         self.empty += usize::from(serve.is_empty());
         if serve.len() < REPLICAS {
@@ -209,7 +209,7 @@ impl Noticed {
 
     fn print(&self, name: &str) {
         let Self {
-            answers,
+            responses,
             empty,
             stale,
             fewest,
@@ -220,7 +220,7 @@ impl Noticed {
         let seconds = |time: &Duration| format!("{:.1}", time.as_secs_f64());
         let (missing, stale_for, lasted) = (seconds(missing), seconds(stale_for), seconds(lasted));
         println!(
-            "| {name} | {answers} | {empty} | {stale} ({stale_for} s) | {fewest} | {missing} | {lasted} |"
+            "| {name} | {responses} | {empty} | {stale} ({stale_for} s) | {fewest} | {missing} | {lasted} |"
         );
     }
 }

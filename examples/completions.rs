@@ -10,7 +10,7 @@ use std::io::{Error, Result};
 fn main() -> Result<()> {
     let directory = std::env::args_os()
         .nth(1)
-        .ok_or_else(|| Error::other("which directory?"))?;
+        .ok_or_else(|| Error::other("usage: completions DIR"))?;
     std::fs::create_dir_all(&directory)?;
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
         generate_to(shell, &mut cli::command(), "convene", &directory)?;

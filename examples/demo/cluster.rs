@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Set on a signal such as Ctrl-C, which makes every wait fail.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub struct Cluster {
+pub struct DemoCluster {
     pub name: &'static str,
     pub writer: Writer,
     /// When all servers had restarted and were voters again.
@@ -46,7 +46,7 @@ pub fn free_ports() -> Result<Ports> {
     Ok(listeners.map(|listener| listener.local_addr().unwrap().port()))
 }
 
-impl Cluster {
+impl DemoCluster {
     /// Configures the servers without starting them. `program` is the command line up to and
     /// including the Consul binary, and `settings` is extra Consul config in HCL.
     pub fn new(name: &'static str, program: &[&Path], settings: &str, ports: Ports) -> Self {

@@ -16,10 +16,10 @@
 mod cluster;
 mod picture;
 
-use cluster::{Cluster, INTERRUPTED, free_ports};
+use cluster::{DemoCluster, INTERRUPTED, free_ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use picture::{Picture, REDRAW_INTERVAL};
+use picture::{REDRAW_INTERVAL, Timeline};
 use std::env;
 use std::io::{Error, Result, Write, stdout};
 use std::path::{Path, PathBuf};
@@ -86,16 +86,16 @@ fn demo() -> Result<()> {
     let ports = free_ports()?;
     let with_convene = [&*convene, Path::new("run"), Path::new("--"), &*consul];
     let clusters = [
-        Cluster::new("plain Consul", &[&consul], "", ports),
-        Cluster::new("leave_on_terminate", &[&consul], HASHICORPS_CHART, ports),
-        Cluster::new("convene", &with_convene, "", ports),
+        DemoCluster::new("plain Consul", &[&consul], "", ports),
+        DemoCluster::new("leave_on_terminate", &[&consul], HASHICORPS_CHART, ports),
+        DemoCluster::new("convene", &with_convene, "", ports),
     ];
 
     say(
         "Starting nine Consul servers: three plain ones, three with `leave_on_terminate` as in HashiCorp's chart, \
          and three with `convene run --` in front.",
     )?;
-    for_each(&clusters, Cluster::form)?;
+    for_each(&clusters, DemoCluster::form)?;
     compare(&clusters, svg_file)?;
     let [plain, leaving, with_convene] = clusters;
     drop((plain, leaving));
@@ -107,16 +107,16 @@ fn demo() -> Result<()> {
 }
 
 /// Does a rolling restart of all clusters while drawing a timeline of their writes.
-fn compare(clusters: &[Cluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
+fn compare(clusters: &[DemoCluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
     say("One client writes to each cluster, while all servers restart, one after the other.")?;
     say(
         "A number marks the stop of a server. A dot: no write succeeds. A low bar: fewer servers vote.",
     )?;
     let [first, second, third] = clusters;
-    let mut picture = Picture::new(clusters);
+    let mut picture = Timeline::new(clusters);
     let restarts = || {
         sleep(MARGIN);
-        for_each(clusters, Cluster::restart_all)?;
+        for_each(clusters, DemoCluster::restart_all)?;
         sleep(MARGIN);
         Ok::<_, Error>(())
     };
@@ -139,11 +139,11 @@ fn compare(clusters: &[Cluster; 3], svg_file: Option<PathBuf>) -> Result<()> {
     svg_file.map_or(Ok(()), |file| std::fs::write(file, picture.svg()))
 }
 
-fn for_each(clusters: &[Cluster], step: fn(&Cluster) -> Result<()>) -> Result<()> {
+fn for_each(clusters: &[DemoCluster], step: fn(&DemoCluster) -> Result<()>) -> Result<()> {
     in_parallel(clusters, step).into_iter().collect()
 }
 
-fn lose_a_disk(cluster: &Cluster) -> Result<()> {
+fn lose_a_disk(cluster: &DemoCluster) -> Result<()> {
     let follower = cluster.follower()?;
     say(&format!(
         "Server {} with convene loses its disk, and starts again with an empty one.",

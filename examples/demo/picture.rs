@@ -1,6 +1,6 @@
 //! Draws a timeline of successful writes, in the terminal and as an SVG.
 
-use super::cluster::Cluster;
+use super::cluster::DemoCluster;
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Result, Write, stdout};
 use std::process::{Command, Stdio};
@@ -25,8 +25,8 @@ const WIDTH: f64 = 660.0;
 const VOTER: usize = 18;
 
 /// The timeline of the restarts.
-pub struct Picture<'a> {
-    clusters: &'a [Cluster],
+pub struct Timeline<'a> {
+    clusters: &'a [DemoCluster],
     width: usize,
     /// Whether lines can be redrawn. Otherwise the timeline is printed once, when it is complete.
     is_terminal: bool,
@@ -35,8 +35,8 @@ pub struct Picture<'a> {
     is_drawn: bool,
 }
 
-impl<'a> Picture<'a> {
-    pub fn new(clusters: &'a [Cluster]) -> Self {
+impl<'a> Timeline<'a> {
+    pub fn new(clusters: &'a [DemoCluster]) -> Self {
         Self {
             clusters,
             width: terminal_width().unwrap_or(DEFAULT_WIDTH),
@@ -69,7 +69,7 @@ impl<'a> Picture<'a> {
 
     /// Renders one cluster with a character per half second, or per longer interval if the terminal
     /// is too narrow.
-    fn line(&self, cluster: &Cluster) -> String {
+    fn line(&self, cluster: &DemoCluster) -> String {
         let begun = self.begun;
         let elapsed = begun.elapsed();
         let columns = self.width.saturating_sub(MARGIN + 1).max(1);
@@ -125,7 +125,7 @@ impl<'a> Picture<'a> {
 
     /// Renders one cluster as a bar that is green while writes succeed and red while they fail. Its
     /// height is the number of voters, and it is faded after the restarts.
-    fn row(&self, cluster: &Cluster, y: u32, end: Duration) -> String {
+    fn row(&self, cluster: &DemoCluster, y: u32, end: Duration) -> String {
         let begun = self.begun;
         let mut row = String::new();
         let mut add = |element: String| row.extend([&element, "\n"]);

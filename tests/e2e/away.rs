@@ -7,7 +7,7 @@ use support::namespace::{SERVERS, Servers};
 
 /// How long each new Pod stays unscheduled. This exceeds the 60 s after which another server may
 /// take over the restart lock.
-const AWAY: Duration = Duration::from_secs(90);
+const SCHEDULING_DELAY: Duration = Duration::from_secs(90);
 
 fn is_gated(pod: &Value) -> bool {
     pod["spec"]["schedulingGates"].is_array()
@@ -21,23 +21,23 @@ fn next_gated(servers: &Servers) -> String {
     pod["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-/// Removes a Pod's scheduling gate after [`AWAY`].
-fn return_late(servers: &Servers, name: &str) {
-    sleep(AWAY);
+/// Removes a Pod's scheduling gate after [`SCHEDULING_DELAY`].
+fn ungate_after_delay(servers: &Servers, name: &str) {
+    sleep(SCHEDULING_DELAY);
     let open = json!({"spec": {"schedulingGates": null}}).to_string();
-    servers.repeat("an open gate", || {
+    servers.repeat("the removal of the scheduling gate", || {
         servers.try_kubectl(&["patch", "pod", name, "--type=merge", "--patch", &open])
     });
 }
 
 #[test]
-fn writes_go_on_while_each_pod_is_away_for_longer_than_the_lock_waits() {
+fn writes_continue_while_pods_stay_down_past_the_lock_timeout() {
     let (servers, before) = Servers::formed_with(&[]);
     let gate = json!({"template": {"spec": {"schedulingGates": [{"name": "node"}]}}});
     let (writes, after) = servers.disturb(3, || {
         servers.patch(gate);
         for _ in 0..3 {
-            return_late(&servers, &next_gated(&servers));
+            ungate_after_delay(&servers, &next_gated(&servers));
         }
         servers.formed(3);
         for evicted in [0, 1] {
@@ -45,7 +45,7 @@ fn writes_go_on_while_each_pod_is_away_for_longer_than_the_lock_waits() {
             assert_eq!(next_gated(&servers), servers.pod(evicted));
             let refused = servers.evict(evicted + 1).unwrap_err();
             assert!(refused.contains("disruption budget"), "{refused}");
-            return_late(&servers, &servers.pod(evicted));
+            ungate_after_delay(&servers, &servers.pod(evicted));
         }
     });
     assert_eq!(after, before);

@@ -6,7 +6,7 @@ use support::namespace::{Servers, consul_upgrade};
 use support::whole_state::Acls;
 
 #[test]
-fn a_backup_brings_the_data_back_after_all_volumes_are_lost() {
+fn backup_restores_data_after_all_volumes_are_lost() {
     let (servers, _) = Servers::formed_with(&["backup", "backup-volume"]);
     let run = |page: &str, heading: &str| servers.run_commands(page, heading).unwrap();
     let keys = || servers.ask_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");

@@ -55,7 +55,7 @@ fn services(servers: &Servers) {
 
 /// Updates the servers one at a time, as users do with the chart's `server.updatePartition`.
 /// Asserts that no write is lost and that there are always at least two voters.
-fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> {
+fn update_by_partition(servers: &Servers, image: &str, update: &str) -> Vec<Voter> {
     let mut voters = Vec::new();
     let writes = servers.under_writes(|| {
         for number in (0..3).rev() {
@@ -77,7 +77,7 @@ fn server_by_server(servers: &Servers, image: &str, update: &str) -> Vec<Voter> 
 
 /// Updates all servers in one rollout. Asserts that they keep their addresses and that all three
 /// remain voters throughout.
-fn update_steadily(servers: &Servers) {
+fn update_without_losing_voters(servers: &Servers) {
     let before = servers.all_vote(3);
     for voter in &before {
         let service = &servers.get(&format!("service {}", voter.name))[0];
@@ -95,7 +95,7 @@ fn update_steadily(servers: &Servers) {
 }
 
 #[test]
-fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back() {
+fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     let servers = Servers::new(&["tls"]);
     servers.sh(SECURE);
     release(&servers, "CONSUL_IMAGE", "first", 0);
@@ -119,14 +119,14 @@ fn with_tls_acls_and_gossip_encryption_a_release_gets_convene_and_gives_it_back(
         if update == "services" {
             services(&servers);
         }
-        let after = server_by_server(&servers, "CONSUL_CONVENE_IMAGE", update);
+        let after = update_by_partition(&servers, "CONSUL_CONVENE_IMAGE", update);
         assert_eq!(ids(&after), before, "{update}");
     }
-    update_steadily(&servers);
+    update_without_losing_voters(&servers);
     servers.snapshot_logs();
     servers.kubectl("annotate pods -l component=server convene.dev/leave=always");
     assert_eq!(
-        ids(&server_by_server(&servers, "CONSUL_IMAGE", "back")),
+        ids(&update_by_partition(&servers, "CONSUL_IMAGE", "back")),
         before
     );
     servers.assert_whole(&state);

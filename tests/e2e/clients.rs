@@ -23,13 +23,13 @@ fn leader(servers: &Servers, client: &Value) -> Option<IpAddr> {
 }
 
 #[test]
-fn clients_join_and_find_servers_that_all_moved() {
+fn clients_rejoin_after_all_server_addresses_change() {
     let servers = Servers::new(&["pod-ip"]);
     // The clients start before the servers.
     apply_clients(&servers);
     servers.apply("server", json!([]));
     let before = servers.formed(3);
-    let know_one_of = |voters: &[support::agent::Voter]| {
+    let all_report_leader_among = |voters: &[support::agent::Voter]| {
         let clients = servers.pods(CLIENTS);
         let knows = |client: &Value| {
             voters
@@ -41,7 +41,7 @@ fn clients_join_and_find_servers_that_all_moved() {
                 .iter()
                 .all(|client| is_ready(client) && knows(client))
     };
-    servers.wait_for("clients that joined", || know_one_of(&before));
+    servers.wait_for("clients that joined", || all_report_leader_among(&before));
 
     servers.kubectl("delete statefulset consul-server --cascade=foreground");
     servers.apply("server", json!([]));
@@ -52,7 +52,9 @@ fn clients_join_and_find_servers_that_all_moved() {
             .all(|new| before.iter().all(|old| old.ip != new.ip)),
         "{before:?} {after:?}"
     );
-    servers.wait_for("clients that joined again", || know_one_of(&after));
+    servers.wait_for("clients that joined again", || {
+        all_report_leader_among(&after)
+    });
 }
 
 /// With TLS, clients lose their connections when the servers restart. If a client then stops
@@ -111,7 +113,7 @@ fn an_application_starts_once_its_agent_has_joined() {
 }
 
 #[test]
-fn clients_that_already_run_get_both_ports_of_their_nodes() {
+fn existing_clients_get_tcp_and_udp_host_ports() {
     let mut servers = Servers::new(&[]);
     // The clients use hostPorts. This test only inspects the DaemonSet, so no Pod is scheduled.
     servers.allow_root();

@@ -19,7 +19,7 @@ const IMAGES: [&str; 4] = [
     "rclone/rclone:1.75.2",
 ];
 /// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
-const OTHERS: [&str; 3] = ["server", "replicaCount", "ingress"];
+const HELM_VALUE_KEYS: [&str; 3] = ["server", "replicaCount", "ingress"];
 /// The bases that example patches are applied to.
 const PATCHED: [&str; 2] = ["server", "sync"];
 const PATCHED_WITH: [&str; 2] = ["external", "monitoring"];
@@ -35,7 +35,7 @@ fn examples(page: &str) -> Vec<Value> {
 /// Wraps an example in a kustomization or object that can be applied. Returns `None` for Helm
 /// values.
 fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> {
-    if OTHERS.iter().any(|key| !example[key].is_null()) {
+    if HELM_VALUE_KEYS.iter().any(|key| !example[key].is_null()) {
         return None;
     }
     if !example["apiVersion"].is_null() {

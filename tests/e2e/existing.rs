@@ -37,7 +37,7 @@ spec:
 ";
 
 #[test]
-fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
+fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let servers = Servers::new(&[]);
     servers.allow_root();
     let image = variable("CONSUL_IMAGE");
@@ -73,14 +73,14 @@ fn a_statefulset_of_ones_own_gets_convene_by_the_steps_of_the_page() {
 }
 
 #[test]
-fn a_statefulset_of_ones_own_gives_convene_back() {
+fn convene_can_be_removed_from_a_custom_statefulset() {
     let servers = Servers::new(&[]);
     servers.allow_root();
     let image = variable("CONSUL_IMAGE");
-    let patient = "  replicas: 3\n  minReadySeconds: 30";
+    let with_min_ready = "  replicas: 3\n  minReadySeconds: 30";
     let manifest = MANIFEST
         .replace("CONSUL_IMAGE", &image)
-        .replace("  replicas: 3", patient);
+        .replace("  replicas: 3", with_min_ready);
     servers.write("consul.yaml", &manifest);
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     servers.formed(3);

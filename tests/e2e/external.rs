@@ -42,7 +42,7 @@ fn ips(voters: &[Voter]) -> Vec<IpAddr> {
 }
 
 #[test]
-fn servers_move_to_outside_addresses() {
+fn servers_switch_to_load_balancer_addresses() {
     let (mut servers, inside) = Servers::formed_with(&[]);
     servers.components = &["external"];
     servers.apply("server", json!([]));

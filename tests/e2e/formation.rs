@@ -8,14 +8,14 @@ use support::command::variable;
 use support::namespace::{SERVERS, Servers, address};
 
 /// Restarts the servers. Asserts that writes are not disrupted and that the voters are unchanged.
-fn restart_steadily(servers: &Servers, before: &[Voter]) {
+fn restart_without_disruption(servers: &Servers, before: &[Voter]) {
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_steady();
     assert_eq!(after, before);
 }
 
 /// Asserts that each server exports every metric that the alerts use.
-fn has_metrics(servers: &Servers) {
+fn assert_alert_metrics(servers: &Servers) {
     let alerts = include_str!("../../deploy/components/monitoring/alerts.yaml");
     let words = alerts.split(|next: char| !next.is_alphanumeric() && next != '_');
     let names: BTreeSet<&str> = words.filter(|word| word.starts_with("consul_")).collect();
@@ -50,7 +50,7 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
             .as_array()
             .is_some_and(|owners| owners.len() == 3)
     });
-    has_metrics(&servers);
+    assert_alert_metrics(&servers);
     // On OpenShift, changing the cluster marker's owners requires permission to delete it.
     let account = format!(
         "--as=system:serviceaccount:{}:consul-server",
@@ -62,11 +62,11 @@ fn servers_form_a_cluster_at_the_addresses_of_their_services() {
 }
 
 #[test]
-fn an_init_container_and_a_pre_stop_hook_do_the_same() {
+fn init_container_and_pre_stop_hook_restart_without_disruption() {
     let (servers, before) = Servers::formed_with(&["init-container"]);
     let first = servers.kubectl("exec consul-server-0 -c consul -- cat /proc/1/comm");
-    assert_eq!(first.trim(), "consul", "no process of convene stays");
-    restart_steadily(&servers, &before);
+    assert_eq!(first.trim(), "consul", "Consul must be PID 1");
+    restart_without_disruption(&servers, &before);
 }
 
 #[test]
@@ -76,11 +76,11 @@ fn without_the_kubernetes_api_dns_is_enough() {
         servers.try_kubectl(&["get", "role", "consul-server"]).ok(),
         None
     );
-    restart_steadily(&servers, &before);
+    restart_without_disruption(&servers, &before);
 }
 
 #[test]
-fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
+fn with_pod_ips_servers_leave_and_rejoin_one_at_a_time() {
     let (servers, before) = Servers::formed_with(&["pod-ip"]);
     let (writes, after) = servers.disturb(3, || servers.restart());
     writes.assert_kept();
@@ -93,7 +93,7 @@ fn at_the_addresses_of_pods_servers_leave_and_return_one_at_a_time() {
 }
 
 #[test]
-fn rollouts_take_servers_from_an_old_consul_to_a_new_one() {
+fn rollouts_upgrade_consul() {
     let images = variable("CONSUL_UPGRADES");
     let servers = Servers::new(&["locks"]);
     let apply = |image: &str| {
@@ -149,7 +149,7 @@ fn hold_lock(servers: &Servers) {
 }
 
 #[test]
-fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
+fn secure_cluster_rejects_anonymous_requests_and_leaks_no_secrets() {
     let servers = Servers::new(&["secure"]);
     servers.apply("server", json!([]));
     let before = servers.formed(3);
@@ -181,21 +181,21 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
     for token in &tokens {
         assert_eq!(servers.status(ip, "/v1/acl/token/self", token), 200);
     }
-    restart_steadily(&servers, &before);
+    restart_without_disruption(&servers, &before);
 
     servers.kubectl("exec consul-server-0 -c consul -- consul operator raft list-peers");
     let found = servers.kubectl("exec consul-server-0 -c consul -- /convene/convene discover");
     assert!(found.contains("consul-server-1"), "{found}");
 
-    let mut told = servers.logs_and_events();
+    let mut exposed = servers.logs_and_events();
     for file in [
         "/consul/data/convene/agent.json",
         "/consul/data/convene/state.json",
         "/proc/1/cmdline",
     ] {
-        told += &servers.kubectl(&format!("exec consul-server-0 -c consul -- cat {file}"));
+        exposed += &servers.kubectl(&format!("exec consul-server-0 -c consul -- cat {file}"));
     }
-    assert!(told.contains("bootstrap_expect") && told.contains("Restarting"));
+    assert!(exposed.contains("bootstrap_expect") && exposed.contains("Restarting"));
     let keys = secrets("tls.key", &["server-tls", "ca-key"]);
     let keys = keys
         .iter()
@@ -203,6 +203,6 @@ fn a_secure_cluster_refuses_strangers_and_tells_no_secret() {
     let gossip: Value = serde_json::from_str(&secrets("gossip.json", &["gossip"])[0]).unwrap();
     let gossip = gossip["encrypt"].as_str().unwrap().to_owned();
     for secret in tokens.into_iter().chain(keys).chain([gossip]) {
-        assert!(!told.contains(&secret), "{secret} is told");
+        assert!(!exposed.contains(&secret), "{secret} was leaked");
     }
 }

@@ -8,7 +8,7 @@ use support::namespace::Servers;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 #[test]
-fn the_archive_of_a_release_has_the_program_and_the_plugin() {
+fn release_archive_works_as_a_kubectl_plugin() {
     let directory = tempfile::tempdir().unwrap();
     let release = r#"
         "$ROOT/.github/package" dist 0.1.0 https://example.com/convene "$CONVENE_IMAGE" amd64
@@ -39,5 +39,5 @@ fn the_archive_of_a_release_has_the_program_and_the_plugin() {
         .env("PATH", path)
         .current_dir(&elsewhere);
     // Retry, because `doctor` also reports transient conditions such as an election.
-    servers.repeat("an examination without findings", || run(&mut plugin));
+    servers.repeat("a doctor run without findings", || run(&mut plugin));
 }

@@ -22,7 +22,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Keeps the load light, because these tests run alongside others.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
-struct Life {
+struct Lifecycle {
     servers: Servers,
     /// The content of `my-values.yaml`.
     values: Value,
@@ -31,16 +31,16 @@ struct Life {
 
 /// The disruption to writes that a step is allowed to cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Writes {
+enum Disruption {
     /// No write is lost, and no pause reaches [`MAX_PAUSE`].
-    Continue,
+    BriefPause,
     /// No write is lost, but writes may pause for any length of time.
-    Pause,
+    LongPause,
     /// The step discards writes by design, so no writer runs.
-    Stop,
+    DataLoss,
 }
 
-impl Life {
+impl Lifecycle {
     /// Creates a namespace, and copies the chart to `deploy` in the test directory with the test
     /// cluster's images as its defaults.
     fn new(values: Value) -> Self {
@@ -64,31 +64,31 @@ impl Life {
     }
 
     /// Runs a step and then checks the cluster. A failure message includes the step's name.
-    fn step(&mut self, name: &str, writes: Writes, take: impl FnOnce(&Self)) {
+    fn step(&mut self, name: &str, allowed: Disruption, take: impl FnOnce(&Self)) {
         eprintln!("step: {name}");
-        let begun = Instant::now();
+        let started = Instant::now();
         let checked = catch_unwind(AssertUnwindSafe(|| {
-            self.take(writes, take);
+            self.take(allowed, take);
             self.servers.assert_whole(&self.state);
             let token = self.servers.secret("consul-management-acl", "token");
             self.servers.assert_no_findings(&token.unwrap_or_default());
         }));
-        assert!(checked.is_ok(), "this step has failed: {name}");
-        eprintln!("{:.0?} for the step: {name}", begun.elapsed());
+        assert!(checked.is_ok(), "step failed: {name}");
+        eprintln!("{:.0?} for the step: {name}", started.elapsed());
     }
 
-    fn take(&self, writes: Writes, take: impl FnOnce(&Self)) {
+    fn take(&self, allowed: Disruption, take: impl FnOnce(&Self)) {
         let count = self.values["replicaCount"].as_u64().unwrap_or(3);
         let step = || {
             take(self);
             self.servers.formed(count.try_into().unwrap());
         };
-        if writes == Writes::Stop {
+        if allowed == Disruption::DataLoss {
             return step();
         }
-        let noticed = self.servers.under_writes(step);
-        noticed.assert_kept();
-        assert!(writes == Writes::Pause || noticed.pause() < MAX_PAUSE);
+        let writes = self.servers.under_writes(step);
+        writes.assert_kept();
+        assert!(allowed == Disruption::LongPause || writes.pause() < MAX_PAUSE);
     }
 
     fn write_values(&self) {

@@ -90,7 +90,7 @@ fn lose_two_disks_and_recover_by_hand(servers: &Servers, before: &[Voter], token
 /// First the PVCs of two servers are deleted, and the cluster recovers automatically. Then the same
 /// data is lost while the PVCs still exist, which requires an operator's decision.
 #[test]
-fn a_server_with_data_leads_when_the_others_lost_theirs() {
+fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
     let (servers, before, state) = secure(&["secure"]);
     let state = state.with_large_value(&servers.agent(before[0].ip));
     servers.assert_whole(&state);
@@ -108,7 +108,7 @@ fn a_server_with_data_leads_when_the_others_lost_theirs() {
 }
 
 #[test]
-fn who_was_given_up_returns_as_an_empty_server_and_a_late_recovery_is_void() {
+fn excluded_servers_rejoin_empty_and_a_late_recovery_is_cancelled() {
     let (servers, before, state) = secure(&["secure"]);
     servers.customize("recover", &[], json!([]));
     // The recovery is refused because it lists no lost servers. The servers must still come back.

@@ -57,7 +57,7 @@ fn rescue(servers: &Servers, state: &WholeState) {
 }
 
 #[test]
-fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_cluster() {
+fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() {
     let (servers, state) = start(Acls::On);
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
@@ -91,7 +91,7 @@ fn after_the_loss_of_two_disks_the_third_one_leads_and_its_archive_fills_a_new_c
 }
 
 #[test]
-fn servers_that_were_scaled_away_long_ago_return_with_their_data() {
+fn servers_scaled_down_long_ago_rejoin_with_their_data() {
     let (servers, state) = start(Acls::Off);
     servers.snapshot_logs();
     // After a week offline, Consul refuses to start and advises deleting the data.

@@ -37,7 +37,7 @@ fn kill_agents(servers: &Servers) {
 
 /// A planned shutdown must not disrupt writes, and a crash must not lose any.
 #[test]
-fn whatever_stops_the_servers_they_stay_one_cluster() {
+fn cluster_survives_every_kind_of_shutdown() {
     let (servers, before) = Servers::formed_with(&[]);
     let disturb = |what: &str, disturb: &dyn Fn()| {
         eprintln!("{what}");
@@ -53,7 +53,7 @@ fn whatever_stops_the_servers_they_stay_one_cluster() {
 }
 
 #[test]
-fn replicas_alone_scale_a_cluster() {
+fn changing_replicas_scales_the_cluster() {
     // Five servers run on three nodes here, so they need the component `one-node`.
     let (servers, three) = Servers::formed_with(&["one-node"]);
     let writes = servers.under_writes(|| {

@@ -59,7 +59,7 @@ fn replaced_secrets_stay_replaced() {
 const WITH_SCRIPT: &str = "108c6a7";
 
 #[test]
-fn secrets_that_the_earlier_script_made_stay_and_no_server_restarts() {
+fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
     let servers = Servers::new(&["secure"]);
     servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");

@@ -47,7 +47,10 @@ fn forms_a_cluster_and_uses_the_token(form: &str) {
     servers.run_commands(PAGE, "Check the result").unwrap();
 
     let address = std::net::SocketAddr::new(servers.addresses()[0], 8500).to_string();
-    let management = [("CONSUL_HTTP_ADDR", &*address), ("CONSUL_HTTP_TOKEN", TOKEN)];
+    let management = [
+        ("CONSUL_HTTP_ADDR", &*address),
+        ("CONSUL_HTTP_TOKEN", TOKEN),
+    ];
     servers
         .run_commands_with(PAGE, "The ACL token", &management)
         .unwrap();

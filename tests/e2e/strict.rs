@@ -64,7 +64,7 @@ fn injected() -> [String; 2] {
 }
 
 #[test]
-fn kubernetes_knows_every_field_that_is_printed() {
+fn rendered_manifests_pass_strict_validation() {
     let mut servers = Servers::new(&[]);
     servers.allow_root();
     // The Pod of `deploy/recover` is admitted only if its ServiceAccount exists.

@@ -68,7 +68,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     assert_eq!(instances(&servers), pods(&servers));
 
     run_clients(&servers, false);
-    servers.wait_for("the end of the clients", || {
+    servers.wait_for("the clients to terminate", || {
         servers
             .pods("app.kubernetes.io/component=client")
             .is_empty()
@@ -90,7 +90,7 @@ fn a_rollout_waits_until_consul_has_the_new_pods() {
     assert_eq!(new.len(), REPLICAS);
     assert!(instances(&servers).is_superset(&new));
     // The last old Pod has only just started terminating.
-    servers.wait_for("the end of the old instances", || {
+    servers.wait_for("the old instances to be deregistered", || {
         instances(&servers) == new
     });
     servers.kubectl(&format!("delete clusterrolebinding {}", servers.namespace));

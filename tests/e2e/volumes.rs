@@ -7,7 +7,7 @@ use support::whole_state::Acls;
 /// Deletes the StatefulSet of one cluster three times: alone, with one volume, and with all
 /// volumes.
 #[test]
-fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
+fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     let (servers, first) = Servers::formed_with(&[]);
     let delete = || servers.kubectl("delete statefulset consul-server --cascade=foreground");
     let state = servers.store_whole_state(Acls::Off);
@@ -48,7 +48,7 @@ fn a_deleted_statefulset_is_as_much_of_the_cluster_as_its_volumes() {
 }
 
 #[test]
-fn disks_that_are_wiped_under_their_claims_bootstrap_nothing_by_themselves() {
+fn wiped_disks_on_existing_pvcs_do_not_bootstrap_automatically() {
     let (servers, before) = Servers::formed_with(&[]);
     for server in &before {
         servers.wipe(&server.name);

@@ -33,16 +33,16 @@ use support::writer::Writes;
 
 /// The timeout for all servers to become Ready voters again. It is long because the kubelet backs
 /// off container restarts, and because a rollout of an example takes 40 s for each of five servers.
-const LIMIT: Duration = Duration::from_secs(400);
+const TIMEOUT: Duration = Duration::from_secs(400);
 /// The duration of a node outage, a partition or an API server outage.
-const AWAY: Duration = Duration::from_secs(15);
+const OUTAGE: Duration = Duration::from_secs(15);
 /// Pause durations in seconds: long enough for an election, for autopilot to remove the server, and
 /// for all of convene's timeouts to expire.
 const PAUSES: [u64; 3] = [5, 25, 70];
 /// Disk hang durations in seconds: too short to trigger any rule, and long enough to trigger all.
 const HANGS: [u64; 2] = [8, 45];
 /// The bytes left free on a full disk, too few for the next WAL segment.
-const NO_ROOM: u64 = 600_000;
+const FULL_DISK_FREE_BYTES: u64 = 600_000;
 /// How long a drained node stays cordoned.
 const DRAINED: Duration = Duration::from_secs(3);
 /// The longest pause of writes that a planned step may cause.
@@ -50,12 +50,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// The initial number of servers.
 const SERVERS: usize = 3;
 /// The maximum number of servers. Some nodes then run two.
-const MORE_SERVERS: usize = 5;
+const MAX_SERVERS: usize = 5;
 /// A light load, so that several runs fit on one machine.
 const WRITE_EVERY: Duration = Duration::from_millis(150);
 
 /// The kinds of disturbance that affect only the servers.
-const OF_SERVERS: [&str; 16] = [
+const SERVER_FAULTS: [&str; 16] = [
     "delete",
     "kill",
     "kill-two",
@@ -74,7 +74,7 @@ const OF_SERVERS: [&str; 16] = [
     "fill-disks",
 ];
 /// The kinds that disrupt part of the Kubernetes cluster.
-const OF_KUBERNETES: [&str; 5] = ["drain", "cut", "kill-node", "dead-node", "stop-api"];
+const KUBERNETES_FAULTS: [&str; 5] = ["drain", "cut", "kill-node", "dead-node", "stop-api"];
 
 /// A fault or operation that is applied to the servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,14 +123,14 @@ fn main() {
     println!("CONVENE_CHAOS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let all = match only_node() {
-        Some(_) => OF_SERVERS.to_vec(),
-        None => [&OF_SERVERS[..], &OF_KUBERNETES].concat(),
+        Some(_) => SERVER_FAULTS.to_vec(),
+        None => [&SERVER_FAULTS[..], &KUBERNETES_FAULTS].concat(),
     };
     let kinds = kinds(&all, random.fork());
     let side = sides::named(&setting("CONVENE_CHAOS_SETUP", "fast-failover".to_owned()));
     let mut servers = side.servers();
     servers.write_every = WRITE_EVERY;
-    servers.deadline = LIMIT;
+    servers.deadline = TIMEOUT;
     // Poll slowly: only write pauses are measured, and listing Pods costs CPU.
     servers.poll = Duration::from_secs(1);
     let changes = [vec![servers.use_own_disks()], changes(side)].concat();
@@ -216,16 +216,16 @@ fn disturb(
     let (mut replicas, mut count) = (SERVERS, 0);
     for kind in kinds {
         let disturbance = Disturbance::new(kind, replicas, &mut random);
-        let Some(disturbance) = disturbance.filter(|it| !it.is_beyond(side, replicas)) else {
+        let Some(disturbance) = disturbance.filter(|it| !it.is_unsupported(side, replicas)) else {
             continue;
         };
         let seconds = all_writes.begun.elapsed().as_secs();
         println!("{seconds:4} s  {disturbance:?} with {replicas} servers");
-        servers.provide_volumes(MORE_SERVERS - SERVERS + 2);
-        let unwell = disturbance.disks(servers);
+        servers.provide_volumes(MAX_SERVERS - SERVERS + 2);
+        let faulty_disks = disturbance.disks(servers);
         let after = disturbance.replicas_after(replicas);
         let (writes, _) = servers.disturb(after, || disturbance.run(servers, replicas));
-        println!("        well after {writes}");
+        println!("        healthy after {writes}");
         assert!(
             !disturbance.is_planned(side, replicas) || writes.pause() <= MAX_PAUSE,
             "a planned step paused writes for more than {MAX_PAUSE:?}"
@@ -238,7 +238,7 @@ fn disturb(
         all_writes.compare_with(&agents);
         assert!(all_writes.lost.is_empty(), "lost: {:?}", all_writes.lost);
         state.assert_on(&agents);
-        check_restarts(servers, after, writes.begun, &unwell);
+        check_restarts(servers, after, writes.begun, &faulty_disks);
         (replicas, count) = (after, count + 1);
     }
     println!(
@@ -247,8 +247,8 @@ fn disturb(
     );
 }
 
-/// Fails if convene has restarted an agent since `begun`, unless its disk is in `unwell`.
-fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[usize]) {
+/// Fails if convene has restarted an agent since `begun`, unless its disk is in `faulty_disks`.
+fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, faulty_disks: &[usize]) {
     // Servers that reuse each other's IPs can lose track of the leader, and then need a restart
     // too.
     let may_forget = only_node().is_some();
@@ -258,10 +258,10 @@ fn check_restarts(servers: &Servers, replicas: usize, begun: Instant, unwell: &[
         let log = servers.kubectl(&format!("logs {pod} -c consul --since={since}s"));
         if let Some(line) = log.lines().find(|line| line.contains("AgentRestarted")) {
             // Consul's leader can stop replicating to a server whose disk was full.
-            let starves_another = !unwell.is_empty() && log.contains("ReplicationStuck");
+            let starves_another = !faulty_disks.is_empty() && log.contains("ReplicationStuck");
             assert!(
-                unwell.contains(&server) || starves_another || may_forget,
-                "the disk of server {server} is well, but: {line}"
+                faulty_disks.contains(&server) || starves_another || may_forget,
+                "the disk of server {server} is healthy, but: {line}"
             );
             println!("        the agent of server {server} was restarted");
         }
@@ -290,13 +290,13 @@ fn fill(servers: &Servers, some: &[usize]) {
     let disks: Vec<_> = some.iter().map(|server| servers.disk(*server)).collect();
     let agents = servers.agents();
     for disk in &disks {
-        disk.fill(NO_ROOM).unwrap();
+        disk.fill(FULL_DISK_FREE_BYTES).unwrap();
     }
     for _ in 0..4 {
         agents[0].ask(Method::PUT, "/v1/kv/large", &"x".repeat(400_000));
     }
     for disk in &disks {
-        sleep(AWAY);
+        sleep(OUTAGE);
         disk.make_space().unwrap();
     }
     for server in some {
@@ -307,7 +307,7 @@ fn fill(servers: &Servers, some: &[usize]) {
 /// Returns the trust domain of the Connect CA. A cluster's first leader generates it, so it
 /// identifies the cluster.
 fn cluster_id(servers: &Servers, agent: &Agent) -> Value {
-    let roots = servers.until("the authority", || agent.get("/v1/connect/ca/roots"));
+    let roots = servers.until("the CA roots", || agent.get("/v1/connect/ca/roots"));
     roots.get("TrustDomain").unwrap().clone()
 }
 
@@ -332,8 +332,8 @@ impl Disturbance {
             "scale" => Self::UpAndDown,
             "scale-1" => Self::Scale(1),
             "scale-3" => Self::Scale(SERVERS),
-            "scale-5" => Self::Scale(MORE_SERVERS),
-            "apply" => Self::Apply(random.choice([1, SERVERS, MORE_SERVERS])?),
+            "scale-5" => Self::Scale(MAX_SERVERS),
+            "apply" => Self::Apply(random.choice([1, SERVERS, MAX_SERVERS])?),
             "lead-last" => Self::LeadLast,
             "hang-disks" => Self::HangDisks(some, random.choice(HANGS)?),
             "hang-leader" => Self::HangLeader(random.choice(HANGS)?),
@@ -347,7 +347,7 @@ impl Disturbance {
         let makes_sense = match disturbance {
             // The only server has the only copy of the data.
             Self::Wipe(_) | Self::StopAllLoseDisk(_) => replicas > 1,
-            Self::UpAndDown => replicas < MORE_SERVERS,
+            Self::UpAndDown => replicas < MAX_SERVERS,
             Self::Scale(count) => count != replicas,
             _ => true,
         };
@@ -373,7 +373,7 @@ impl Disturbance {
     /// Whether this hits a documented limitation of the setup. Without a Role, a scale-down to one
     /// that also replaces server 0 looks like a shutdown of all servers. Only `convene run`
     /// restarts an agent whose disk was full.
-    fn is_beyond(&self, side: &Side, replicas: usize) -> bool {
+    fn is_unsupported(&self, side: &Side, replicas: usize) -> bool {
         !side.reads_stateful_set() && *self == Self::Apply(1) && replicas > 1
             || !side.has_convene_run() && matches!(self, Self::FillDisks(_))
     }
@@ -413,8 +413,8 @@ impl Disturbance {
                 servers.scale(replicas);
             }
             Self::UpAndDown => {
-                servers.scale(MORE_SERVERS);
-                servers.formed(MORE_SERVERS);
+                servers.scale(MAX_SERVERS);
+                servers.formed(MAX_SERVERS);
                 servers.scale(replicas);
             }
             Self::Scale(count) => servers.scale(*count),
@@ -430,18 +430,18 @@ impl Disturbance {
             }
             Self::FillDisks(some) => fill(servers, some),
             Self::Drain(one) => servers.drain(*one, DRAINED),
-            Self::Cut(one, other) => away(|| cut(*one, *other)),
-            Self::KillNode(node) => away(|| cluster(&["kill-node", &node.to_string()])),
-            Self::DeadNode(node) => away(|| let_die(*node)),
-            Self::StopApi => away(|| cluster(&["stop", "apiserver"])),
+            Self::Cut(one, other) => outage(|| cut(*one, *other)),
+            Self::KillNode(node) => outage(|| cluster(&["kill-node", &node.to_string()])),
+            Self::DeadNode(node) => outage(|| let_die(*node)),
+            Self::StopApi => outage(|| cluster(&["stop", "apiserver"])),
         }
     }
 }
 
-/// Disrupts part of the test cluster, and repairs it after [`AWAY`].
-fn away(break_it: impl FnOnce()) {
+/// Disrupts part of the test cluster, and repairs it after [`OUTAGE`].
+fn outage(break_it: impl FnOnce()) {
     break_it();
-    sleep(AWAY);
+    sleep(OUTAGE);
     cluster(&["heal"]);
     cluster(&["up"]);
 }

@@ -1,14 +1,18 @@
-//! Runs a schedule in the [`World`] and checks the resulting cluster.
+//! Runs a schedule in the [`DiskWorld`] and checks the resulting cluster.
 
 use crate::raft::Cluster;
-use crate::rules::Rules;
+use crate::rules::StartRules;
 use crate::schedule::{draws, elected, events, replicated};
 use crate::search::search;
-use crate::world::{Event, World};
+use crate::world::{DiskEvent, DiskWorld};
 
 /// Plays a schedule with no limit on the number of lost servers, and returns the resulting cluster.
-pub fn run(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> Result<World, String> {
-    let mut world = World::formed(size, rules, size);
+pub fn run(
+    rules: StartRules,
+    size: usize,
+    schedule: &[Vec<DiskEvent>],
+) -> Result<DiskWorld, String> {
+    let mut world = DiskWorld::formed(size, rules, size);
     world.play(&schedule.concat())?;
     Ok(world)
 }
@@ -16,27 +20,27 @@ pub fn run(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> Result<World, 
 /// Asserts that a schedule loses a write under the weakened `rules`, but not under convene's.
 /// Returns the cluster that convene's rules produce.
 #[track_caller]
-pub fn loses_only_under(rules: Rules, size: usize, schedule: &[Vec<Event>]) -> World {
-    let lost = run(rules, size, schedule).expect_err("nothing is lost");
+pub fn loses_only_under(rules: StartRules, size: usize, schedule: &[Vec<DiskEvent>]) -> DiskWorld {
+    let lost = run(rules, size, schedule).expect_err("the weakened rules must lose a write");
     assert!(lost.contains("without the acknowledged"), "{lost}");
-    run(Rules::Convene, size, schedule).unwrap()
+    run(StartRules::Convene, size, schedule).unwrap()
 }
 
 /// Asserts [`loses_only_under`] for three servers. Under convene's rules, `server` must not have
 /// started, and the cluster must become healthy once all servers are back.
 #[track_caller]
-pub fn waits_unless(rules: Rules, server: usize, schedule: &[Vec<Event>]) {
+pub fn waits_unless(rules: StartRules, server: usize, schedule: &[Vec<DiskEvent>]) {
     let world = loses_only_under(rules, 3, schedule);
-    assert!(!world.runs(server), "a server without its data runs");
-    all_return(world).unwrap();
+    assert!(!world.runs(server), "a server started without its data");
+    heal_cluster(world).unwrap();
 }
 
 /// Searches for a schedule in which a leader lacks an acknowledged write, or after which `check`
 /// fails.
 pub fn search_world(
     cases: usize,
-    formed: &World,
-    check: fn(World) -> Result<(), String>,
+    formed: &DiskWorld,
+    check: fn(DiskWorld) -> Result<(), String>,
 ) -> Option<String> {
     search(cases, draws(formed.size()), |draws| {
         let (mut world, mut schedule) = (formed.clone(), Vec::new());
@@ -52,7 +56,7 @@ pub fn search_world(
 
 /// Brings all servers back, while the leader removes stopped servers and adds and promotes running
 /// ones. Fails if the cluster does not become healthy, unless it had lost a majority.
-pub fn all_return(mut world: World) -> Result<(), String> {
+pub fn heal_cluster(mut world: DiskWorld) -> Result<(), String> {
     let all = world.all();
     repair(&mut world, &all)?;
     for round in 0..10 * all.len() {
@@ -64,32 +68,32 @@ pub fn all_return(mut world: World) -> Result<(), String> {
         }
         for server in all.iter().copied() {
             let changes = if world.runs(server) {
-                vec![Event::Add(at, server), Event::Promote(at, server)]
+                vec![DiskEvent::Add(at, server), DiskEvent::Promote(at, server)]
             } else {
-                vec![Event::Remove(at, server)]
+                vec![DiskEvent::Remove(at, server)]
             };
             for change in changes {
                 world.play(&replicated(at, &all))?;
                 world.apply(&change)?;
             }
-            world.apply(&Event::Ready(server))?;
+            world.apply(&DiskEvent::Ready(server))?;
         }
     }
     if world.has_lost_majority {
         return Ok(());
     }
     Err(format!(
-        "all servers have returned, but with leader {:?} there is no healthy cluster",
+        "all servers are back, but the cluster is unhealthy (leader: {:?})",
         world.leader()
     ))
 }
 
 /// Brings back all servers except `absent`, and returns whether they elect a leader.
-pub fn lead_again(mut world: World, absent: Option<usize>) -> Result<bool, String> {
+pub fn regains_leader(mut world: DiskWorld, absent: Option<usize>) -> Result<bool, String> {
     let mut returning = world.all();
     returning.retain(|server| Some(*server) != absent);
     repair(&mut world, &returning)?;
-    world.play(absent.map(Event::Kill).as_slice())?;
+    world.play(absent.map(DiskEvent::Kill).as_slice())?;
     for round in 0..4 * world.size() {
         if start_and_elect(&mut world, &returning, round)?.is_some() {
             return Ok(true);
@@ -100,28 +104,28 @@ pub fn lead_again(mut world: World, absent: Option<usize>) -> Result<bool, Strin
 
 /// Heals all partitions, restores the Kubernetes API and the replica count, and mounts the disks of
 /// `servers`.
-fn repair(world: &mut World, servers: &[usize]) -> Result<(), String> {
+fn repair(world: &mut DiskWorld, servers: &[usize]) -> Result<(), String> {
     let all = world.all();
-    let mut events = vec![Event::Api(false), Event::Scale(all.len())];
+    let mut events = vec![DiskEvent::Api(false), DiskEvent::Scale(all.len())];
     for a in &all {
-        events.extend(all.iter().map(|b| Event::Heal(*a, *b)));
+        events.extend(all.iter().map(|b| DiskEvent::Heal(*a, *b)));
     }
-    events.extend(servers.iter().copied().map(Event::Mount));
+    events.extend(servers.iter().copied().map(DiskEvent::Mount));
     world.play(&events)
 }
 
 /// Runs one round in which `servers` try to start and hold an election. Returns the leader.
 fn start_and_elect(
-    world: &mut World,
+    world: &mut DiskWorld,
     servers: &[usize],
     round: usize,
 ) -> Result<Option<usize>, String> {
     let all = world.all();
     for server in servers {
         world.play(&[
-            Event::StepDown(*server),
-            Event::Discover(*server, all.clone()),
-            Event::Start(*server),
+            DiskEvent::StepDown(*server),
+            DiskEvent::Discover(*server, all.clone()),
+            DiskEvent::Start(*server),
         ])?;
     }
     // Rotate the first candidate. A server with a stale log that always went first could block

@@ -50,46 +50,54 @@ mod search;
 mod stops;
 mod world;
 
-use checks::{all_return, loses_only_under, run, search_world, waits_unless};
+use checks::{heal_cluster, loses_only_under, run, search_world, waits_unless};
 use raft::ALL_ENTRIES;
-use rules::Rules;
+use rules::StartRules;
 use schedule::{elected, left, replicated, started, written};
-use world::{Event, World};
+use world::{DiskEvent, DiskWorld};
 
 #[test]
-fn a_server_without_its_data_costs_no_acknowledged_write() {
+fn minority_disk_loss_loses_no_acknowledged_write() {
     for (size, losses, cases) in [(3, 1, 3000), (4, 1, 2000), (5, 2, 2000)] {
         let found = search_world(
             cases,
-            &World::formed(size, Rules::Convene, losses),
-            all_return,
+            &DiskWorld::formed(size, StartRules::Convene, losses),
+            heal_cluster,
         );
         assert!(found.is_none(), "{found:?}");
     }
 }
 
 #[test]
-fn however_many_disks_are_lost_no_leader_lacks_an_acknowledged_write() {
+fn leaders_have_all_acknowledged_writes_after_any_disk_loss() {
     for size in [3, 4, 5] {
-        let found = search_world(3000, &World::formed(size, Rules::Convene, size), |_| Ok(()));
+        let found = search_world(
+            3000,
+            &DiskWorld::formed(size, StartRules::Convene, size),
+            |_| Ok(()),
+        );
         assert!(found.is_none(), "{found:?}");
     }
 }
 
 #[test]
-fn a_server_that_starts_at_once_costs_an_acknowledged_write() {
+fn starting_immediately_loses_an_acknowledged_write() {
     for (size, losses) in [(3, 1), (5, 2)] {
-        let found = search_world(8000, &World::formed(size, Rules::None, losses), |_| Ok(()));
-        assert!(found.is_some(), "the model cannot fail");
+        let found = search_world(
+            8000,
+            &DiskWorld::formed(size, StartRules::None, losses),
+            |_| Ok(()),
+        );
+        assert!(found.is_some(), "the search found no lost write");
     }
 }
 
 /// Returns a three-server schedule in which leader 0 commits a write on servers 0 and 1, followed
 /// by `loss` and the events in `then`.
-fn after_a_loss(loss: Event, then: &[Vec<Event>]) -> [Vec<Event>; 5] {
+fn after_a_loss(loss: DiskEvent, then: &[Vec<DiskEvent>]) -> [Vec<DiskEvent>; 5] {
     [
         elected(0, &[1]),
-        vec![Event::Send(0, 2, ALL_ENTRIES)],
+        vec![DiskEvent::Send(0, 2, ALL_ENTRIES)],
         written(0, &[1]),
         vec![loss],
         then.concat(),
@@ -103,9 +111,9 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
             let all: Vec<usize> = (0..size).collect();
             let lost = all[1..].to_vec();
             let loss = if stops {
-                Event::Reinstall(lost)
+                DiskEvent::Reinstall(lost)
             } else {
-                Event::Lose(lost)
+                DiskEvent::Lose(lost)
             };
             let schedule = [
                 elected(0, &all),
@@ -113,9 +121,13 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
                 vec![loss],
                 started(&[0], size),
                 // One empty server is killed right after writing the marker.
-                vec![Event::Discover(1, all), Event::Interrupt, Event::Start(1)],
+                vec![
+                    DiskEvent::Discover(1, all),
+                    DiskEvent::Interrupt,
+                    DiskEvent::Start(1),
+                ],
             ];
-            all_return(run(Rules::Convene, size, &schedule).unwrap()).unwrap();
+            heal_cluster(run(StartRules::Convene, size, &schedule).unwrap()).unwrap();
         }
     }
 }
@@ -123,32 +135,32 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
 /// Asserts that a five-server schedule loses a write under the weakened `rules`, but not under
 /// convene's. Server 0 is the leader, and every server except the last has the write.
 #[track_caller]
-fn votes_only_under(rules: Rules, then: &[Vec<Event>]) {
+fn votes_only_under(rules: StartRules, then: &[Vec<DiskEvent>]) {
     let schedule = [elected(0, &[1, 2]), written(0, &[1, 2, 3]), then.concat()];
     loses_only_under(rules, 5, &schedule);
 }
 
 #[test]
 fn empty_servers_do_not_vote_while_data_can_return() {
-    let lost = || vec![Event::Reinstall(vec![1, 2, 3])];
+    let lost = || vec![DiskEvent::Reinstall(vec![1, 2, 3])];
     let elected = || elected(4, &[1, 2, 3]);
     let others = || started(&[4, 1, 2, 3], 5);
     let prepared = || started(&[1, 2, 3], 5);
     // Server 0 is down.
     votes_only_under(
-        Rules::VoteWithoutAnswers,
+        StartRules::VoteWithoutResponses,
         &[lost(), prepared(), others(), elected()],
     );
     // Server 0 is running, but the others can elect server 4 without it.
     let zero = || started(&[0], 5);
     votes_only_under(
-        Rules::VoteBesideData,
+        StartRules::VoteDespiteData,
         &[lost(), prepared(), zero(), others(), elected()],
     );
     // The disk of server 0 is not mounted.
-    let unmounted = vec![Event::Unmount(0)];
+    let unmounted = vec![DiskEvent::Unmount(0)];
     votes_only_under(
-        Rules::VoteBesideClaims,
+        StartRules::VoteDespitePvcs,
         &[
             lost(),
             unmounted,
@@ -160,83 +172,99 @@ fn empty_servers_do_not_vote_while_data_can_return() {
 }
 
 #[test]
-fn the_list_of_a_leader_whose_removal_is_not_committed_is_not_enough() {
+fn uncommitted_removal_does_not_let_an_empty_server_start() {
     let then = [
-        vec![Event::Remove(0, 1)],
+        vec![DiskEvent::Remove(0, 1)],
         started(&[1], 3),
-        vec![Event::Cut(0, 1), Event::Cut(0, 2)],
+        vec![DiskEvent::Cut(0, 1), DiskEvent::Cut(0, 2)],
         elected(2, &[1]),
     ];
-    waits_unless(Rules::OneList, 1, &after_a_loss(Event::Wipe(1), &then));
+    waits_unless(
+        StartRules::AnyPeer,
+        1,
+        &after_a_loss(DiskEvent::Wipe(1), &then),
+    );
 }
 
 #[test]
-fn a_listed_server_that_is_silent_may_still_list_this_one() {
+fn empty_server_waits_for_an_unresponsive_peer() {
     let then = [
-        vec![Event::Cut(1, 2), Event::Remove(0, 1)],
+        vec![DiskEvent::Cut(1, 2), DiskEvent::Remove(0, 1)],
         started(&[1], 3),
-        vec![Event::Kill(0), Event::Heal(1, 2)],
+        vec![DiskEvent::Kill(0), DiskEvent::Heal(1, 2)],
         elected(2, &[1]),
     ];
-    let schedule = after_a_loss(Event::Wipe(1), &then);
-    waits_unless(Rules::EveryListThatAnswers, 1, &schedule);
+    let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
+    waits_unless(StartRules::AllRespondingPeers, 1, &schedule);
 }
 
 #[test]
 fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down() {
     let then = [
-        vec![Event::Kill(0), Event::Kill(2)],
+        vec![DiskEvent::Kill(0), DiskEvent::Kill(2)],
         started(&[1], 3),
-        vec![Event::Start(2)],
+        vec![DiskEvent::Start(2)],
         elected(2, &[1]),
     ];
-    let schedule = after_a_loss(Event::Wipe(1), &then);
-    waits_unless(Rules::WithoutMarker, 1, &schedule);
+    let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
+    waits_unless(StartRules::WithoutMarker, 1, &schedule);
 }
 
 #[test]
-fn servers_that_a_recovery_left_out_do_not_vote_after_a_power_loss() {
-    let power_loss = vec![Event::Reinstall(vec![]), Event::Start(1), Event::Start(2)];
+fn servers_excluded_by_a_recovery_do_not_vote_after_a_power_loss() {
+    let power_loss = vec![
+        DiskEvent::Reinstall(vec![]),
+        DiskEvent::Start(1),
+        DiskEvent::Start(2),
+    ];
     let then = [
-        vec![Event::Reinstall(vec![]), Event::Recover(0, false)],
+        vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(0, false)],
         started(&[0], 3),
         elected(0, &[]),
         written(0, &[]),
         power_loss,
         elected(1, &[2]),
     ];
-    waits_unless(Rules::WithoutId, 1, &after_a_loss(Event::Kill(1), &then));
+    waits_unless(
+        StartRules::WithoutId,
+        1,
+        &after_a_loss(DiskEvent::Kill(1), &then),
+    );
 }
 
 /// `convene recover` reseeds the cluster from server 0 while server 1 keeps running with the
 /// previous Raft configuration. Then the lost servers 2 and 3 come back.
 #[test]
-fn a_server_that_does_not_know_of_a_recovery_gets_no_votes() {
+fn server_that_missed_a_recovery_gets_no_votes() {
     let schedule = [
-        vec![Event::Wipe(2), Event::Wipe(3), Event::Recover(0, false)],
+        vec![
+            DiskEvent::Wipe(2),
+            DiskEvent::Wipe(3),
+            DiskEvent::Recover(0, false),
+        ],
         started(&[0], 4),
         elected(0, &[]),
         written(0, &[]),
         started(&[2, 3], 4),
         elected(1, &[2, 3]),
     ];
-    all_return(run(Rules::Convene, 4, &schedule).unwrap()).unwrap();
+    heal_cluster(run(StartRules::Convene, 4, &schedule).unwrap()).unwrap();
 }
 
 /// Returns a schedule in which `removal` removes server 2 while it is down, and server 1 leaves and
 /// loses its disk. Both then come back, initially partitioned from server 0.
-fn removed_while_down(removal: &[Event]) -> Vec<Vec<Event>> {
+fn removed_while_down(removal: &[DiskEvent]) -> Vec<Vec<DiskEvent>> {
     vec![
         elected(0, &[1, 2]),
         written(0, &[1]),
-        vec![Event::Kill(2)],
+        vec![DiskEvent::Kill(2)],
         removal.to_vec(),
         replicated(0, &[1]),
         left(0, 1),
         written(0, &[]),
-        vec![Event::Wipe(1)],
+        vec![DiskEvent::Wipe(1)],
         started(&[1], 3),
-        vec![Event::Cut(0, 2), Event::Cut(0, 1)],
+        vec![DiskEvent::Cut(0, 2), DiskEvent::Cut(0, 1)],
         started(&[2], 3),
         elected(2, &[1]),
     ]
@@ -244,16 +272,16 @@ fn removed_while_down(removal: &[Event]) -> Vec<Vec<Event>> {
 
 #[test]
 fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
-    let schedule = removed_while_down(&[Event::RecordRemoval(2), Event::Remove(0, 2)]);
-    waits_unless(Rules::WithoutRemovals, 2, &schedule);
+    let schedule = removed_while_down(&[DiskEvent::RecordRemoval(2), DiskEvent::Remove(0, 2)]);
+    waits_unless(StartRules::WithoutRemovals, 2, &schedule);
 }
 
 /// This limitation is documented in `docs/limits.md`. The random schedules also include autopilot
 /// removals, and show that no write is lost as long as only one server is.
 #[test]
 fn a_removal_by_autopilot_is_not_recorded() {
-    let schedule = removed_while_down(&[Event::CleanUp(0, 2)]);
-    assert!(run(Rules::Convene, 3, &schedule).is_err());
+    let schedule = removed_while_down(&[DiskEvent::CleanUp(0, 2)]);
+    assert!(run(StartRules::Convene, 3, &schedule).is_err());
 }
 
 /// Server 2 is scaled down and keeps its volume. The other servers are then deleted and form a new
@@ -263,36 +291,40 @@ fn a_volume_of_an_earlier_cluster_does_not_vote() {
     let schedule = [
         elected(0, &[1, 2]),
         written(0, &[1, 2]),
-        vec![Event::Kill(2), Event::Scale(2)],
-        vec![Event::RecordRemoval(2), Event::Remove(0, 2)],
+        vec![DiskEvent::Kill(2), DiskEvent::Scale(2)],
+        vec![DiskEvent::RecordRemoval(2), DiskEvent::Remove(0, 2)],
         replicated(0, &[1]),
-        vec![Event::Ready(0), Event::Reinstall(vec![0, 1])],
+        vec![DiskEvent::Ready(0), DiskEvent::Reinstall(vec![0, 1])],
         // The second cluster.
         started(&[0, 1], 3),
         elected(0, &[1]),
         written(0, &[1]),
         written(0, &[1]),
-        vec![Event::Ready(0), Event::Ready(1), Event::Scale(3)],
+        vec![
+            DiskEvent::Ready(0),
+            DiskEvent::Ready(1),
+            DiskEvent::Scale(3),
+        ],
         // Server 2 comes back and is promoted to voter.
         started(&[2], 3),
-        vec![Event::Add(0, 2)],
+        vec![DiskEvent::Add(0, 2)],
         replicated(0, &[1, 2]),
-        vec![Event::Promote(0, 2)],
+        vec![DiskEvent::Promote(0, 2)],
         replicated(0, &[1, 2]),
-        vec![Event::Kill(0)],
+        vec![DiskEvent::Kill(0)],
         elected(2, &[1]),
     ];
-    all_return(loses_only_under(Rules::WithoutId, 3, &schedule)).unwrap();
+    heal_cluster(loses_only_under(StartRules::WithoutId, 3, &schedule)).unwrap();
 }
 
 #[test]
-fn an_api_that_fails_is_no_missing_marker() {
+fn api_error_is_not_treated_as_a_missing_marker() {
     let then = [
-        vec![Event::Kill(0), Event::Kill(2), Event::Api(true)],
+        vec![DiskEvent::Kill(0), DiskEvent::Kill(2), DiskEvent::Api(true)],
         started(&[1], 3),
-        vec![Event::Api(false), Event::Start(2)],
+        vec![DiskEvent::Api(false), DiskEvent::Start(2)],
         elected(2, &[1]),
     ];
-    let schedule = after_a_loss(Event::Wipe(1), &then);
-    waits_unless(Rules::ErrorsAreAnswers, 1, &schedule);
+    let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
+    waits_unless(StartRules::ErrorMeansNoMarker, 1, &schedule);
 }

@@ -1,18 +1,18 @@
 //! Compares availability with plain Consul: with a minority lost, convene must have a leader
 //! whenever plain Consul has one. Plain Consul may lose writes along the way, but convene may not.
 
-use crate::checks::lead_again;
-use crate::rules::Rules;
+use crate::checks::regains_leader;
+use crate::rules::StartRules;
 use crate::schedule::{draws, events};
 use crate::search::{Draw, search};
-use crate::world::World;
+use crate::world::DiskWorld;
 
 /// Runs the same schedule with convene and with plain Consul. Returns an error if only plain Consul
 /// has a leader at the end, or if convene loses a write.
 fn compare(size: usize, losses: usize, draws: &[Draw]) -> Result<(), String> {
-    let mut convene = World::formed(size, Rules::Convene, losses);
-    let mut plain = World::formed(size, Rules::None, size);
-    plain.forgives = true;
+    let mut convene = DiskWorld::formed(size, StartRules::Convene, losses);
+    let mut plain = DiskWorld::formed(size, StartRules::None, size);
+    plain.allows_lost_writes = true;
     let mut schedule = Vec::new();
     for draw in draws {
         for event in events(&convene, draw) {
@@ -27,9 +27,11 @@ fn compare(size: usize, losses: usize, draws: &[Draw]) -> Result<(), String> {
     if convene.has_lost_majority {
         return Ok(());
     }
-    let may_stay_away = (0..size).filter(|server| convene.may_lose(*server));
-    for absent in may_stay_away.map(Some).chain([None]) {
-        if lead_again(plain.clone(), absent)? && lead_again(convene.clone(), absent) != Ok(true) {
+    let may_be_absent = (0..size).filter(|server| convene.may_lose(*server));
+    for absent in may_be_absent.map(Some).chain([None]) {
+        if regains_leader(plain.clone(), absent)?
+            && regains_leader(convene.clone(), absent) != Ok(true)
+        {
             return Err(format!(
                 "only plain Consul has a leader, without {absent:?}, after {schedule:?}"
             ));

@@ -22,7 +22,7 @@ mod restarts;
 mod world;
 
 use crate::raft::Cluster;
-use crate::search::{Draw, Draws, search};
+use crate::search::{Draw, DrawBounds, search};
 use std::collections::BTreeSet;
 use world::{Event, Rules, World};
 
@@ -31,21 +31,21 @@ const KINDS: u8 = 40;
 
 /// The same schedule, played with convene and with plain Consul.
 #[derive(Clone)]
-struct Sides {
+struct PairedRun {
     convene: World,
     plain: World,
     schedule: Vec<Event>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Setup {
+struct PodSetup {
     size: usize,
     rules: Rules,
     /// With ACLs and no token, convene can read neither voter status nor node IDs.
     has_acls: bool,
 }
 
-impl Setup {
+impl PodSetup {
     fn of(size: usize, rules: Rules) -> Self {
         Self {
             size,
@@ -63,8 +63,8 @@ impl Setup {
         })
     }
 
-    fn run(self, events: &[Event]) -> Sides {
-        let mut sides = Sides {
+    fn run(self, events: &[Event]) -> PairedRun {
+        let mut sides = PairedRun {
             convene: World::formed(self.size, self.rules, self.has_acls),
             plain: World::formed(self.size, Rules::Plain, self.has_acls),
             schedule: Vec::new(),
@@ -74,8 +74,8 @@ impl Setup {
     }
 
     /// Searches for a schedule that violates a property, and returns it shrunk.
-    fn search(self, cases: usize, fails: fn(&Sides) -> Option<String>) -> Option<String> {
-        let draws = Draws {
+    fn search(self, cases: usize, fails: fn(&PairedRun) -> Option<String>) -> Option<String> {
+        let draws = DrawBounds {
             kinds: KINDS,
             length: 30,
             size: self.size,
@@ -92,7 +92,7 @@ impl Setup {
     }
 }
 
-impl Sides {
+impl PairedRun {
     fn apply(&mut self, event: &Event) {
         // A terminating Pod still holds its address and its disk.
         if self.convene.allows(event) {
@@ -130,7 +130,7 @@ fn events(world: &World, draw: &Draw) -> Vec<Event> {
 }
 
 /// Checks property 1, and describes the violation if there is one.
-fn loses_what_plain_consul_keeps(sides: &Sides) -> Option<String> {
+fn loses_what_plain_consul_keeps(sides: &PairedRun) -> Option<String> {
     let convene = sides.convene.settled(None);
     if convene.lost.is_empty() || convene.has_said_data_lost || convene.has_started_blindly {
         return None;
@@ -141,7 +141,7 @@ fn loses_what_plain_consul_keeps(sides: &Sides) -> Option<String> {
 }
 
 /// Checks property 2, and describes the violation if there is one.
-fn lacks_the_leader_of_plain_consul(sides: &Sides) -> Option<String> {
+fn lacks_the_leader_of_plain_consul(sides: &PairedRun) -> Option<String> {
     let mut sides = sides.clone();
     sides.convene.end_stops();
     let size = sides.convene.pods.len();
@@ -169,35 +169,35 @@ fn lacks_the_leader_of_plain_consul(sides: &Sides) -> Option<String> {
 
 #[test]
 fn convene_loses_no_write_that_plain_consul_keeps() {
-    for setup in Setup::all(Rules::Convene) {
+    for setup in PodSetup::all(Rules::Convene) {
         assert_eq!(setup.search(600, loses_what_plain_consul_keeps), None);
     }
 }
 
 #[test]
 fn convene_has_a_leader_whenever_plain_consul_has_one() {
-    for setup in Setup::all(Rules::Convene) {
+    for setup in PodSetup::all(Rules::Convene) {
         assert_eq!(setup.search(300, lacks_the_leader_of_plain_consul), None);
     }
 }
 
 #[test]
-fn the_search_finds_that_a_timeout_or_a_new_address_grants_no_vote() {
+fn search_finds_lost_writes_if_a_timeout_or_new_address_grants_a_vote() {
     for rules in [Rules::VotesAfterAMinute, Rules::InheritsBesideALeader] {
-        let found = Setup::of(3, rules).search(3000, loses_what_plain_consul_keeps);
+        let found = PodSetup::of(3, rules).search(3000, loses_what_plain_consul_keeps);
         assert!(found.is_some(), "{rules:?}");
     }
 }
 
 #[test]
 fn the_search_finds_a_wait_that_plain_consul_does_not_have() {
-    let found = Setup::of(3, Rules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
+    let found = PodSetup::of(3, Rules::WaitsForAll).search(300, lacks_the_leader_of_plain_consul);
     assert!(found.is_some());
 }
 
 /// A follower lags, the leader loses its disk, and the third server is unresponsive for 100 s.
 #[test]
-fn a_server_without_its_disk_does_not_elect_one_that_lags() {
+fn wiped_server_does_not_elect_a_lagging_one() {
     let schedule = [
         Event::Write(vec![1]),
         Event::Pause(1),
@@ -206,10 +206,10 @@ fn a_server_without_its_disk_does_not_elect_one_that_lags() {
         Event::Pass(100),
         Event::Elect(2, vec![0]),
     ];
-    let loses = |rules| loses_what_plain_consul_keeps(&Setup::of(3, rules).run(&schedule));
+    let loses = |rules| loses_what_plain_consul_keeps(&PodSetup::of(3, rules).run(&schedule));
     assert!(loses(Rules::VotesAfterAMinute).is_some());
     assert_eq!(loses(Rules::Convene), None);
-    let sides = Setup::of(3, Rules::Convene).run(&schedule);
+    let sides = PodSetup::of(3, Rules::Convene).run(&schedule);
     assert!(sides.convene.settled(None).is_whole());
 }
 
@@ -222,10 +222,10 @@ fn led_by(leader: usize, size: usize) -> Vec<Event> {
 /// Models `kubectl delete -f`, the deletion of one PVC, and `kubectl apply -f`. The Pods start
 /// terminating up to 2 s apart.
 #[test]
-fn if_all_servers_stop_any_one_disk_may_be_lost() {
-    for (setup, weaker) in Setup::all(Rules::Convene)
+fn cluster_survives_any_single_disk_loss_after_a_full_shutdown() {
+    for (setup, weaker) in PodSetup::all(Rules::Convene)
         .into_iter()
-        .zip(Setup::all(Rules::AlwaysLeaves))
+        .zip(PodSetup::all(Rules::AlwaysLeaves))
     {
         let (size, mut weaker_fails) = (setup.size, false);
         let servers = || 0..size;
@@ -239,7 +239,7 @@ fn if_all_servers_stop_any_one_disk_may_be_lost() {
                     Event::Wipe(lost),
                 ];
                 let schedule = [led_by(leader, size), stop].concat();
-                let heals = |setup: Setup| setup.run(&schedule).convene.settled(None).is_whole();
+                let heals = |setup: PodSetup| setup.run(&schedule).convene.settled(None).is_whole();
                 assert!(heals(setup), "{setup:?} {schedule:?}");
                 weaker_fails = weaker_fails || !heals(weaker);
             }
@@ -251,9 +251,9 @@ fn if_all_servers_stop_any_one_disk_may_be_lost() {
 /// Server 0 stops first. If it lagged, it could come back at the address of a lost server and win
 /// an election by casting that server's vote for itself.
 #[test]
-fn if_all_of_three_servers_stop_each_has_all_writes() {
+fn full_shutdown_of_three_servers_leaves_all_writes_on_each() {
     for leader in 0..3 {
-        let mut sides = Setup::of(3, Rules::Convene).run(&led_by(leader, 3));
+        let mut sides = PodSetup::of(3, Rules::Convene).run(&led_by(leader, 3));
         sides.apply(&Event::Delete(vec![0, 1, 2]));
         for _ in 0..10 {
             sides.apply(&Event::Pass(1));
@@ -275,8 +275,8 @@ fn if_all_of_three_servers_stop_each_has_all_writes() {
 /// The new leader first removes server 2, whose address it took over. It then needs the empty
 /// server for a quorum.
 #[test]
-fn servers_that_swap_their_addresses_beside_an_empty_one_lead_again() {
-    for setup in &Setup::all(Rules::Convene)[..2] {
+fn cluster_recovers_from_an_address_swap_with_one_empty_server() {
+    for setup in &PodSetup::all(Rules::Convene)[..2] {
         let schedule = [
             Event::Write(vec![1, 2]),
             Event::Wipe(0),
@@ -286,15 +286,15 @@ fn servers_that_swap_their_addresses_beside_an_empty_one_lead_again() {
             Event::Return(2, 1),
             Event::Return(0, 0),
         ];
-        let Sides { convene, plain, .. } = setup.run(&schedule);
+        let PairedRun { convene, plain, .. } = setup.run(&schedule);
         let [convene, plain] = [convene, plain].map(|side| side.settled(None));
         assert!(plain.is_whole() && convene.is_whole(), "{setup:?}");
     }
 }
 
 #[test]
-fn a_scale_down_leaves_a_leader_also_to_one_server() {
-    for setup in Setup::all(Rules::Convene) {
+fn scale_down_keeps_a_leader_even_with_one_replica() {
+    for setup in PodSetup::all(Rules::Convene) {
         let size = setup.size;
         for (leader, replicas) in (0..size).flat_map(|a| (1..size).map(move |b| (a, b))) {
             let stop = vec![Event::Delete((replicas..size).collect()), Event::Pass(30)];
@@ -309,10 +309,11 @@ fn a_scale_down_leaves_a_leader_also_to_one_server() {
 
 /// Plain Consul does not recover, because no Raft configuration lists the new addresses.
 #[test]
-fn a_lost_majority_votes_for_the_rest_and_says_so() {
+fn lost_majority_elects_a_survivor_and_reports_data_lost() {
     for (size, kept) in [(3, 1), (5, 2), (5, 1)] {
         let lost = (kept..size).map(Event::Wipe).collect();
-        let sides = Setup::of(size, Rules::Convene).run(&[led_by(size - 1, size), lost].concat());
+        let sides =
+            PodSetup::of(size, Rules::Convene).run(&[led_by(size - 1, size), lost].concat());
         let [convene, plain] = [sides.convene, sides.plain].map(|side| side.settled(None));
         assert!(convene.is_whole() && convene.has_said_data_lost, "{size}");
         assert_eq!(plain.leader(), None);

@@ -56,7 +56,7 @@ pub struct Raft {
 #[derive(Debug, Clone, Default)]
 pub struct Node {
     pub id: usize,
-    role: Role,
+    role: NodeRole,
     /// The current leader, according to this agent.
     pub leader: Option<usize>,
     /// Whether a leader or a candidate has contacted the agent since it started.
@@ -64,22 +64,22 @@ pub struct Node {
 }
 
 #[derive(Debug, Clone, Default)]
-enum Role {
+enum NodeRole {
     #[default]
     Follower,
     /// Holds the node IDs of the peers that granted their vote.
     Candidate(BTreeSet<usize>),
-    Leader(Lead),
+    Leader(LeaderState),
 }
 
 /// The volatile state of a leader.
 #[derive(Debug, Clone, Default)]
-pub struct Lead {
+pub struct LeaderState {
     /// The match index of each peer, by node ID.
     matched: BTreeMap<usize, usize>,
     pub committed: usize,
     /// The index of the first entry in the leader's term.
-    pub begun: usize,
+    pub term_start: usize,
 }
 
 pub fn ip(address: usize) -> IpAddr {
@@ -275,11 +275,11 @@ impl Node {
     }
 
     fn follow(&mut self, leader: Option<usize>) {
-        (self.role, self.leader, self.has_contact) = (Role::Follower, leader, true);
+        (self.role, self.leader, self.has_contact) = (NodeRole::Follower, leader, true);
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Returns the match index of the peer with node ID `id`.
     pub fn matched(&self, id: usize) -> usize {
         self.matched.get(&id).copied().unwrap_or_default()

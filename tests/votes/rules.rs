@@ -1,9 +1,9 @@
-//! Decides whether a server may start. `Rules::Convene` calls convene's production code. The other
-//! variants are deliberately weakened, to prove that the tests detect the resulting failures.
+//! Decides whether a server may start. `StartRules::Convene` calls convene's production code. The
+//! other variants are deliberately weakened, to prove that the tests detect the resulting failures.
 
 use crate::facts::{name, peer, start_facts};
 use crate::raft::{self, socket};
-use crate::world::Server;
+use crate::world::ModelServer;
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{Decision, Rule, Start, StartFacts, decide};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Rules {
+pub enum StartRules {
     /// convene with a cluster marker.
     Convene,
     /// convene without access to the Kubernetes API, and so without a cluster marker.
@@ -26,13 +26,13 @@ pub enum Rules {
     /// Copied volumes are not detected.
     WithoutCopies,
     /// An empty server votes even though another voter is unresponsive.
-    VoteWithoutAnswers,
+    VoteWithoutResponses,
     /// Empty servers vote even though two servers have data.
-    VoteBesideData,
+    VoteDespiteData,
     /// Empty servers vote even though the data of one of them may still come back.
-    VoteBesideClaims,
+    VoteDespitePvcs,
     /// A scaled-down server deletes its marker entries even if its leave failed.
-    GivesUpItsPart,
+    DropsMarkerEntries,
     /// A server whose leave is unconfirmed is recorded as removed.
     AssumesRemoval,
     /// The server that recreates the marker omits the PVCs of the other servers.
@@ -42,12 +42,12 @@ pub enum Rules {
     /// A server relies on the voters of another StatefulSet even though they are leaving too.
     LeavesAnyway,
     /// A Kubernetes API error is treated as a missing marker.
-    ErrorsAreAnswers,
+    ErrorMeansNoMarker,
     /// An empty server starts as soon as one other server does not list it as a Raft peer.
-    OneList,
+    AnyPeer,
     /// An empty server starts if no responding server lists it as a Raft peer. Unresponsive servers
     /// are ignored.
-    EveryListThatAnswers,
+    AllRespondingPeers,
     /// Every server starts immediately, like plain Consul.
     None,
 }
@@ -71,12 +71,12 @@ pub fn status(leader: Option<usize>, peers: &[raft::Peer]) -> Status {
     })
 }
 
-fn not_asked() -> Status {
-    Status::Unknown("was not asked yet".to_owned())
+fn not_queried() -> Status {
+    Status::Unknown("was not queried yet".to_owned())
 }
 
 /// Returns the peers that a server has discovered.
-pub fn peers(number: usize, replicas: usize, server: &Server) -> Vec<Peer> {
+pub fn peers(number: usize, replicas: usize, server: &ModelServer) -> Vec<Peer> {
     let is_listed = |other: usize| {
         let mut views = server
             .discovered
@@ -87,17 +87,17 @@ pub fn peers(number: usize, replicas: usize, server: &Server) -> Vec<Peer> {
             });
         views.any(|view| view.raft_peers.contains(&socket(other)))
     };
-    let others = (0..crate::world::MOST)
+    let others = (0..crate::world::MAX_SERVERS)
         .filter(|other| *other != number && (*other < replicas || is_listed(*other)));
     others
         .map(|other| {
             let status = server.discovered.get(&other).cloned();
-            peer(name(other), other, status.unwrap_or_else(not_asked))
+            peer(name(other), other, status.unwrap_or_else(not_queried))
         })
         .collect()
 }
 
-impl Rules {
+impl StartRules {
     pub fn have_marker(self) -> bool {
         !matches!(self, Self::None | Self::WithoutMarker)
     }
@@ -108,18 +108,18 @@ impl Rules {
         self,
         number: usize,
         replicas: usize,
-        server: &Server,
+        server: &ModelServer,
         marker: MarkerStatus,
         deleted_claims: BTreeSet<String>,
         is_lone_copy: bool,
     ) -> Option<Start> {
-        let at_once = Some(Start {
+        let start_now = Some(Start {
             rule: Rule::Data,
             bootstrap_expect: None,
             archive: false,
         });
         let mut peers = peers(number, replicas, server);
-        let is_asked = peers.iter().all(|peer| peer.status != not_asked());
+        let has_queried_all = peers.iter().all(|peer| peer.status != not_queried());
         let mut marker = self.weaken(marker);
         self.ignore(&mut peers, &mut marker);
         let discovery = Discovery {
@@ -132,10 +132,10 @@ impl Rules {
             .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
         let is_enough = match self {
             Self::None => true,
-            Self::OneList | Self::EveryListThatAnswers if !server.disk.is_empty() => true,
-            Self::OneList | Self::EveryListThatAnswers if !is_asked => false,
-            Self::OneList => lacks_it.any(|lacks| lacks),
-            Self::EveryListThatAnswers => lacks_it.next()? && lacks_it.all(|lacks| lacks),
+            Self::AnyPeer | Self::AllRespondingPeers if !server.disk.is_empty() => true,
+            Self::AnyPeer | Self::AllRespondingPeers if !has_queried_all => false,
+            Self::AnyPeer => lacks_it.any(|lacks| lacks),
+            Self::AllRespondingPeers => lacks_it.next()? && lacks_it.all(|lacks| lacks),
             _ => {
                 let is_lone_copy = is_lone_copy && self != Self::WithoutCopies;
                 let mut volume = server.disk.volume.clone();
@@ -160,7 +160,7 @@ impl Rules {
                 };
             }
         };
-        at_once.filter(|_| is_enough)
+        start_now.filter(|_| is_enough)
     }
 
     /// Treats the peers that these rules overlook as if they had lost their data.
@@ -168,9 +168,9 @@ impl Rules {
         let mut has_data = false;
         for peer in peers {
             let is_ignored = match &peer.status {
-                Status::Unknown(_) | Status::NotRunning(_) => self == Self::VoteWithoutAnswers,
+                Status::Unknown(_) | Status::NotRunning(_) => self == Self::VoteWithoutResponses,
                 Status::InCluster(_) => {
-                    std::mem::replace(&mut has_data, true) && self == Self::VoteBesideData
+                    std::mem::replace(&mut has_data, true) && self == Self::VoteDespiteData
                 }
                 _ => false,
             };
@@ -184,10 +184,10 @@ impl Rules {
     fn weaken(self, mut marker: MarkerStatus) -> MarkerStatus {
         match (self, &mut marker) {
             (Self::WithoutMarker, _) => return MarkerStatus::Unused,
-            (Self::ErrorsAreAnswers, MarkerStatus::Unreadable(_)) => {
+            (Self::ErrorMeansNoMarker, MarkerStatus::Unreadable(_)) => {
                 return MarkerStatus::Present(Marker::default());
             }
-            (Self::VoteBesideClaims, MarkerStatus::Present(marker)) => {
+            (Self::VoteDespitePvcs, MarkerStatus::Present(marker)) => {
                 let servers: Vec<String> = marker.latest_data.keys().cloned().collect();
                 for server in servers {
                     if !marker.started_to_vote(&server) {

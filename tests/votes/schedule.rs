@@ -1,12 +1,12 @@
 //! Builds schedules from random draws, and provides named helpers for common event sequences.
 
 use crate::raft::{ALL_ENTRIES, Cluster};
-use crate::search::{Draw, Draws};
-use crate::world::{Event, World};
+use crate::search::{Draw, DrawBounds};
+use crate::world::{DiskEvent, DiskWorld};
 
 /// Returns the bounds of the draws for [`events`].
-pub fn draws(size: usize) -> Draws {
-    Draws {
+pub fn draws(size: usize) -> DrawBounds {
+    DrawBounds {
         kinds: 184,
         length: 90,
         size,
@@ -14,125 +14,138 @@ pub fn draws(size: usize) -> Draws {
 }
 
 /// Maps a random draw to an event, or to a sequence of events that usually occur together.
-pub fn events(world: &World, draw: &Draw) -> Vec<Event> {
+pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
     let (kind, a, b, some) = (draw.kind, draw.a, draw.b, draw.some.clone());
     let (size, all) = (world.size(), world.all());
     let leader = world.leader().filter(|_| draw.is_at_leader).unwrap_or(a);
     let start = |server| started(&[server], size);
     match kind {
         0..18 => elected(a, &some),
-        18..20 => vec![Event::Stand(a), Event::Ask(a, some)],
-        20..22 => vec![Event::Ask(a, some), Event::Win(a)],
+        18..20 => vec![DiskEvent::Campaign(a), DiskEvent::RequestVotes(a, some)],
+        20..22 => vec![DiskEvent::RequestVotes(a, some), DiskEvent::Win(a)],
         22..36 => written(leader, &some),
         36..50 => replicated(leader, &[b]),
-        50..54 => vec![Event::Send(leader, b, some.len())],
-        54..56 => vec![Event::Commit(leader)],
-        56..58 => vec![Event::Remove(leader, b)],
-        58..62 => [vec![Event::Wipe(b), Event::Remove(leader, b)], start(b)].concat(),
-        62..67 => [vec![Event::Add(leader, b)], replicated(leader, &[b])].concat(),
-        67..71 => vec![Event::Promote(leader, b)],
-        71..74 => vec![Event::Cut(a, b)],
-        74..77 => vec![Event::Heal(a, b)],
-        77..82 => vec![Event::Kill(a)],
-        82..85 => vec![Event::Wipe(a)],
-        85..87 => [vec![Event::Restore(a, some.len(), b == a)], start(a)].concat(),
-        87..90 => vec![Event::Discover(a, some)],
-        90..94 => vec![Event::Start(a)],
-        100..103 => vec![Event::Reinstall(some)],
-        103..106 => [vec![Event::Recover(a, b == a)], start(a)].concat(),
+        50..54 => vec![DiskEvent::Send(leader, b, some.len())],
+        54..56 => vec![DiskEvent::Commit(leader)],
+        56..58 => vec![DiskEvent::Remove(leader, b)],
+        58..62 => [
+            vec![DiskEvent::Wipe(b), DiskEvent::Remove(leader, b)],
+            start(b),
+        ]
+        .concat(),
+        62..67 => [vec![DiskEvent::Add(leader, b)], replicated(leader, &[b])].concat(),
+        67..71 => vec![DiskEvent::Promote(leader, b)],
+        71..74 => vec![DiskEvent::Cut(a, b)],
+        74..77 => vec![DiskEvent::Heal(a, b)],
+        77..82 => vec![DiskEvent::Kill(a)],
+        82..85 => vec![DiskEvent::Wipe(a)],
+        85..87 => [vec![DiskEvent::Restore(a, some.len(), b == a)], start(a)].concat(),
+        87..90 => vec![DiskEvent::Discover(a, some)],
+        90..94 => vec![DiskEvent::Start(a)],
+        100..103 => vec![DiskEvent::Reinstall(some)],
+        103..106 => [vec![DiskEvent::Recover(a, b == a)], start(a)].concat(),
         106..108 => {
-            let recovery = vec![Event::Reinstall(vec![]), Event::Recover(a, false)];
+            let recovery = vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(a, false)];
             [recovery, start(a), elected(a, &[]), written(a, &[])].concat()
         }
-        108..116 => some.iter().map(|server| Event::Ready(*server)).collect(),
-        116..119 => vec![Event::Copy(a)],
-        119..121 => vec![Event::Api(true)],
-        121..126 => vec![Event::Api(false)],
-        126..128 => vec![Event::Scale(1 + b)],
-        128..132 => vec![Event::Scale(size)],
-        132..134 => vec![Event::Interrupt, Event::Start(a)],
+        108..116 => some
+            .iter()
+            .map(|server| DiskEvent::Ready(*server))
+            .collect(),
+        116..119 => vec![DiskEvent::Copy(a)],
+        119..121 => vec![DiskEvent::Api(true)],
+        121..126 => vec![DiskEvent::Api(false)],
+        126..128 => vec![DiskEvent::Scale(1 + b)],
+        128..132 => vec![DiskEvent::Scale(size)],
+        132..134 => vec![DiskEvent::Interrupt, DiskEvent::Start(a)],
         134..138 => left(leader, b),
-        138..140 => vec![Event::RecordRemoval(b), Event::Remove(leader, b)],
-        140..142 => vec![Event::RecordRemoval(b)],
+        138..140 => vec![DiskEvent::RecordRemoval(b), DiskEvent::Remove(leader, b)],
+        140..142 => vec![DiskEvent::RecordRemoval(b)],
         142..146 => joined(leader, b, size),
-        146 => vec![Event::Backup],
-        147 => [vec![Event::RestoreAll(b == a)], started(&all, size)].concat(),
-        148 => vec![Event::DeleteMarker],
-        149..152 => vec![Event::Kill(b), Event::CleanUp(leader, b)],
-        152..154 => vec![Event::Lose(some)],
+        146 => vec![DiskEvent::Backup],
+        147 => [vec![DiskEvent::RestoreAll(b == a)], started(&all, size)].concat(),
+        148 => vec![DiskEvent::DeleteMarker],
+        149..152 => vec![DiskEvent::Kill(b), DiskEvent::CleanUp(leader, b)],
+        152..154 => vec![DiskEvent::Lose(some)],
         // All servers but one lose their disks.
-        154 => vec![Event::Lose(
+        154 => vec![DiskEvent::Lose(
             all.into_iter().filter(|server| *server != a).collect(),
         )],
-        155..157 => vec![Event::Unmount(a)],
-        157..159 => vec![Event::Mount(a)],
-        159 => vec![Event::Move(a)],
-        170..172 => vec![Event::Leave(a)],
-        172..174 => vec![Event::Stop(a)],
-        174 => some.into_iter().map(Event::Stop).collect(),
+        155..157 => vec![DiskEvent::Unmount(a)],
+        157..159 => vec![DiskEvent::Mount(a)],
+        159 => vec![DiskEvent::Move(a)],
+        170..172 => vec![DiskEvent::Leave(a)],
+        172..174 => vec![DiskEvent::Stop(a)],
+        174 => some.into_iter().map(DiskEvent::Stop).collect(),
         175 => scaled_down(1 + b, size),
-        176..179 => vec![Event::Interrupt],
-        179..181 => vec![Event::Replace(b)],
+        176..179 => vec![DiskEvent::Interrupt],
+        179..181 => vec![DiskEvent::Replace(b)],
         _ => start(a),
     }
 }
 
 /// Returns the events of a server leaving the cluster and stopping.
-pub fn left(leader: usize, server: usize) -> Vec<Event> {
+pub fn left(leader: usize, server: usize) -> Vec<DiskEvent> {
     vec![
-        Event::Leave(server),
-        Event::Remove(leader, server),
-        Event::Send(leader, server, ALL_ENTRIES),
-        Event::Commit(leader),
-        Event::Stop(server),
+        DiskEvent::Leave(server),
+        DiskEvent::Remove(leader, server),
+        DiskEvent::Send(leader, server, ALL_ENTRIES),
+        DiskEvent::Commit(leader),
+        DiskEvent::Stop(server),
     ]
 }
 
 /// Returns the events of a scale-down to `replicas` in which the surplus servers stop without
 /// having left.
-pub fn scaled_down(replicas: usize, size: usize) -> Vec<Event> {
-    let stops = (replicas..size).map(Event::Stop);
-    [Event::Scale(replicas)].into_iter().chain(stops).collect()
+pub fn scaled_down(replicas: usize, size: usize) -> Vec<DiskEvent> {
+    let stops = (replicas..size).map(DiskEvent::Stop);
+    [DiskEvent::Scale(replicas)]
+        .into_iter()
+        .chain(stops)
+        .collect()
 }
 
 /// Returns the events of a server starting, joining and being promoted to voter.
-fn joined(leader: usize, server: usize, size: usize) -> Vec<Event> {
+fn joined(leader: usize, server: usize, size: usize) -> Vec<DiskEvent> {
     [
         started(&[server], size),
-        vec![Event::Add(leader, server)],
+        vec![DiskEvent::Add(leader, server)],
         replicated(leader, &[server]),
-        vec![Event::Promote(leader, server)],
+        vec![DiskEvent::Promote(leader, server)],
         replicated(leader, &[server]),
-        vec![Event::Ready(server)],
+        vec![DiskEvent::Ready(server)],
     ]
     .concat()
 }
 
-pub fn elected(server: usize, by: &[usize]) -> Vec<Event> {
+pub fn elected(server: usize, by: &[usize]) -> Vec<DiskEvent> {
     vec![
-        Event::Stand(server),
-        Event::Ask(server, by.to_vec()),
-        Event::Win(server),
+        DiskEvent::Campaign(server),
+        DiskEvent::RequestVotes(server, by.to_vec()),
+        DiskEvent::Win(server),
     ]
 }
 
 /// Returns the events of a write that leader `at` replicates to the servers `to`. The write is
 /// acknowledged if a majority has it.
-pub fn written(at: usize, to: &[usize]) -> Vec<Event> {
-    [vec![Event::Write(at)], replicated(at, to)].concat()
+pub fn written(at: usize, to: &[usize]) -> Vec<DiskEvent> {
+    [vec![DiskEvent::Write(at)], replicated(at, to)].concat()
 }
 
 /// Returns the events of leader `at` replicating its log to the servers `to` and committing.
-pub fn replicated(at: usize, to: &[usize]) -> Vec<Event> {
-    let sends = to.iter().map(|to| Event::Send(at, *to, ALL_ENTRIES));
-    sends.chain([Event::Commit(at)]).collect()
+pub fn replicated(at: usize, to: &[usize]) -> Vec<DiskEvent> {
+    let sends = to.iter().map(|to| DiskEvent::Send(at, *to, ALL_ENTRIES));
+    sends.chain([DiskEvent::Commit(at)]).collect()
 }
 
 /// Returns the events of `servers` discovering their peers and starting.
-pub fn started(servers: &[usize], all: usize) -> Vec<Event> {
+pub fn started(servers: &[usize], all: usize) -> Vec<DiskEvent> {
     let start = |server: &usize| {
         let others = (0..all).collect();
-        vec![Event::Discover(*server, others), Event::Start(*server)]
+        vec![
+            DiskEvent::Discover(*server, others),
+            DiskEvent::Start(*server),
+        ]
     };
     servers.iter().flat_map(start).collect()
 }

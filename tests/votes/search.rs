@@ -18,7 +18,7 @@ pub struct Draw {
 
 /// The bounds of a random schedule.
 #[derive(Clone, Copy)]
-pub struct Draws {
+pub struct DrawBounds {
     /// The exclusive upper bound of [`Draw::kind`].
     pub kinds: u8,
     /// The maximum number of draws in a schedule.
@@ -30,7 +30,7 @@ pub struct Draws {
 /// Runs `cases` random schedules. Shrinks the first one that fails, and returns its failure.
 pub fn search(
     cases: usize,
-    limits: Draws,
+    limits: DrawBounds,
     fails: impl Fn(&[Draw]) -> Option<String>,
 ) -> Option<String> {
     let (mut random, size) = (Rng::with_seed(SEED), limits.size);

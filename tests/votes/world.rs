@@ -1,4 +1,5 @@
-//! The model's servers, disks and network. An [`Event`] whose preconditions do not hold is a no-op.
+//! The model's servers, disks and network. A [`DiskEvent`] whose preconditions do not hold is a
+//! no-op.
 
 mod consul;
 mod disks;
@@ -6,21 +7,21 @@ mod records;
 
 use crate::facts::name;
 use crate::raft::{Cluster, Entry, Node, Peer, Raft};
-use crate::rules::{Rules, status};
+use crate::rules::{StartRules, status};
 use convene::server::cluster::ledger::Volume;
 use convene::server::cluster::marker::{LatestData, Marker};
 use convene::server::peers::Status;
 use convene::volume::State;
-use records::{is_old, owner};
+use records::{is_stale, owner};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A step in a schedule. Numbers are server ordinals unless noted otherwise.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Event {
+pub enum DiskEvent {
     /// A voter becomes a candidate in a new term.
-    Stand(usize),
+    Campaign(usize),
     /// A candidate requests the votes of these servers.
-    Ask(usize, Vec<usize>),
+    RequestVotes(usize, Vec<usize>),
     /// A candidate that has the votes of a majority becomes the leader.
     Win(usize),
     /// A leader that cannot reach a majority of the voters steps down.
@@ -98,18 +99,18 @@ pub enum Event {
 }
 
 /// The maximum number of servers in a schedule.
-pub const MOST: usize = 5;
+pub const MAX_SERVERS: usize = 5;
 
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
+pub struct ModelDisk {
     pub raft: Raft,
     /// convene's records on this disk.
     pub volume: Volume,
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Server {
-    pub disk: Disk,
+pub struct ModelServer {
+    pub disk: ModelDisk,
     /// The UID of the PVC that the server mounts.
     claim: usize,
     /// The agent, if it is running.
@@ -117,19 +118,19 @@ pub struct Server {
     /// Whether convene is running and preparing the agent's start.
     is_prepared: bool,
     /// Whether the server has requested a leave.
-    has_asked: bool,
+    has_requested_leave: bool,
     /// The peers' responses since this server stopped.
     pub discovered: BTreeMap<usize, Status>,
     /// Earlier copies of the server's disk.
-    copies: Vec<Disk>,
+    copies: Vec<ModelDisk>,
     /// The server's disk while it is not mounted.
-    unmounted: Option<Disk>,
+    unmounted: Option<ModelDisk>,
 }
 
 /// All servers and the network between them.
 #[derive(Debug, Clone)]
-pub struct World {
-    rules: Rules,
+pub struct DiskWorld {
+    rules: StartRules,
     /// The cluster marker. It is owned by the servers' PVCs, so Kubernetes garbage-collects it with
     /// the last one.
     pub marker: Option<Marker>,
@@ -142,7 +143,7 @@ pub struct World {
     last_recovery: Option<String>,
     /// The loss limit: how many servers a schedule may have lost at the same time.
     losses: usize,
-    pub servers: Vec<Server>,
+    pub servers: Vec<ModelServer>,
     cut: BTreeSet<(usize, usize)>,
     /// The servers that lost their disk or were removed. Each stays in the set until it is a voter
     /// again and has every committed entry.
@@ -156,7 +157,7 @@ pub struct World {
     /// Whether the next ledger update is interrupted between its two writes.
     interrupts: bool,
     /// Whether a leader may lack acknowledged writes, as with plain Consul.
-    pub forgives: bool,
+    pub allows_lost_writes: bool,
     /// Every acknowledged write, with its term.
     acknowledged: BTreeMap<usize, u64>,
     writes: usize,
@@ -166,11 +167,11 @@ pub struct World {
 /// A simultaneous copy of all disks, with the writes acknowledged at that time.
 #[derive(Debug, Clone)]
 struct Backup {
-    disks: Vec<Disk>,
+    disks: Vec<ModelDisk>,
     acknowledged: BTreeMap<usize, u64>,
 }
 
-impl Disk {
+impl ModelDisk {
     pub fn is_empty(&self) -> bool {
         !self.volume.has_data
     }
@@ -182,9 +183,9 @@ impl Disk {
     }
 }
 
-impl World {
+impl DiskWorld {
     /// Returns a newly formed cluster in which all servers are voters and nothing has been written.
-    pub fn formed(size: usize, rules: Rules, losses: usize) -> Self {
+    pub fn formed(size: usize, rules: StartRules, losses: usize) -> Self {
         let owners: Vec<_> = (0..size).map(|server| owner(server, server)).collect();
         let node_id = |server: usize| format!("id-{server}");
         let marker = Marker {
@@ -214,7 +215,7 @@ impl World {
                 claims: marker.owner_uids(),
                 ..State::default()
             };
-            let disk = Disk {
+            let disk = ModelDisk {
                 raft: raft.clone(),
                 volume: Volume {
                     has_data: true,
@@ -223,11 +224,11 @@ impl World {
                     state: Some(state),
                 },
             };
-            Server {
+            ModelServer {
                 disk,
                 claim: number,
                 node: Some(Node::new(number)),
-                ..Server::default()
+                ..ModelServer::default()
             }
         };
         let servers = (0..size).map(server).collect();
@@ -246,7 +247,7 @@ impl World {
             replicas: size,
             api_fails: false,
             interrupts: false,
-            forgives: false,
+            allows_lost_writes: false,
             acknowledged: BTreeMap::new(),
             writes: 0,
             backup: None,
@@ -254,34 +255,38 @@ impl World {
     }
 
     /// Applies events in order, stopping at the first error.
-    pub fn play(&mut self, events: &[Event]) -> Result<(), String> {
+    pub fn play(&mut self, events: &[DiskEvent]) -> Result<(), String> {
         events.iter().try_for_each(|event| self.apply(event))
     }
 
     /// Applies an event. Returns an error if a leader lacks an acknowledged write.
-    pub fn apply(&mut self, event: &Event) -> Result<(), String> {
+    pub fn apply(&mut self, event: &DiskEvent) -> Result<(), String> {
         if !self.allows(event) {
             return Ok(());
         }
         match event {
-            Event::Stand(server) => self.stand(*server),
-            Event::Ask(server, voters) => voters.iter().for_each(|voter| self.ask(*server, *voter)),
-            Event::Win(server) if self.win(*server) => return self.check_writes(*server),
-            Event::StepDown(at) => self.step_down(*at),
-            Event::Write(at) if self.leads(*at) => {
+            DiskEvent::Campaign(server) => self.campaign(*server),
+            DiskEvent::RequestVotes(server, voters) => voters
+                .iter()
+                .for_each(|voter| self.solicit_vote(*server, *voter)),
+            DiskEvent::Win(server) if self.win(*server) => return self.check_writes(*server),
+            DiskEvent::StepDown(at) => self.step_down(*at),
+            DiskEvent::Write(at) if self.leads(*at) => {
                 self.writes += 1;
                 self.append(*at, Entry::Write(self.writes));
             }
-            Event::Send(from, to, most) => self.replicate(*from, *to, *most),
-            Event::Commit(at) => self.acknowledge(*at),
-            Event::Remove(at, server) | Event::CleanUp(at, server) => self.remove(*at, *server),
-            Event::Add(at, server) => self.admit(*at, *server, false),
-            Event::Promote(at, server) => self.admit(*at, *server, true),
-            Event::Cut(a, b) => _ = self.cut.insert((*a.min(b), *a.max(b))),
-            Event::Heal(a, b) => _ = self.cut.remove(&(*a.min(b), *a.max(b))),
-            Event::Kill(server) => self.kill(*server),
-            Event::Wipe(server) => self.wipe(*server),
-            Event::Copy(server) => {
+            DiskEvent::Send(from, to, most) => self.replicate(*from, *to, *most),
+            DiskEvent::Commit(at) => self.acknowledge(*at),
+            DiskEvent::Remove(at, server) | DiskEvent::CleanUp(at, server) => {
+                self.remove(*at, *server)
+            }
+            DiskEvent::Add(at, server) => self.admit(*at, *server, false),
+            DiskEvent::Promote(at, server) => self.admit(*at, *server, true),
+            DiskEvent::Cut(a, b) => _ = self.cut.insert((*a.min(b), *a.max(b))),
+            DiskEvent::Heal(a, b) => _ = self.cut.remove(&(*a.min(b), *a.max(b))),
+            DiskEvent::Kill(server) => self.kill(*server),
+            DiskEvent::Wipe(server) => self.wipe(*server),
+            DiskEvent::Copy(server) => {
                 let copy = self.servers[*server].disk.clone();
                 // Only a server that has been ready has recorded the cluster's PVCs.
                 let volume = &copy.volume;
@@ -290,13 +295,14 @@ impl World {
                     self.servers[*server].copies.push(copy);
                 }
             }
-            Event::Restore(server, copy, replaces_claim) => {
+            DiskEvent::Restore(server, copy, replaces_claim) => {
                 let copies = &self.servers[*server].copies;
                 // A copy of the current disk on the same PVC is undetectable.
-                let is_noticed =
-                    |copy: &&Disk| *replaces_claim || is_old(self.marker.as_ref(), *server, copy);
+                let is_detectable = |copy: &&ModelDisk| {
+                    *replaces_claim || is_stale(self.marker.as_ref(), *server, copy)
+                };
                 let copy = copies.get(copy % copies.len().max(1));
-                if let Some(copy) = copy.filter(is_noticed).cloned() {
+                if let Some(copy) = copy.filter(is_detectable).cloned() {
                     self.lose(*server, copy);
                     if *replaces_claim {
                         self.replace_claim(*server);
@@ -304,18 +310,18 @@ impl World {
                 }
             }
             // An unmounted disk cannot be moved.
-            Event::Move(server) if self.servers[*server].unmounted.is_none() => {
+            DiskEvent::Move(server) if self.servers[*server].unmounted.is_none() => {
                 let disk = self.servers[*server].disk.clone();
                 self.lose(*server, disk);
                 self.replace_claim(*server);
             }
-            Event::Backup => self.back_up(),
-            Event::RestoreAll(replaces_claims) => self.restore_all(*replaces_claims),
-            Event::Api(fails) => self.api_fails = *fails,
-            Event::Scale(replicas) => self.replicas = *replicas,
-            Event::Ready(server) => self.record_ready(*server),
+            DiskEvent::Backup => self.back_up(),
+            DiskEvent::RestoreAll(replaces_claims) => self.restore_all(*replaces_claims),
+            DiskEvent::Api(fails) => self.api_fails = *fails,
+            DiskEvent::Scale(replicas) => self.replicas = *replicas,
+            DiskEvent::Ready(server) => self.record_ready(*server),
             // A server can be removed only after it has become a voter.
-            Event::RecordRemoval(server)
+            DiskEvent::RecordRemoval(server)
                 if !self.api_fails
                     && self
                         .leader()
@@ -324,28 +330,28 @@ impl World {
                 self.record_removal(*server);
                 self.lost.insert(*server);
             }
-            Event::Leave(server) => self.ask_to_leave(*server),
-            Event::Stop(server) => self.stop(*server),
-            Event::Interrupt => self.interrupts = true,
-            Event::Replace(server) => self.replace_without_convene(*server),
-            Event::DeleteMarker => self.delete_marker(),
-            Event::Reinstall(lost) => {
+            DiskEvent::Leave(server) => self.request_leave(*server),
+            DiskEvent::Stop(server) => self.stop(*server),
+            DiskEvent::Interrupt => self.interrupts = true,
+            DiskEvent::Replace(server) => self.replace_without_convene(*server),
+            DiskEvent::DeleteMarker => self.delete_marker(),
+            DiskEvent::Reinstall(lost) => {
                 (0..self.servers.len()).for_each(|server| self.kill(server));
                 self.lose_claims(lost);
             }
-            Event::Lose(lost) => self.lose_claims(lost),
-            Event::Unmount(server) if self.knows_claim(*server) => {
+            DiskEvent::Lose(lost) => self.lose_claims(lost),
+            DiskEvent::Unmount(server) if self.knows_claim(*server) => {
                 let disk = std::mem::take(&mut self.servers[*server].disk);
-                self.lose(*server, Disk::default());
+                self.lose(*server, ModelDisk::default());
                 self.servers[*server].unmounted.get_or_insert(disk);
             }
-            Event::Mount(server) => {
+            DiskEvent::Mount(server) => {
                 if let Some(disk) = self.servers[*server].unmounted.take() {
                     self.lose(*server, disk);
                 }
             }
-            Event::Recover(server, runs) => self.recover(*server, *runs),
-            Event::Discover(server, others) if !self.runs(*server) => {
+            DiskEvent::Recover(server, runs) => self.recover(*server, *runs),
+            DiskEvent::Discover(server, others) if !self.runs(*server) => {
                 self.servers[*server].is_prepared = true;
                 for other in others.iter().filter(|other| *other != server) {
                     let status = self.status(*server, *other);
@@ -355,34 +361,36 @@ impl World {
                         .or_insert(status);
                 }
             }
-            Event::Start(server) => self.start(*server),
+            DiskEvent::Start(server) => self.start(*server),
             _ => {}
         }
         Ok(())
     }
 
     /// Whether an event stays within the loss limit.
-    fn allows(&self, event: &Event) -> bool {
+    fn allows(&self, event: &DiskEvent) -> bool {
         match event {
-            Event::Wipe(server)
-            | Event::Remove(_, server)
-            | Event::Restore(server, ..)
-            | Event::Move(server)
-            | Event::RecordRemoval(server)
-            | Event::Unmount(server)
-            | Event::Mount(server) => self.may_lose(*server),
-            Event::CleanUp(at, server) => self.may_clean_up(*at, *server),
-            Event::Recover(server, _) => self.may_recover(*server),
+            DiskEvent::Wipe(server)
+            | DiskEvent::Remove(_, server)
+            | DiskEvent::Restore(server, ..)
+            | DiskEvent::Move(server)
+            | DiskEvent::RecordRemoval(server)
+            | DiskEvent::Unmount(server)
+            | DiskEvent::Mount(server) => self.may_lose(*server),
+            DiskEvent::CleanUp(at, server) => self.may_clean_up(*at, *server),
+            DiskEvent::Recover(server, _) => self.may_recover(*server),
             _ => true,
         }
     }
 
     /// Returns the part of an event that stays within the loss limit, so that another world can
     /// replay it.
-    pub fn allowed(&self, event: &Event) -> Option<Event> {
+    pub fn allowed(&self, event: &DiskEvent) -> Option<DiskEvent> {
         match event {
-            Event::Lose(servers) => Some(Event::Lose(self.may_lose_claims(servers))),
-            Event::Reinstall(servers) => Some(Event::Reinstall(self.may_lose_claims(servers))),
+            DiskEvent::Lose(servers) => Some(DiskEvent::Lose(self.may_lose_claims(servers))),
+            DiskEvent::Reinstall(servers) => {
+                Some(DiskEvent::Reinstall(self.may_lose_claims(servers)))
+            }
             _ => self.allows(event).then(|| event.clone()),
         }
     }
@@ -408,19 +416,19 @@ impl World {
             && self.acknowledged.keys().all(|write| raft.has(*write))
     }
 
-    /// Returns the status that server `asking` gets when it queries server `asked`.
-    fn status(&self, asking: usize, asked: usize) -> Status {
-        let server = &self.servers[asked];
-        if self.is_cut(asking, asked) {
-            return Status::Unknown("is silent".to_owned());
+    /// Returns the status that server `querier` gets when it queries server `target`.
+    fn status(&self, querier: usize, target: usize) -> Status {
+        let server = &self.servers[target];
+        if self.is_cut(querier, target) {
+            return Status::Unknown("is unresponsive".to_owned());
         }
-        if !self.runs(asked) && server.is_prepared && server.disk.is_empty() {
+        if !self.runs(target) && server.is_prepared && server.disk.is_empty() {
             return Status::Empty;
         }
-        if !self.runs(asked) {
+        if !self.runs(target) {
             return Status::NotRunning("refuses the server port".to_owned());
         }
-        status(self.leader_of(asked), self.raft(asked).peers())
+        status(self.leader_of(target), self.raft(target).peers())
     }
 
     pub fn may_lose(&self, server: usize) -> bool {
@@ -451,27 +459,29 @@ impl World {
     fn kill(&mut self, server: usize) {
         // A server that stops before recording the last recovery comes back without its data.
         let disk = &self.servers[server].disk;
-        if self.runs(server) && is_old(self.marker.as_ref(), server, disk) && !self.may_lose(server)
+        if self.runs(server)
+            && is_stale(self.marker.as_ref(), server, disk)
+            && !self.may_lose(server)
         {
             self.has_lost_majority = true;
         }
-        let Server {
+        let ModelServer {
             disk,
             claim,
             copies,
             unmounted,
             ..
         } = std::mem::take(&mut self.servers[server]);
-        self.servers[server] = Server {
+        self.servers[server] = ModelServer {
             disk,
             claim,
             copies,
             unmounted,
-            ..Server::default()
+            ..ModelServer::default()
         };
     }
 
-    fn lose(&mut self, server: usize, disk: Disk) {
+    fn lose(&mut self, server: usize, disk: ModelDisk) {
         self.kill(server);
         self.servers[server].disk = disk;
         self.lost.insert(server);
@@ -479,10 +489,10 @@ impl World {
 
     fn start(&mut self, number: usize) {
         let server = &self.servers[number];
-        let is_asked = server.discovered.len() + 1 == self.servers.len();
+        let has_queried_all = server.discovered.len() + 1 == self.servers.len();
         if self.runs(number)
             || number >= self.replicas
-            || server.disk.volume.has_peers_json && !is_asked
+            || server.disk.volume.has_peers_json && !has_queried_all
         {
             return;
         }
@@ -500,13 +510,13 @@ impl World {
         );
         // Discard the responses, so that the server queries its peers again before the next
         // decision.
-        if is_asked {
+        if has_queried_all {
             self.servers[number].discovered.clear();
         }
         let Some(start) = start else { return };
         let needs_marker = start.archive || self.servers[number].disk.is_empty();
         let is_unreadable = self.api_fails && self.rules.have_marker();
-        if needs_marker && is_unreadable && self.rules != Rules::ErrorsAreAnswers
+        if needs_marker && is_unreadable && self.rules != StartRules::ErrorMeansNoMarker
             || !self.record_start(number, start)
         {
             return;

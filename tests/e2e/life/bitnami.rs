@@ -1,6 +1,6 @@
 //! Migrates from Bitnami's chart to new servers, and then enables security.
 
-use super::{Life, Writes};
+use super::{Disruption, Lifecycle};
 use serde_json::json;
 use std::fs;
 use support::command::variable;
@@ -16,8 +16,8 @@ fn commands(text: &str) -> String {
 }
 
 #[test]
-fn servers_move_from_bitnamis_chart_with_all_data() {
-    let mut life = Life::new(json!({}));
+fn migration_from_bitnami_keeps_all_data() {
+    let mut life = Lifecycle::new(json!({}));
     install_old_release(&life);
     life.servers.selector = OLD.to_owned();
     life.servers.all_vote(3);
@@ -33,21 +33,21 @@ fn servers_move_from_bitnamis_chart_with_all_data() {
     writes.assert_kept();
 
     life.servers.selector = SERVERS.to_owned();
-    life.step("the old servers leave", Writes::Continue, |life| {
+    life.step("the old servers leave", Disruption::BriefPause, |life| {
         life.servers.sh(&commands("kubectl scale"));
         life.servers.sh(&commands("helm uninstall"));
     });
-    life.step("security, step 2", Writes::Continue, |life| {
+    life.step("security, step 2", Disruption::BriefPause, |life| {
         life.servers.sh(&commands("secure/step-2"));
     });
     life.servers.components = &["secure"];
     life.state = life.servers.store_whole_state(Acls::On);
-    life.step("security, step 3", Writes::Continue, |life| {
+    life.step("security, step 3", Disruption::BriefPause, |life| {
         life.servers.sh(&commands("--reset-values"));
     });
 }
 
-fn install_old_release(life: &Life) {
+fn install_old_release(life: &Lifecycle) {
     let chart = life.servers.directory.path().join("old");
     fs::create_dir_all(chart.join("templates")).unwrap();
     let about = json!({"apiVersion": "v2", "name": "consul", "version": "11.4.27"});

@@ -1,50 +1,74 @@
 //! Enables security on an insecure cluster, changes and rolls back values, replaces a disk,
 //! reinstalls, and finally removes convene.
 
-use super::{Life, Writes};
+use super::{Disruption, Lifecycle};
 use serde_json::json;
 use support::namespace::SERVERS;
 use support::namespace::manual::block;
 use support::whole_state::Acls;
 
 #[test]
-fn open_servers_become_secure_and_change_with_all_data() {
-    let mut life = Life::new(json!({"secure": false}));
-    life.step("install open servers", Writes::Stop, Life::install);
+fn data_survives_enabling_security_and_reconfiguration() {
+    let mut life = Lifecycle::new(json!({"secure": false}));
+    life.step(
+        "install insecure servers",
+        Disruption::DataLoss,
+        Lifecycle::install,
+    );
     life.state = life.servers.store_whole_state(Acls::Off);
 
     turn_on_security(&mut life);
     change_and_roll_back(&mut life);
 
-    life.step("a lost disk", Writes::Continue, |life| {
+    life.step("a lost disk", Disruption::BriefPause, |life| {
         let lost = [("LOST", "consul-server-1")];
         life.run("runbook.md", "A disk or node is gone for ever", &lost);
     });
-    life.step("uninstall, and install again", Writes::Pause, |life| {
-        life.servers.sh("helm uninstall consul --wait");
-        life.servers.wait_for("the end of the Pods", || {
-            life.servers.pods(SERVERS).is_empty()
-        });
-        life.install();
-    });
+    life.step(
+        "uninstall, and install again",
+        Disruption::LongPause,
+        |life| {
+            life.servers.sh("helm uninstall consul --wait");
+            life.servers.wait_for("the Pods to terminate", || {
+                life.servers.pods(SERVERS).is_empty()
+            });
+            life.install();
+        },
+    );
 
     remove_convene(&mut life);
 }
 
-fn turn_on_security(life: &mut Life) {
+fn turn_on_security(life: &mut Lifecycle) {
     life.values = json!({"components": ["secure/step-1"]});
-    life.step("security, step 1", Writes::Continue, Life::apply_values);
+    life.step(
+        "security, step 1",
+        Disruption::BriefPause,
+        Lifecycle::apply_values,
+    );
     life.values = json!({"components": ["secure/step-2"]});
-    life.step("security, step 2", Writes::Continue, Life::apply_values);
+    life.step(
+        "security, step 2",
+        Disruption::BriefPause,
+        Lifecycle::apply_values,
+    );
     // Applications switch to tokens and port 8501 before step 3.
     life.servers.components = &["secure"];
     life.state = life.servers.store_whole_state(Acls::On);
     life.values = json!({"components": []});
-    life.step("security, step 3", Writes::Continue, Life::apply_values);
-    life.step("strangers are refused", Writes::Continue, refuse_strangers);
+    life.step(
+        "security, step 3",
+        Disruption::BriefPause,
+        Lifecycle::apply_values,
+    );
+    life.step(
+        "unauthenticated access is rejected",
+        Disruption::BriefPause,
+        assert_rejects_unauthenticated,
+    );
 }
 
-fn refuse_strangers(life: &Life) {
+fn assert_rejects_unauthenticated(life: &Lifecycle) {
     let servers = &life.servers;
     for ip in servers.addresses() {
         assert_eq!(servers.status(ip, "/v1/kv/whole/key", ""), 403);
@@ -66,40 +90,48 @@ fn refuse_strangers(life: &Life) {
     servers.run_block("security.md", "Secrets", "consul members", &[]);
 }
 
-fn change_and_roll_back(life: &mut Life) {
-    let log_levels = |life: &Life| life.servers.of_each_agent("/DebugConfig/Logging/LogLevel");
+fn change_and_roll_back(life: &mut Lifecycle) {
+    let log_levels = |life: &Lifecycle| life.servers.of_each_agent("/DebugConfig/Logging/LogLevel");
     let before = log_levels(life);
     life.values = json!({"extraConfig": {"log_level": "warn"}});
-    life.step("change a value", Writes::Continue, Life::apply_values);
+    life.step(
+        "change a value",
+        Disruption::BriefPause,
+        Lifecycle::apply_values,
+    );
     assert_eq!(log_levels(life), ["warn"; 3]);
 
     life.values = json!({"replicaCount": 5, "extraConfig": {"log_level": "error"}});
     life.step(
         "five servers, and another value",
-        Writes::Continue,
+        Disruption::BriefPause,
         |life| {
             life.write_values();
             life.servers
                 .sh("helm upgrade consul deploy -f my-values.yaml");
-            take_for_not_ready(life);
+            mark_old_pods_unready(life);
         },
     );
     assert_eq!(log_levels(life), ["error"; 5]);
 
     life.values = json!({"components": []});
-    life.step("roll back to three servers", Writes::Continue, |life| {
-        // The revision of security step 3.
-        let revision = [("REVISION", "4")];
-        life.servers
-            .run_block("runbook.md", "A bad rollout", "helm rollback", &revision);
-    });
+    life.step(
+        "roll back to three servers",
+        Disruption::BriefPause,
+        |life| {
+            // The revision of security step 3.
+            let revision = [("REVISION", "4")];
+            life.servers
+                .run_block("runbook.md", "A bad rollout", "helm rollback", &revision);
+        },
+    );
     assert_eq!(log_levels(life), before);
 }
 
 /// Marks the old Pods as unready. During a rollout, Kubernetes 1.37 deletes all unready old Pods at
 /// once, for example after their nodes became NotReady. The servers must still restart one at a
 /// time.
-fn take_for_not_ready(life: &Life) {
+fn mark_old_pods_unready(life: &Lifecycle) {
     let servers = &life.servers;
     servers.wait_for("five Pods", || servers.pods(SERVERS).len() == 5);
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
@@ -110,10 +142,10 @@ fn take_for_not_ready(life: &Life) {
     }
 }
 
-fn remove_convene(life: &mut Life) {
+fn remove_convene(life: &mut Lifecycle) {
     let section = |text| block("runbook.md", "Start without convene", text);
     life.servers.snapshot_logs();
-    life.step("remove convene", Writes::Pause, |life| {
+    life.step("remove convene", Disruption::LongPause, |life| {
         life.servers.sh(&section("kubectl patch"));
         life.servers.rolled_out("statefulset/consul-server");
     });
@@ -122,7 +154,7 @@ fn remove_convene(life: &mut Life) {
         pods.iter()
             .all(|pod| pod["spec"]["initContainers"].is_null())
     );
-    life.step("go back to convene", Writes::Pause, |life| {
+    life.step("go back to convene", Disruption::LongPause, |life| {
         life.servers.sh(&section("--cascade=orphan"));
         life.apply_values();
     });

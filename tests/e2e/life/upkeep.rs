@@ -1,7 +1,7 @@
 //! Rotates the secrets of a secure cluster and upgrades Consul. Then deletes everything and
 //! restores from backups in an encrypted bucket.
 
-use super::{Life, Writes};
+use super::{Disruption, Lifecycle};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::thread::sleep;
@@ -13,24 +13,32 @@ use support::whole_state::Acls;
 /// The poll interval for checks that spawn processes.
 const POLL: Duration = Duration::from_secs(5);
 /// The maximum number of operations in a Consul transaction.
-const TRANSACTION: usize = 64;
+const MAX_TRANSACTION_OPS: usize = 64;
 /// The Secrets whose tokens must be valid in Consul.
 const TOKENS: [&str; 5] = ["management", "server", "client", "sync", "probe"];
 
 #[test]
-fn secure_servers_are_kept_up_and_return_from_their_backups() {
+fn secure_cluster_survives_maintenance_and_restores_from_backups() {
     let (old, new) = consul_upgrade();
     let tag = |image: &str| image.rsplit_once(':').unwrap().1.to_owned();
     let backup = json!({"enabled": true, "secret": "consul-backup", "schedule": "* * * * *"});
-    let mut life = Life::new(json!({"image": {"tag": tag(&old)}, "backup": backup}));
+    let mut life = Lifecycle::new(json!({"image": {"tag": tag(&old)}, "backup": backup}));
     life.servers.components = &["secure"];
     create_bucket(&life.servers);
-    life.step("install secure servers", Writes::Stop, Life::install);
+    life.step(
+        "install secure servers",
+        Disruption::DataLoss,
+        Lifecycle::install,
+    );
     life.state = life.servers.store_whole_state(Acls::On);
 
-    life.step("a new certificate", Writes::Continue, renew_certificate);
+    life.step(
+        "a new certificate",
+        Disruption::BriefPause,
+        renew_certificate,
+    );
     life.values["backup"]["schedule"] = json!("0 0 29 2 *");
-    life.step("a backup each minute", Writes::Continue, |life| {
+    life.step("a backup each minute", Disruption::BriefPause, |life| {
         let count = || {
             life.servers
                 .sh("kubectl exec bucket -- find /data/backups -type f")
@@ -43,14 +51,18 @@ fn secure_servers_are_kept_up_and_return_from_their_backups() {
     });
 
     let stolen = token(&life, "management");
-    life.step("a new management token", Writes::Continue, |life| {
+    life.step("a new management token", Disruption::BriefPause, |life| {
         life.run("security.md", "A lost or stolen management token", &[]);
     });
     let current = token(&life, "management");
-    life.step("a new gossip key", Writes::Continue, replace_gossip_key);
+    life.step(
+        "a new gossip key",
+        Disruption::BriefPause,
+        replace_gossip_key,
+    );
 
     life.values["image"]["tag"] = json!(tag(&new));
-    life.step("upgrade Consul", Writes::Continue, |life| {
+    life.step("upgrade Consul", Disruption::BriefPause, |life| {
         life.run("upgrade.md", "Upgrade Consul", &[("IMAGE", &new)]);
         life.apply_values();
     });
@@ -59,12 +71,20 @@ fn secure_servers_are_kept_up_and_return_from_their_backups() {
         assert!(tag(&new).starts_with(version) || version.starts_with(&tag(&new)));
     }
 
-    life.step("a backup", Writes::Continue, back_up);
-    life.step("restore some keys", Writes::Continue, restore_some_keys);
-    life.step("lose all volumes, and restore", Writes::Stop, lose_volumes);
+    life.step("a backup", Disruption::BriefPause, back_up);
+    life.step(
+        "restore some keys",
+        Disruption::BriefPause,
+        restore_some_keys,
+    );
+    life.step(
+        "lose all volumes, and restore",
+        Disruption::DataLoss,
+        lose_volumes,
+    );
     life.step(
         "lose the Secrets too, and restore",
-        Writes::Stop,
+        Disruption::DataLoss,
         lose_secrets,
     );
     // No leader has recreated the stolen token.
@@ -94,14 +114,14 @@ fn create_bucket(servers: &Servers) {
     "#);
 }
 
-fn token(life: &Life, name: &str) -> String {
+fn token(life: &Lifecycle, name: &str) -> String {
     let secret = format!("consul-{name}-acl");
     life.servers
         .until(&secret, || life.servers.secret(&secret, "token"))
 }
 
 /// Renews the certificate, and asserts that every server picks it up without a restart.
-fn renew_certificate(life: &Life) {
+fn renew_certificate(life: &Lifecycle) {
     let servers = &life.servers;
     let serials = || -> Vec<String> {
         let serial = |ip| {
@@ -121,7 +141,7 @@ fn renew_certificate(life: &Life) {
     assert_eq!(servers.containers(), containers);
 }
 
-fn replace_gossip_key(life: &Life) {
+fn replace_gossip_key(life: &Lifecycle) {
     let servers = &life.servers;
     let key = || {
         let file = servers.secret("consul-gossip", "gossip.json").unwrap();
@@ -139,19 +159,21 @@ fn replace_gossip_key(life: &Life) {
 }
 
 /// The number of extra KV entries in the last backup. `make bench-backup` raises it.
-fn many() -> usize {
+fn extra_key_count() -> usize {
     std::env::var("BACKUP_KEYS").map_or(5_000, |keys| keys.parse().unwrap())
 }
 
 /// Writes many KV entries and takes a backup. `app/late` is written afterwards, so no backup has
 /// it.
-fn back_up(life: &Life) {
+fn back_up(life: &Lifecycle) {
     let servers = &life.servers;
     let value = "A".repeat(200);
     let set =
         |number| json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}});
-    for first in (0..many()).step_by(TRANSACTION) {
-        let operations: Value = (first..many().min(first + TRANSACTION)).map(set).collect();
+    for first in (0..extra_key_count()).step_by(MAX_TRANSACTION_OPS) {
+        let operations: Value = (first..extra_key_count().min(first + MAX_TRANSACTION_OPS))
+            .map(set)
+            .collect();
         servers.ask_any(Method::PUT, "/v1/txn", &operations.to_string());
     }
     servers.ask_any(Method::PUT, "/v1/kv/app/last", "x");
@@ -159,12 +181,12 @@ fn back_up(life: &Life) {
     servers.ask_any(Method::PUT, "/v1/kv/app/late", "x");
 }
 
-fn keys(life: &Life, prefix: &str) -> Vec<Value> {
+fn keys(life: &Lifecycle, prefix: &str) -> Vec<Value> {
     let path = format!("/v1/kv/{prefix}?keys&consistent");
     serde_json::from_value(life.servers.ask_any(Method::GET, &path, "")).unwrap()
 }
 
-fn restore_some_keys(life: &Life) {
+fn restore_some_keys(life: &Lifecycle) {
     let servers = &life.servers;
     servers.ask_any(Method::DELETE, "/v1/kv/app/last", "");
     let some = block("backups.md", "Restore a backup", "KEYS=");
@@ -174,7 +196,7 @@ fn restore_some_keys(life: &Life) {
     assert_eq!(keys(life, "app/"), ["app/last", "app/late"]);
 }
 
-fn lose_volumes(life: &Life) {
+fn lose_volumes(life: &Lifecycle) {
     life.run("runbook.md", "All volumes are lost", &[]);
     for job in ["job/preview", "job/restore"] {
         life.servers
@@ -184,7 +206,7 @@ fn lose_volumes(life: &Life) {
 }
 
 /// Installs new servers with new Secrets, and manually restores a snapshot of the old cluster.
-fn lose_secrets(life: &Life) {
+fn lose_secrets(life: &Lifecycle) {
     let servers = &life.servers;
     let by_hand = |text| servers.run_block("backups.md", "A snapshot by hand", text, &[]);
     by_hand("snapshot save");
@@ -202,7 +224,7 @@ fn lose_secrets(life: &Life) {
     assert_newest_backup(life);
 }
 
-fn assert_newest_backup(life: &Life) {
-    assert_eq!(keys(life, "many/").len(), many());
+fn assert_newest_backup(life: &Lifecycle) {
+    assert_eq!(keys(life, "many/").len(), extra_key_count());
     assert_eq!(keys(life, "app/"), ["app/last"]);
 }

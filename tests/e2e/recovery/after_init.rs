@@ -12,7 +12,7 @@ use support::whole_state::{Acls, WholeState};
 const COMPONENTS: &[&str] = &["secure", "init-container"];
 
 #[test]
-fn a_recovery_keeps_all_entries_or_the_runbook_gets_them_back() {
+fn recovery_keeps_config_entries_or_the_runbook_restores_them() {
     let (servers, before, state) = secure(COMPONENTS);
     lose_two_disks_and_recover_by_hand(&servers, &before, "");
     servers.assert_whole(&state);
@@ -58,7 +58,7 @@ fn store_again(servers: &Servers) -> WholeState {
 }
 
 #[test]
-fn of_two_clusters_one_stays_and_gets_the_data_of_the_other() {
+fn split_brain_is_resolved_with_the_data_of_either_cluster() {
     let (servers, _, _) = secure(COMPONENTS);
     let token = servers.secret("consul-management-acl", "token").unwrap();
     let save = block("recovery.md", "The servers have different data", "SERVERS");

@@ -7,7 +7,7 @@ use support::command::variable;
 use support::namespace::Servers;
 
 #[test]
-fn moved_volumes_lead_again_and_a_copy_begins_a_new_cluster() {
+fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     let (servers, before, state) = secure(&["secure"]);
     let archive = |number: usize| servers.directory.path().join(format!("{number}.tar.gz"));
     let move_volumes = |numbers: &[usize]| {

@@ -7,7 +7,7 @@
 
 use super::world::{Event, Rules, World};
 use crate::raft::Cluster;
-use crate::search::{Draw, Draws, search};
+use crate::search::{Draw, DrawBounds, search};
 
 fn event(world: &World, draw: &Draw) -> Event {
     match draw.kind {
@@ -21,7 +21,7 @@ fn event(world: &World, draw: &Draw) -> Event {
 }
 
 fn lost_quorum(size: usize, rules: Rules) -> Option<String> {
-    let draws = Draws {
+    let draws = DrawBounds {
         kinds: 11,
         length: 20,
         size,
@@ -41,14 +41,14 @@ fn lost_quorum(size: usize, rules: Rules) -> Option<String> {
 }
 
 #[test]
-fn a_restart_in_its_turn_never_costs_the_quorum() {
+fn allowed_restart_never_breaks_quorum() {
     for size in [3, 5] {
         assert_eq!(lost_quorum(size, Rules::Chart), None);
     }
 }
 
 #[test]
-fn the_search_finds_that_a_restart_needs_the_lock_and_the_ends_of_the_logs() {
+fn search_finds_quorum_loss_without_the_lock_or_log_positions() {
     for weaker in [Rules::ChartWithoutLock, Rules::ChartWithoutLogs] {
         assert!(lost_quorum(3, weaker).is_some(), "{weaker:?}");
     }

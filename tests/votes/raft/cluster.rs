@@ -1,6 +1,6 @@
 //! Raft interactions between servers. A step whose preconditions do not hold is a no-op.
 
-use super::{Change, Entry, Lead, Node, Peer, Raft, Role};
+use super::{Change, Entry, LeaderState, Node, NodeRole, Peer, Raft};
 use std::collections::BTreeSet;
 
 /// A set of servers running Raft. Numbers are server ordinals, except those named `id`.
@@ -23,15 +23,15 @@ pub trait Cluster {
         self.node(at)?.leader
     }
 
-    fn lead(&self, at: usize) -> Option<&Lead> {
+    fn leader_state(&self, at: usize) -> Option<&LeaderState> {
         match &self.node(at)?.role {
-            Role::Leader(lead) => Some(lead),
-            Role::Follower | Role::Candidate(_) => None,
+            NodeRole::Leader(lead) => Some(lead),
+            NodeRole::Follower | NodeRole::Candidate(_) => None,
         }
     }
 
     fn leads(&self, at: usize) -> bool {
-        self.lead(at).is_some()
+        self.leader_state(at).is_some()
     }
 
     fn leaders(&self) -> Vec<usize> {
@@ -45,46 +45,46 @@ pub trait Cluster {
     }
 
     /// Makes a voter a candidate in a new term.
-    fn stand(&mut self, at: usize) {
+    fn campaign(&mut self, at: usize) {
         let Some(id) = self.node(at).map(|node| node.id) else {
             return;
         };
         if !self.leads(at) && self.raft(at).has_voter(id) {
-            see_term(self, at, self.raft(at).term + 1);
+            observe_term(self, at, self.raft(at).term + 1);
             self.raft_mut(at).vote = Some(id);
-            running(self, at).role = Role::Candidate(BTreeSet::from([id]));
+            running_node(self, at).role = NodeRole::Candidate(BTreeSet::from([id]));
         }
     }
 
     /// Requests the vote of `server`, which responds even if it already has a leader.
-    fn ask(&mut self, candidate: usize, server: usize) {
-        let Some(Role::Candidate(_)) = self.node(candidate).map(|node| &node.role) else {
+    fn solicit_vote(&mut self, candidate: usize, server: usize) {
+        let Some(NodeRole::Candidate(_)) = self.node(candidate).map(|node| &node.role) else {
             return;
         };
-        let is_asked = |peer: &&Peer| self.route(candidate, peer) == Some(server);
-        let Some(peer) = self.raft(candidate).voters().find(is_asked).copied() else {
+        let is_target = |peer: &&Peer| self.route(candidate, peer) == Some(server);
+        let Some(peer) = self.raft(candidate).voters().find(is_target).copied() else {
             return;
         };
         let is_granted = request_vote(self, candidate, server);
-        see_term(self, candidate, self.raft(server).term);
-        if is_granted && let Role::Candidate(votes) = &mut running(self, candidate).role {
+        observe_term(self, candidate, self.raft(server).term);
+        if is_granted && let NodeRole::Candidate(votes) = &mut running_node(self, candidate).role {
             votes.insert(peer.id);
         }
     }
 
     /// Makes a candidate the leader if it has a majority of the votes. Returns whether it did.
     fn win(&mut self, at: usize) -> bool {
-        let Some(Role::Candidate(votes)) = self.node(at).map(|node| &node.role) else {
+        let Some(NodeRole::Candidate(votes)) = self.node(at).map(|node| &node.role) else {
             return false;
         };
         if !self.raft(at).has_majority(|peer| votes.contains(&peer.id)) {
             return false;
         }
-        running(self, at).role = Role::Leader(Lead {
-            begun: self.raft(at).log.len() + 1,
-            ..Lead::default()
+        running_node(self, at).role = NodeRole::Leader(LeaderState {
+            term_start: self.raft(at).log.len() + 1,
+            ..LeaderState::default()
         });
-        running(self, at).leader = Some(at);
+        running_node(self, at).leader = Some(at);
         self.append(at, Entry::Noop);
         true
     }
@@ -108,18 +108,20 @@ pub trait Cluster {
     /// Holds a complete election among the servers returned by [`Self::pre_vote`].
     fn elect(&mut self, candidate: usize, supporters: &[usize]) {
         for at in supporters {
-            see_term(self, candidate, self.raft(*at).term);
+            observe_term(self, candidate, self.raft(*at).term);
         }
-        self.stand(candidate);
-        supporters.iter().for_each(|at| self.ask(candidate, *at));
+        self.campaign(candidate);
+        supporters
+            .iter()
+            .for_each(|at| self.solicit_vote(candidate, *at));
         assert!(self.win(candidate), "the pre-vote was wrong");
     }
 
     /// Demotes a leader that cannot reach a majority of the voters.
     fn step_down(&mut self, at: usize) {
-        let answers = |peer: &Peer| self.route(at, peer).is_some();
-        if self.leads(at) && !self.raft(at).has_majority(answers) {
-            running(self, at).follow(None);
+        let is_reachable = |peer: &Peer| self.route(at, peer).is_some();
+        if self.leads(at) && !self.raft(at).has_majority(is_reachable) {
+            running_node(self, at).follow(None);
         }
     }
 
@@ -133,7 +135,7 @@ pub trait Cluster {
             };
             let mut peers = self.raft(leader).peers().iter();
             if !self.leads(leader) || !peers.any(|peer| self.route(leader, peer) == Some(at)) {
-                running(self, at).follow(None);
+                running_node(self, at).follow(None);
             }
         }
     }
@@ -153,16 +155,19 @@ pub trait Cluster {
             return false;
         }
         if self.raft(to).term > self.raft(leader).term {
-            see_term(self, leader, self.raft(to).term);
+            observe_term(self, leader, self.raft(to).term);
             return false;
         }
         // Move the leader's state out temporarily to avoid borrowing two servers at once.
         let raft = std::mem::take(self.raft_mut(leader));
-        see_term(self, to, raft.term);
-        running(self, to).follow(Some(leader));
+        observe_term(self, to, raft.term);
+        running_node(self, to).follow(Some(leader));
         let sent = self.raft_mut(to).follow(&raft, most);
         *self.raft_mut(leader) = raft;
-        let matched = leading(self, leader).matched.entry(peer.id).or_default();
+        let matched = leader_state_mut(self, leader)
+            .matched
+            .entry(peer.id)
+            .or_default();
         *matched = sent.max(*matched);
         true
     }
@@ -170,17 +175,21 @@ pub trait Cluster {
     /// Commits up to the latest entry of the leader's term that a majority has. Returns the new
     /// commit index if it advanced.
     fn commit(&mut self, leader: usize) -> Option<usize> {
-        let (id, lead, raft) = (self.node(leader)?.id, self.lead(leader)?, self.raft(leader));
-        let mut open = lead.begun.max(lead.committed + 1)..=raft.log.len();
+        let (id, lead, raft) = (
+            self.node(leader)?.id,
+            self.leader_state(leader)?,
+            self.raft(leader),
+        );
+        let mut open = lead.term_start.max(lead.committed + 1)..=raft.log.len();
         let committed = open.rfind(|length| {
             raft.has_majority(|peer| peer.id == id || lead.matched(peer.id) >= *length)
         })?;
-        leading(self, leader).committed = committed;
+        leader_state_mut(self, leader).committed = committed;
         Some(committed)
     }
 
     fn has_committed_all(&self, leader: usize) -> bool {
-        self.lead(leader)
+        self.leader_state(leader)
             .is_some_and(|lead| lead.committed == self.raft(leader).log.len())
     }
 
@@ -188,8 +197,8 @@ pub trait Cluster {
     /// committed the previous change and an entry of its own term, and it never removes itself.
     fn change(&mut self, leader: usize, change: Change) -> bool {
         let (since, peers) = self.raft(leader).configuration();
-        let may_change = |lead: &Lead| lead.committed >= since.max(lead.begun);
-        if !self.lead(leader).is_some_and(may_change) {
+        let may_change = |lead: &LeaderState| lead.committed >= since.max(lead.term_start);
+        if !self.leader_state(leader).is_some_and(may_change) {
             return false;
         }
         let mut peers = peers.to_vec();
@@ -198,10 +207,10 @@ pub trait Cluster {
                 Some(peer) => *peer = new,
                 None => peers.push(new),
             },
-            Change::Remove(id) if id == running(self, leader).id => return false,
+            Change::Remove(id) if id == running_node(self, leader).id => return false,
             Change::Remove(id) => {
                 peers.retain(|peer| peer.id != id);
-                leading(self, leader).matched.remove(&id);
+                leader_state_mut(self, leader).matched.remove(&id);
             }
         }
         self.append(leader, Entry::Peers(peers.into()));
@@ -209,34 +218,37 @@ pub trait Cluster {
     }
 }
 
-fn running(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Node {
-    cluster.node_mut(at).expect("the agent runs")
+fn running_node(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Node {
+    cluster.node_mut(at).expect("the agent must be running")
 }
 
-fn leading(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut Lead {
-    match &mut running(cluster, at).role {
-        Role::Leader(lead) => lead,
+fn leader_state_mut(cluster: &mut (impl Cluster + ?Sized), at: usize) -> &mut LeaderState {
+    match &mut running_node(cluster, at).role {
+        NodeRole::Leader(lead) => lead,
         role => panic!("server {at} is a {role:?}"),
     }
 }
 
 /// Makes a running server a follower in `term`, if that is newer than its own.
-fn see_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
+fn observe_term(cluster: &mut (impl Cluster + ?Sized), at: usize, term: u64) {
     if cluster.node(at).is_some() && term > cluster.raft(at).term {
         let raft = cluster.raft_mut(at);
         (raft.term, raft.vote) = (term, None);
-        running(cluster, at).follow(None);
+        running_node(cluster, at).follow(None);
     }
 }
 
 /// Returns whether server `at` grants its vote, following `requestVote` in hashicorp/raft.
 fn request_vote(cluster: &mut (impl Cluster + ?Sized), candidate: usize, at: usize) -> bool {
-    let (id, term) = (running(cluster, candidate).id, cluster.raft(candidate).term);
+    let (id, term) = (
+        running_node(cluster, candidate).id,
+        cluster.raft(candidate).term,
+    );
     let raft = cluster.raft(at);
     if term < raft.term || !raft.is_empty() && raft.peer(id).is_none() {
         return false;
     }
-    see_term(cluster, at, term);
+    observe_term(cluster, at, term);
     let raft = cluster.raft(at);
     let is_granted = match raft.vote {
         Some(vote) => vote == id && (raft.is_empty() || raft.has_voter(id)),

@@ -1,11 +1,11 @@
 //! Runs Raft in fine-grained steps, so that any event can occur between two of them. A server's
 //! ordinal is also its Raft node ID and its address.
 
-use super::records::is_old;
-use super::{Server, World, name};
+use super::records::is_stale;
+use super::{DiskWorld, ModelServer, name};
 use crate::raft::{ALL_ENTRIES, Change, Cluster, Node, Peer, Raft};
 
-impl Cluster for World {
+impl Cluster for DiskWorld {
     fn size(&self) -> usize {
         self.servers.len()
     }
@@ -31,17 +31,17 @@ impl Cluster for World {
     }
 }
 
-impl World {
+impl DiskWorld {
     /// If no cluster exists, the servers bootstrap one as soon as all replicas run.
     pub(super) fn bootstrap(&mut self) {
         let expect = u32::try_from(self.replicas).ok();
-        let waits = |Server { disk, .. }: &&mut Server| {
+        let waits = |ModelServer { disk, .. }: &&mut ModelServer| {
             let state = disk.volume.state.as_ref();
             disk.raft.is_empty() && state.and_then(|state| state.bootstrap_expect) == expect
         };
         let running = Vec::from_iter(self.servers.iter_mut().filter(|it| it.node.is_some()));
         if running.len() == self.replicas && running.iter().all(waits) {
-            for Server { disk, .. } in running {
+            for ModelServer { disk, .. } in running {
                 disk.raft.bootstrap((0..self.replicas).map(Peer::voter));
             }
         }
@@ -57,7 +57,7 @@ impl World {
             .filter(|(write, acknowledged_in)| **acknowledged_in <= term && !raft.has(**write))
             .map(|(write, _)| write)
             .collect();
-        if lacks.is_empty() || self.forgives {
+        if lacks.is_empty() || self.allows_lost_writes {
             return Ok(());
         }
         Err(format!(
@@ -96,7 +96,7 @@ impl World {
             self.runs(*server)
                 && committed.has_voter(*server)
                 && self.raft(*server).log.starts_with(&committed.log)
-                && !is_old(self.marker.as_ref(), *server, &self.servers[*server].disk)
+                && !is_stale(self.marker.as_ref(), *server, &self.servers[*server].disk)
                 && others.all(|other| self.raft(other).has_voter(*server))
         };
         self.lost = self
@@ -115,7 +115,7 @@ impl World {
 
     /// Adds a running server as a non-voter or, with `votes`, promotes it if it has caught up.
     pub(super) fn admit(&mut self, leader: usize, server: usize, votes: bool) {
-        let Some(lead) = self.lead(leader) else {
+        let Some(lead) = self.leader_state(leader) else {
             return;
         };
         let member = Peer {

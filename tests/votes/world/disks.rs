@@ -1,12 +1,12 @@
 //! Loses, copies, restores and replaces the servers' disks and PVCs.
 
-use super::records::{is_old, owner};
-use super::{Backup, Disk, Server, World};
+use super::records::{is_stale, owner};
+use super::{Backup, DiskWorld, ModelDisk, ModelServer};
 use crate::raft::Cluster;
 use convene::server::cluster::ledger::Volume;
 use std::collections::BTreeSet;
 
-impl World {
+impl DiskWorld {
     /// Gives a server a new PVC. Kubernetes then removes the old one from the marker's owners.
     pub(super) fn replace_claim(&mut self, server: usize) {
         self.names += 1;
@@ -38,7 +38,7 @@ impl World {
     /// Erases a server's disk but keeps its PVC.
     pub(super) fn wipe(&mut self, server: usize) {
         let looks_new = !self.servers[server].disk.is_empty() && !self.knows_claim(server);
-        self.lose(server, Disk::default());
+        self.lose(server, ModelDisk::default());
         if looks_new {
             self.forget_lost_writes();
         }
@@ -48,7 +48,7 @@ impl World {
     pub(super) fn lose_claims(&mut self, servers: &[usize]) {
         for server in servers {
             if self.may_lose(*server) {
-                self.lose(*server, Disk::default());
+                self.lose(*server, ModelDisk::default());
                 self.servers[*server].unmounted = None;
                 self.replace_claim(*server);
             }
@@ -63,7 +63,7 @@ impl World {
 
     /// Whether a disk is a copy on a new PVC while another server still has its original PVC.
     pub(super) fn is_lone_copy(&self, server: usize) -> bool {
-        let Server { disk, claim, .. } = &self.servers[server];
+        let ModelServer { disk, claim, .. } = &self.servers[server];
         let Some(state) = &disk.volume.state else {
             return false;
         };
@@ -97,8 +97,8 @@ impl World {
         else {
             return;
         };
-        let is_current = |(server, disk): (usize, &Disk)| {
-            disk.is_on(self.servers[server].claim) && !is_old(self.marker.as_ref(), server, disk)
+        let is_current = |(server, disk): (usize, &ModelDisk)| {
+            disk.is_on(self.servers[server].claim) && !is_stale(self.marker.as_ref(), server, disk)
         };
         if !replaces_claims && !disks.iter().enumerate().all(is_current) {
             return;
@@ -142,7 +142,7 @@ impl World {
         self.replace_claim(server);
         self.node_ids[server] = self.new_name("id");
         let node_id = Some(self.node_ids[server].clone());
-        self.servers[server].disk = Disk {
+        self.servers[server].disk = ModelDisk {
             volume: Volume {
                 has_data: true,
                 node_id,

@@ -1,10 +1,10 @@
 //! Updates the servers' volumes and the marker through convene's production [`Ledger`]. The model
 //! only decides when an update happens, and whether the server is killed between its two writes.
 
-use super::{Disk, World};
+use super::{DiskWorld, ModelDisk};
 use crate::facts::{agent_start, cluster_view, name};
 use crate::raft::{Cluster, Peer, socket};
-use crate::rules::{Rules, peers};
+use crate::rules::{StartRules, peers};
 use convene::server::cluster::ledger::{Ledger, ReadyView, Volume, WriteFirst};
 use convene::server::cluster::marker::{Marker, MarkerStatus};
 use convene::server::cluster::pending_recovery::why_void;
@@ -25,14 +25,14 @@ pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
 }
 
 /// Whether a server's data is stale according to the marker.
-pub(super) fn is_old(marker: Option<&Marker>, server: usize, disk: &Disk) -> bool {
+pub(super) fn is_stale(marker: Option<&Marker>, server: usize, disk: &ModelDisk) -> bool {
     let Volume { node_id, state, .. } = &disk.volume;
     marker.is_some_and(|marker| {
         marker.went_on_without(&name(server), node_id.as_deref(), state.as_ref())
     })
 }
 
-impl World {
+impl DiskWorld {
     pub(super) fn new_name(&mut self, kind: &str) -> String {
         self.names += 1;
         format!("{kind}-{}", self.names)
@@ -71,7 +71,7 @@ impl World {
             let disk = &mut self.servers[number].disk;
             // The stale data is archived.
             if disk.volume.has_data && !volume.has_data {
-                *disk = Disk::default();
+                *disk = ModelDisk::default();
             }
             disk.volume = volume;
         }
@@ -101,7 +101,7 @@ impl World {
                 .collect();
         }
         let old = self.marker.as_ref();
-        if self.rules == Rules::ForgetsClaims && old.is_none_or(|old| !old.formed) {
+        if self.rules == StartRules::ForgetsClaims && old.is_none_or(|old| !old.formed) {
             let known = |server: &String| {
                 *server == name(writer)
                     || old.is_some_and(|old| old.latest_data.contains_key(server))
@@ -165,10 +165,10 @@ impl World {
         let Some(at) = self.leader() else {
             return false;
         };
-        let lead = self.lead(at).unwrap();
+        let lead = self.leader_state(at).unwrap();
         let is_reached = at == server
-            || self.leader_of(server) == Some(at) && lead.matched(server) >= lead.begun;
-        lead.committed >= lead.begun && is_reached && self.raft(at).has_voter(server)
+            || self.leader_of(server) == Some(at) && lead.matched(server) >= lead.term_start;
+        lead.committed >= lead.term_start && is_reached && self.raft(at).has_voter(server)
     }
 
     pub(super) fn record_ready(&mut self, server: usize) {
@@ -211,7 +211,7 @@ impl World {
         let raft = self.raft(server);
         let (since, _) = raft.configuration();
         self.leader_of(server).is_some_and(|leader| {
-            let committed = self.lead(leader).map_or(0, |lead| lead.committed);
+            let committed = self.leader_state(leader).map_or(0, |lead| lead.committed);
             since <= committed && self.raft(leader).log.starts_with(&raft.log[..since])
         })
     }
@@ -219,7 +219,7 @@ impl World {
     /// Records in the marker that the leader is about to remove a stopped server.
     pub(super) fn record_removal(&mut self, server: usize) {
         let Some(leader) = self.leader() else { return };
-        if self.rules != Rules::WithoutRemovals {
+        if self.rules != StartRules::WithoutRemovals {
             let (name, id) = (name(server), self.node_ids[server].clone());
             self.record(leader, |ledger| ledger.remove(&name, &id));
         }
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Records that a server is about to request a leave, if the others keep quorum without it.
-    pub(super) fn ask_to_leave(&mut self, server: usize) {
+    pub(super) fn request_leave(&mut self, server: usize) {
         let may_leave = self.others(server).keep_quorum_after_leave();
         if !self.runs(server) || !may_leave {
             return;
@@ -246,7 +246,8 @@ impl World {
         } else {
             Vec::new()
         };
-        self.servers[server].has_asked = self.record(server, |ledger| ledger.leave(&raft_peers));
+        self.servers[server].has_requested_leave =
+            self.record(server, |ledger| ledger.leave(&raft_peers));
     }
 
     /// Completes a server's shutdown, whether or not its leave succeeded.
@@ -258,11 +259,13 @@ impl World {
         let mut others = (0..self.servers.len()).filter(|other| self.reaches(server, *other));
         let is_removed =
             others.any(|other| other != server && !lists_it(other) && !self.raft(other).is_empty());
-        let has_left = self.servers[server].has_asked && is_removed && !lists_it(server);
+        let has_left = self.servers[server].has_requested_leave && is_removed && !lists_it(server);
         let returns = server < self.replicas;
-        if has_left || self.rules == Rules::GivesUpItsPart && !returns {
+        if has_left || self.rules == StartRules::DropsMarkerEntries && !returns {
             self.record(server, |ledger| ledger.left(returns));
-        } else if self.rules == Rules::AssumesRemoval && self.servers[server].has_asked {
+        } else if self.rules == StartRules::AssumesRemoval
+            && self.servers[server].has_requested_leave
+        {
             let marker = self.marker.get_or_insert_default();
             marker.record_removal(&name(server));
         }
