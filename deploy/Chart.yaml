@@ -5,5 +5,5 @@ type: application
 version: 0.1.0
 # The version of Consul.
 appVersion: 1.22.6
-# The end `-0` accepts versions such as `1.37.2-gke.100`.
+# The `-0` suffix allows pre-release versions such as `1.37.2-gke.100`.
 kubeVersion: ">=1.21.0-0"

@@ -2,25 +2,25 @@
 
 # The number of servers: 1, 3 or 5.
 replicaCount: 3
-# Settings of Consul's servers, by their names in Consul's documentation. They are visible in the Pods, so write no secrets here.
+# Consul server configuration, using the keys from Consul's documentation. It is visible in the Pod spec, so do not put secrets here.
 extraConfig: {}
-# More flags of `consul agent` for the servers: `[-log-json]`. Unlike `extraConfig`, they can use a variable of `extraEnvVars` as `$(NAME)`.
+# Extra `consul agent` flags for the servers: `[-log-json]`. Unlike `extraConfig`, they can reference a variable from `extraEnvVars` as `$(NAME)`.
 extraArgs: []
-# ACLs, TLS and gossip encryption, with all tokens, certificates and keys. The API is then at port 8501, else at port 8500.
+# Enables ACLs, TLS and gossip encryption, and generates all tokens, certificates and keys. The API then listens on port 8501 instead of 8500.
 secure: true
 ui:
-  # Consul's web interface.
+  # Enables the Consul web UI.
   enabled: true
 
 image:
-  # Consul's image, with its registry.
+  # The Consul image, including its registry.
   repository: hashicorp/consul
   # A tag, or a digest such as `sha256:…`.
   tag: 1.22.6
-  # `Always`, `IfNotPresent` or `Never`, for all images that have no `pullPolicy` of their own.
+  # `Always`, `IfNotPresent` or `Never`. Applies to every image without its own `pullPolicy`.
   pullPolicy: ""
 conveneImage:
-  # The image of convene, with its registry.
+  # The convene image, including its registry.
   repository: convene
   # A tag, or a digest such as `sha256:…`.
   tag: 0.1.0
@@ -31,26 +31,26 @@ global:
   imageRegistry: ""
 
 persistence:
-  # The size of each server's volume. A change takes some steps, so choose at least `10Gi` for production.
+  # The size of each server's volume. Resizing takes manual steps, so choose at least `10Gi` for production.
   size: 1Gi
   # The StorageClass of the servers' volumes, if not the default.
   storageClass: ""
-# What each server requests. Set no CPU limit, since a throttled leader loses its leadership.
+# The resources of each server. Avoid a CPU limit, because a throttled leader loses leadership.
 resources: {requests: {cpu: 100m, memory: 256Mi}}
-# Limits for all containers that have none, if a quota or policy demands them: `{cpu: "1", memory: 1Gi}`.
+# Default limits for containers that have none, if a quota or policy requires them: `{cpu: "1", memory: 1Gi}`.
 limits: {}
-# The least that each container requests, if a LimitRange demands it: `{cpu: 50m, memory: 32Mi}`.
+# Minimum requests for every container, if a LimitRange requires them: `{cpu: 50m, memory: 32Mi}`.
 requests: {}
 
 # `soft` lets servers share a node if there are too few nodes. `hard` never does.
 podAntiAffinityPreset: soft
-# The servers' own affinity. It replaces that of `podAntiAffinityPreset`.
+# The servers' affinity. Overrides `podAntiAffinityPreset`.
 affinity: {}
-# How to spread the servers. It replaces the even spread over zones. A rule without `labelSelector` counts the servers.
+# Replaces the default spread of servers across zones. A constraint without `labelSelector` selects the servers.
 topologySpreadConstraints: []
-# Labels of the nodes for servers and Jobs.
+# The node selector for servers and Jobs.
 nodeSelector: {}
-# Taints that servers and Jobs tolerate.
+# Tolerations for servers and Jobs.
 tolerations: []
 # The servers' PriorityClass.
 priorityClassName: ""
@@ -60,7 +60,7 @@ podDisruptionBudget:
 fastFailover:
   # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.
   enabled: false
-# How long a server may take to stop, at least 30. It needs only seconds, unless it must wait for another server's restart.
+# The servers' grace period in seconds, at least 30. A shutdown takes only seconds, unless it has to wait for another server's restart.
 terminationGracePeriodSeconds: 120
 
 # Labels of all objects and Pods.
@@ -71,25 +71,25 @@ commonAnnotations: {}
 podLabels: {}
 # Annotations of all Pods.
 podAnnotations: {}
-# Fields of all Pods' `securityContext`. They replace single fields of the chart, and `null` removes one.
+# Overrides individual fields of every Pod's `securityContext`. `null` removes a field.
 podSecurityContext: {}
-# The same for all containers.
+# Overrides individual fields of every container's `securityContext`. `null` removes a field.
 containerSecurityContext: {}
 serviceAccount:
-  # Annotations of the servers' ServiceAccount, and of that for backups.
+  # Annotations of the server and backup ServiceAccounts.
   annotations: {}
 
 # Environment variables of the servers: `[{name: NAME, value: VALUE}]`.
 extraEnvVars: []
-# Volumes of the servers' Pods, as in Kubernetes.
+# Extra volumes for the server Pods.
 extraVolumes: []
-# Where Consul sees these volumes.
+# Extra volume mounts for the Consul container.
 extraVolumeMounts: []
-# Containers beside Consul in the servers' Pods.
+# Sidecar containers for the server Pods.
 sidecars: []
-# Containers that end before Consul starts.
+# Extra init containers for the server Pods.
 initContainers: []
-# Other Kubernetes objects of this release. They can contain templates, such as `{{ .Release.Namespace }}`.
+# Extra Kubernetes objects to deploy with the release. They can contain templates, such as `{{ .Release.Namespace }}`.
 extraDeploy: []
 
 service:
@@ -97,64 +97,64 @@ service:
   type: ClusterIP
   # Annotations of this Service.
   annotations: {}
-  # Which load balancer to use, if there are several.
+  # The load balancer class, if the cluster has several.
   loadBalancerClass: ""
-  # The networks that may use the load balancer: `[10.0.0.0/8]`.
+  # The CIDR ranges that may access the load balancer: `[10.0.0.0/8]`.
   loadBalancerSourceRanges: []
 ingress:
-  # The API and the UI behind an Ingress.
+  # Exposes the API and the UI through an Ingress.
   enabled: false
   # The IngressClass, if not the default.
   className: ""
-  # The host name of the UI. Without it, the Ingress answers for all names.
+  # The hostname of the UI. If empty, the Ingress matches all hosts.
   hostname: ""
-  # `true` uses the certificate in the Secret `HOSTNAME-tls`. A list such as `[{hosts: [HOSTNAME], secretName: SECRET}]` names others.
+  # `true` uses the certificate in the Secret `HOSTNAME-tls`. To use other Secrets, pass a list: `[{hosts: [HOSTNAME], secretName: SECRET}]`.
   tls: false
   # Annotations of the Ingress, for example for cert-manager.
   annotations: {}
 external:
-  # A load balancer for each server, so that machines, other Kubernetes clusters and other datacenters can join.
+  # Creates a load balancer for each server, so that VMs, other Kubernetes clusters and other datacenters can join.
   enabled: false
   # Annotations of these load balancers, for example for an internal address.
   annotations: {}
-  # Which load balancer to use. On GKE it must accept TCP and UDP together.
+  # The load balancer class. On GKE, it must support mixed TCP and UDP.
   loadBalancerClass: ""
 networkPolicy:
-  # Only servers and clients of this release reach ports 8300 and 8301, but with `external` or `node-address`, everybody does. The API, DNS and metrics stay open.
+  # Restricts ports 8300 and 8301 to this release's servers and clients, unless `external` or `node-address` is enabled. The API, DNS and metrics stay open.
   enabled: false
-  # More rules, for example for clients in other namespaces: `[{from: [{namespaceSelector: {}}]}]`.
+  # Extra ingress rules, for example for clients in other namespaces: `[{from: [{namespaceSelector: {}}]}]`.
   extraIngress: []
 
 backup:
-  # Saves Consul regularly. A test restores each backup. The first starts at once: with Flux, consider `disableWaitForJobs`.
+  # Takes scheduled backups, and verifies each with a test restore. The first one starts immediately, so with Flux, consider `disableWaitForJobs`.
   enabled: false
-  # When to back up, as in cron.
+  # The backup schedule, in cron syntax.
   schedule: "0 * * * *"
-  # How many backups are kept.
+  # The number of backups to keep.
   keep: 30
-  # The Secret with `rclone.conf`, for a bucket. Without it, backups are on the volume `consul-backup`.
+  # The Secret that holds `rclone.conf` for a bucket. If empty, backups are stored on the `consul-backup` volume.
   secret: ""
   # The size of the volume `consul-backup`.
   size: 5Gi
   # The StorageClass of the volume `consul-backup`. Choose one whose volumes survive the loss of the Kubernetes cluster.
   storageClass: ""
-  # The image of rclone, with its registry.
+  # The rclone image, including its registry.
   image: {repository: rclone/rclone, tag: 1.75.2}
   # Environment variables for rclone: `[{name: HTTPS_PROXY, value: ADDRESS}]`.
   extraEnvVars: []
-  # Annotations of the ServiceAccount for backups, such as the role that may use the bucket.
+  # Annotations of the backup ServiceAccount, such as an IAM role with access to the bucket.
   serviceAccount: {annotations: {}}
 
 monitoring:
-  # Alerts and metrics for the Prometheus Operator.
+  # Creates a PodMonitor and alerts for the Prometheus Operator.
   enabled: false
-  # Labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack sees them only with `{release: ITS-RELEASE}`.
+  # Labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack selects them only with `{release: ITS-RELEASE}`.
   labels: {}
 client:
-  # A Consul client on each node. The namespace needs the Pod Security level `privileged`.
+  # Runs a Consul client on each node. The namespace needs the `privileged` Pod Security level.
   enabled: false
 sync:
-  # Registers Pods with convene's annotations in Consul. Needs `client.enabled`.
+  # Registers Pods that have convene's annotations in Consul. Requires `client.enabled`.
   enabled: false
-# More directories of `deploy/components`: `acls`, `external`, `gossip-encryption`, `locks`, `no-kubernetes-api`, `node-address`, `openshift`, `pod-ip`, `secure/step-1`, `secure/step-2` or `tls`. Each one's `kustomization.yaml` says what it does.
+# Extra components from `deploy/components`: `acls`, `external`, `gossip-encryption`, `locks`, `no-kubernetes-api`, `node-address`, `openshift`, `pod-ip`, `secure/step-1`, `secure/step-2` or `tls`. Each is described in its `kustomization.yaml`.
 components: []

@@ -14,7 +14,7 @@ spec:
       terminationGracePeriodSeconds: 30
       # Clients do not use the Kubernetes API: they find the servers by DNS.
       automountServiceAccountToken: false
-      # A rollout would stop at a node with Windows, since no Pod could start there.
+      # A Pod cannot start on a Windows node, which would block rollouts.
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
       securityContext:
@@ -39,19 +39,20 @@ spec:
           command: [/convene/convene, run, --]
           args: [consul, agent, -node=$(NODE_NAME), -data-dir=/consul/data, -config-dir=/consul/config]
           env:
-            # The client's name in Consul. convene makes the node ID from this name. So Consul treats the next Pod on this node as the same
-            # client.
+            # The client's node name in Consul. convene derives the node ID from it, so Consul
+            # treats the next Pod on this node as the same client.
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            # convene answers the probes at this port.
+            # convene serves its HTTP probes on this port.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
-            # The same time as terminationGracePeriodSeconds, which clients cannot read from the Kubernetes API.
+            # Keep this equal to terminationGracePeriodSeconds, which clients cannot read from the
+            # Kubernetes API.
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
           ports:
             - {name: http, containerPort: 8500, hostPort: 8500}
             - {name: serf-lan, containerPort: 8301}
             - {name: serf-lan-udp, containerPort: 8301, protocol: UDP}
             - {name: convene, containerPort: 8510}
-          # If the agent fails, `kubectl describe pod` shows the end of the container's log.
+          # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {requests: {cpu: 50m, memory: 64Mi}}
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
@@ -62,7 +63,7 @@ spec:
             - {name: convene, mountPath: /convene, readOnly: true}
             - {name: data, mountPath: /consul/data}
       volumes:
-        # This must stay the first volume in the list, since components add their files to the first volume.
+        # Keep this volume first: components add their files to it by index.
         - {name: config, projected: {sources: [{configMap: {name: consul-client-config}}]}}
         - {name: convene, emptyDir: {}}
         - {name: data, emptyDir: {}}

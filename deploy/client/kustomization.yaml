@@ -1,6 +1,7 @@
-# Installs a Consul client on every node. Applications reach the client at the address of their node (status.hostIP), port 8500.
+# Installs a Consul client on every node. Applications reach it on port 8500 of their node's IP
+# (status.hostIP).
 #     kubectl apply -k deploy/client
-# The namespace must have the Pod Security level privileged, since the client uses a port of the node.
+# The namespace needs the privileged Pod Security level, because the client uses a hostPort.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

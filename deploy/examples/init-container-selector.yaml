@@ -10,14 +10,15 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: consul}
 rules:
-  # To find the servers by a label selector. Kubernetes cannot limit this right to some Pods.
-  # Without it: convene finds no server by the selector, and logs this rule with the reason DiscoveryFailed.
+  # To discover the servers by label selector. RBAC cannot restrict `list` to some Pods.
+  # Without it: the selector finds no servers, and convene logs this rule with the reason
+  # DiscoveryFailed.
   - {apiGroups: [""], resources: [pods], verbs: [list]}
-  # To find out why this server stops.
+  # To determine why this server is stopping.
   # Without it: a server leaves the cluster even if only its container restarts.
   - {apiGroups: [""], resources: [pods], verbs: [get]}
   # To create Events.
-  # Without it: the preStop hook leaves no trace.
+  # Without it: the preStop hook's actions are not recorded anywhere.
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

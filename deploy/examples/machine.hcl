@@ -1,7 +1,7 @@
-# A client on a machine outside of Kubernetes, for servers with `secure` and `external`. docs/applications.md has the commands that copy
-# its secrets.
+# A client on a VM outside Kubernetes, for servers with the `secure` and `external` components.
+# docs/applications.md has the commands that copy its secrets.
 
-# Write the addresses of your servers' load balancers here.
+# Replace these with the addresses of your servers' load balancers.
 retry_join = ["203.0.113.10", "203.0.113.11", "203.0.113.12"]
 tls {
   defaults {

@@ -1,12 +1,12 @@
-# For Prometheus without its operator: the metrics of Consul's servers, and of convene. Replace the words in capitals. Keep the names of the
-# jobs and the labels, since the alerts use them.
+# Scrape configs for the Consul servers and convene, for Prometheus without the operator. Replace
+# the uppercase placeholders. Keep the job names and labels, which the alerts depend on.
 scrape_configs:
   - job_name: consul-server
     metrics_path: /v1/agent/metrics
     params: {format: [prometheus]}
-    # Without TLS, write `http` here and in the regex. Without ACLs, remove `authorization`.
+    # Without TLS, use `http` here and in the regex. Without ACLs, remove `authorization`.
     scheme: https
-    # The certificates do not contain the Pods' addresses.
+    # The certificates do not include the Pod IPs.
     tls_config: {insecure_skip_verify: true}
     authorization: {credentials_file: FILE-WITH-THE-TOKEN}
     kubernetes_sd_configs: &pods [{role: pod, namespaces: {names: [NAMESPACE]}}]

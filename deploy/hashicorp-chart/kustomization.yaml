@@ -1,8 +1,9 @@
-# Adds a Service for each of up to five servers, and convene's rights, to a release of HashiCorp's Helm chart. The servers' image must
-# contain convene: see docs/migrate.md. If your release sets `global.name=consul`, run this command:
+# Adds per-Pod Services for up to five servers, and convene's RBAC permissions, to a release of
+# HashiCorp's Helm chart. The server image must contain convene: see docs/migrate.md. If your
+# release sets `global.name=consul`, run:
 #     kubectl apply -n NAMESPACE -k deploy/hashicorp-chart
-# Without `global.name`, the chart puts the name of the release in front of all names. Then run this command, with that name instead of
-# RELEASE:
+# Without `global.name`, the chart prefixes all names with the release name. In that case,
+# substitute it for RELEASE and run:
 #     kubectl kustomize deploy/hashicorp-chart | sed 's/consul-/RELEASE-consul-/' | kubectl apply -n NAMESPACE -f -
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -1,5 +1,6 @@
-# Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
+# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the
+# same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the Service needs
+# both families.
 apiVersion: v1
 kind: List
 items:

@@ -1,11 +1,13 @@
-# The policy for the clients' token, which Consul's agent and convene share: see deploy/components/acls. components/secure creates the
-# policy and the token, as do these commands:
+# The policy for the clients' token, which the agent and convene share: see deploy/components/acls.
+# components/secure creates the policy and the token. To create them yourself:
 #     consul acl policy create -name consul-client -rules @deploy/policies/client.hcl
 #     consul acl token create -policy-name consul-client -secret TOKEN    # the one in the Secret consul-client-acl
-# A client has the name of its node or Pod. So the rules allow all names except those of the servers. Applications need their own tokens.
+# Clients are named after their node or Pod, so the rules allow all names except the servers'.
+# Applications need their own tokens.
 
-# convene makes the agent leave the cluster when it stops, and join the servers again if it has lost them. Without this right, a signal
-# makes the agent leave. Consul can break off such a leave, and the node's next client is then missing in Consul for one or two minutes.
+# convene makes the agent leave on shutdown, and rejoin if it loses the servers. Without this
+# permission, convene triggers the leave with a signal. Consul can abort such a leave, and the
+# node's next client is then missing from Consul for one or two minutes.
 agent_prefix "" {
   policy = "write"
 }
@@ -13,7 +15,8 @@ agent_prefix "consul-server-" {
   policy = "deny"
 }
 
-# The agent registers itself in the catalog. convene reads which servers are alive, and whether they list the agent as alive.
+# The agent registers itself in the catalog. convene checks which servers are alive, and whether
+# they list the agent as alive.
 node_prefix "" {
   policy = "write"
 }
@@ -21,7 +24,8 @@ node_prefix "consul-server-" {
   policy = "read"
 }
 
-# The agent compares its services with those in the catalog. Without this right, the agent would write all its services again every minute.
+# For anti-entropy. Without this permission, the agent would re-register all its services every
+# minute.
 service_prefix "" {
   policy = "read"
 }

@@ -1,8 +1,9 @@
-# The policy for a read-only token for Prometheus. `convene check` can use this token too, instead of the agent's token. This command
-# creates the policy:
+# The policy for a read-only token for Prometheus. `convene check` can also use it instead of the
+# agent's token. To create the policy:
 #     consul acl policy create -name consul-probe -rules @deploy/policies/probe.hcl
 
-# `check ready` reads which server's agent answers, and whether that server receives the leader's log. Prometheus reads the metrics.
+# `check ready` reads the agent's identity and whether it is replicating the leader's log.
+# Prometheus reads the metrics.
 agent_prefix "" {
   policy = "read"
 }

@@ -1,6 +1,8 @@
-# Runs `convene recover` on a server's volume if the server's own container does not run. Write the server's name into pod.yaml, in two
-# places, and follow docs/recovery.md. On OpenShift, also add this line below: components: [../components/openshift]
-# If the servers start after `convene init`, add the component ../components/consul-for-recovery, and name your image of Consul below.
+# Runs `convene recover` on a server's volume when the server's own container is not running. Set
+# the server's name in both places in pod.yaml, and follow docs/recovery.md.
+# On OpenShift, also add this line below: components: [../components/openshift]
+# If the servers use `convene init`, add the component ../components/consul-for-recovery, and set
+# your Consul image below.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -6,7 +6,7 @@ metadata:
   labels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: recover}
 spec:
   restartPolicy: Never
-  # Use the servers' ServiceAccount, which has the right to change the cluster marker.
+  # The servers' ServiceAccount has permission to update the cluster marker.
   serviceAccountName: consul-server
   automountServiceAccountToken: true
   securityContext:
@@ -32,7 +32,7 @@ spec:
         - {name: config, mountPath: /consul/config, readOnly: true}
   volumes:
     - {name: data, persistentVolumeClaim: {claimName: data-consul-server-0}}
-    # With components/tls, convene needs these certificates to find out whether the other servers have a leader.
+    # With components/tls, convene needs these certificates to query the other servers for a leader.
     - name: config
       projected:
         sources:

@@ -1,8 +1,8 @@
 # Installs three Consul servers on three nodes:
 #     kubectl apply -k deploy/server
 # If you have fewer nodes, add components/one-node: see docs/install.md.
-# Consul's settings are in server.hcl. For another number of servers, set `replicas` in your own kustomization: see docs/operate.md.
-# The Services and rights in this directory are enough for up to five servers.
+# Consul's config is in server.hcl. To change the number of servers, set `replicas` in your own
+# kustomization: see docs/operate.md. The Services and RBAC rules here cover up to five servers.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# While nodes are drained, Kubernetes stops only one server at a time.
+# Limits node drains to one server at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,5 @@
-# The StatefulSet's headless Service. It includes servers that are not ready, since they must find each other to become ready.
+# The StatefulSet's headless Service. It includes unready servers, which must discover each other in
+# order to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +14,7 @@ spec:
     - {name: serf-lan, port: 8301}
     - {name: http, port: 8500}
 ---
-# The Service for applications and the UI. It selects only servers that are ready.
+# The Service for applications and the UI. It routes only to ready servers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,8 +27,9 @@ spec:
     - {name: dns-tcp, port: 8600}
     - {name: dns-udp, port: 8600, protocol: UDP}
 ---
-# Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod
-# is replaced. A server uses IPv4 if its Pod has it, so with dual stack the Service needs both families.
+# The per-Pod Services, each named after its Pod. A server advertises the ClusterIP, which stays the
+# same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the Service needs
+# both families.
 apiVersion: v1
 kind: Service
 metadata:

@@ -6,7 +6,7 @@ metadata:
 spec:
   serviceName: consul-server
   replicas: 3
-  # With OrderedReady, Kubernetes would create the second server only when the first one is ready. But the first one needs the others to
+  # OrderedReady would deadlock: the first server cannot become ready until the others exist to
   # elect a leader.
   podManagementPolicy: Parallel
   selector: {matchLabels: &labels {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}}
@@ -15,15 +15,16 @@ spec:
       labels:
         app.kubernetes.io/name: consul
         app.kubernetes.io/component: server
-        # The server's own Service selects this label. convene changes the label before the server stops, so that the Service refuses new
-        # connections.
+        # The per-Pod Service selects this label. convene changes it before the server stops, so
+        # that the Service refuses new connections.
         convene.dev/reachable: "true"
       annotations:
         kubectl.kubernetes.io/default-container: consul
-        # Without this annotation, the cluster autoscaler would never remove a node that runs a server, because of the emptyDir volumes.
+        # Otherwise the emptyDir volumes would stop the cluster autoscaler from removing a server's
+        # node.
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: convene,tmp
     spec:
-      # A restart takes only seconds, but a server may first have to wait until another server is ready again.
+      # A restart takes seconds, but a server may first have to wait for another to become ready.
       terminationGracePeriodSeconds: 120
       serviceAccountName: consul-server
       automountServiceAccountToken: true
@@ -39,11 +40,12 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector: {matchLabels: *labels}
-      # Spreads the servers over the zones, if the nodes have zones. Otherwise the loss of one zone could cost the quorum.
+      # Spreads the servers across zones, if there are any, so that a zone outage does not break
+      # quorum.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          # Do not use DoNotSchedule here: it could block a server whose volume exists in only one zone.
+          # DoNotSchedule could block a server whose volume is bound to one zone.
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: *labels}
       initContainers:
@@ -70,18 +72,19 @@ spec:
             - {name: dns-udp, containerPort: 8600, protocol: UDP}
             - {name: convene, containerPort: 8510}
           env:
-            # convene answers the probes at this port.
+            # convene serves its HTTP probes on this port.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
-            # If you change terminationGracePeriodSeconds, change this too. A server uses this value if it cannot read the Pod's own one from the
-            # Kubernetes API.
+            # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it
+            # cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: 120s}
-          # If the agent fails, `kubectl describe pod` shows the end of the container's log.
+          # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
           # There is no CPU limit, since a throttled leader loses its leadership.
           resources: {requests: {cpu: 100m, memory: 256Mi}}
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # Since Kubernetes 1.37, a rollout replaces all servers that are not ready at once. So /serving outlasts an election, and the long
-          # timeout outlasts a disk that stalls.
+          # Since Kubernetes 1.37, a rollout replaces all unready servers at once. /serving
+          # therefore keeps succeeding during an election, and the long timeout tolerates a stalled
+          # disk.
           readinessProbe: {httpGet: {path: /serving, port: 8510}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
           securityContext: *restricted
           volumeMounts:
@@ -91,7 +94,7 @@ spec:
             # Consul needs /tmp for snapshots, and the root file system is read-only.
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # This must stay the first volume in the list, since components add their files to the first volume.
+        # Keep this volume first: components add their files to it by index.
         - {name: config, projected: {sources: [{configMap: {name: consul-server-config}}]}}
         - {name: convene, emptyDir: {}}
         - {name: tmp, emptyDir: {}}

@@ -10,10 +10,10 @@ spec:
     spec:
       serviceAccountName: consul-sync
       automountServiceAccountToken: true
-      # A rollout would stop at a node with Windows, since no Pod could start there.
+      # A Pod cannot start on a Windows node, which would block rollouts.
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
-      # During a rollout, the next node's Pod is replaced only when all applications of this node are registered.
+      # A rollout moves on to the next node only after this node's applications are registered.
       readinessGates: [{conditionType: convene.dev/registered}]
       securityContext:
         runAsNonRoot: true
@@ -27,11 +27,12 @@ spec:
           args: [sync]
           env:
             - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-            # convene accepts an IPv6 address here without brackets, as Consul's own command does.
+            # Like the Consul CLI, convene accepts an IPv6 address without brackets here.
             - {name: CONSUL_HTTP_ADDR, value: "$(HOST_IP):8500"}
-            # With hostNetwork, `sync` cannot find out the name of its Pod.
+            # With hostNetwork, the hostname is not the Pod's name.
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            # You need this token only with ACLs. It comes from the Secret consul-sync-acl, and needs the policy deploy/policies/sync.hcl.
+            # Needed only with ACLs. The token comes from the consul-sync-acl Secret, and needs the
+            # policy in deploy/policies/sync.hcl.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
           resources: {requests: {cpu: 20m, memory: 48Mi}}
           securityContext:

@@ -1,4 +1,7 @@
-{{- /* Returns which parts of the chart are on. Use it as `{{- $on := include "convene.parts" . | fromYaml }}`. */ -}}
+{{- /*
+Returns which parts of the chart are enabled. Usage: `{{- $on := include "convene.parts" . |
+fromYaml }}`.
+*/ -}}
 {{- define "convene.parts" -}}
 {{- $components := .Values.components | default list -}}
 acls: {{ or .Values.secure (has "acls" $components) }}
@@ -14,7 +17,7 @@ openshift: {{ has "openshift" $components }}
 podIp: {{ has "pod-ip" $components }}
 {{- end -}}
 
-{{- /* Returns dictionaries as one, in YAML. The last one wins. A field that is null is removed. */ -}}
+{{- /* Merges dictionaries and returns YAML. The last one wins, and null removes a field. */ -}}
 {{- define "convene.merge" -}}
 {{- $result := dict -}}
 {{- range . -}}
@@ -25,7 +28,10 @@ podIp: {{ has "pod-ip" $components }}
 {{- if $result }}{{ toYaml $result }}{{ end -}}
 {{- end -}}
 
-{{- /* The same for labels and annotations, which must be strings. People write `true` and `8500` too. */ -}}
+{{- /*
+Like convene.merge, but converts values such as `true` and `8500` to strings, as labels and
+annotations require.
+*/ -}}
 {{- define "convene.strings" -}}
 {{- $result := dict -}}
 {{- range $name, $value := include "convene.merge" . | fromYaml -}}
@@ -35,8 +41,9 @@ podIp: {{ has "pod-ip" $components }}
 {{- end -}}
 
 {{- /*
-Returns the labels and annotations of an object: `(dict "context" . "component" "server" "labels" DICT "annotations" DICT)`. These labels change
-with each version of the chart. So they must never stand in selectors, Pods or volumeClaimTemplates.
+Returns an object's labels and annotations. Arguments: `(dict "context" . "component" "server"
+"labels" DICT "annotations" DICT)`. The labels change with every chart version, so never use them in
+selectors, Pods or volumeClaimTemplates.
 */ -}}
 {{- define "convene.metadata" -}}
 {{- $standard := dict
@@ -54,7 +61,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{- /* Returns the labels and annotations of Pods, with the same arguments. Pods restart when these change. */ -}}
+{{- /* Like convene.metadata, but for Pods, which restart when the result changes. */ -}}
 {{- define "convene.podMetadata" -}}
 {{- $own := dict "app.kubernetes.io/name" "consul" "app.kubernetes.io/component" .component -}}
 labels:
@@ -65,7 +72,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{- /* Returns the fields that all Pods have. */ -}}
+{{- /* Returns the fields common to all Pods. */ -}}
 {{- define "convene.pod" -}}
 {{- $context := dict "runAsNonRoot" true "runAsUser" 100 "runAsGroup" 1000 "fsGroup" 1000 "seccompProfile" (dict "type" "RuntimeDefault") -}}
 {{- /* OpenShift assigns a range of IDs to each namespace. */ -}}
@@ -82,7 +89,7 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
-{{- /* Returns on which nodes servers and Jobs run. */ -}}
+{{- /* Returns the node placement of servers and Jobs. */ -}}
 {{- define "convene.nodes" -}}
 nodeSelector:
   {{- include "convene.strings" (list (dict "kubernetes.io/os" "linux") .Values.nodeSelector) | nindent 2 }}
@@ -92,13 +99,18 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{- /* Returns the fields that all containers have: `(list . IMAGE RESOURCES)`. A fourth item says that RESOURCES are from the values. */ -}}
+{{- /*
+Returns the fields common to all containers. Arguments: `(list . IMAGE RESOURCES)`. A fourth item
+marks RESOURCES as coming from the values.
+*/ -}}
 {{- define "convene.container" -}}
 {{- $values := (first .).Values -}}
 {{- $image := index . 1 -}}
 {{- $repository := $image.repository -}}
 {{- with ($values.global).imageRegistry | default "" | trimSuffix "/" -}}
-  {{- /* It replaces the registry in the name, which is the first part if that has a dot or a port. */ -}}
+  {{- /*
+  Replace the image's registry, which is its first segment if that has a dot or a port.
+  */ -}}
   {{- $repository = printf "%s/%s" . (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") -}}
 {{- end -}}
 image: {{ printf "%s%s%s" $repository (ternary "@" ":" (hasPrefix "sha256:" $image.tag)) $image.tag | quote }}
@@ -107,7 +119,7 @@ imagePullPolicy: {{ . }}
 {{- end }}
 {{- $resources := deepCopy (index . 2 | default dict) }}
 {{- if lt (len .) 4 }}
-  {{- /* No value sets these requests, so a lower limit lowers them. */ -}}
+  {{- /* These requests are not configurable, so cap them at the limits. */ -}}
   {{- range $name, $limit := $values.limits -}}
     {{- if lt (include "convene.number" $limit | float64) (get $resources.requests $name | default 0 | include "convene.number" | float64) -}}
       {{- $_ := set $resources.requests $name $limit -}}
@@ -121,13 +133,16 @@ securityContext:
   {{- include "convene.merge" (list $context $values.containerSecurityContext) | nindent 2 }}
 {{- end -}}
 
-{{- /* Returns the resources of a container, with the least requests, and with the limits that it lacks: `(list . RESOURCES)`. */ -}}
+{{- /*
+Returns a container's resources with the minimum requests and default limits applied. Arguments:
+`(list . RESOURCES)`.
+*/ -}}
 {{- define "convene.resources" -}}
 {{- $resources := deepCopy (last . | default dict) -}}
 {{- $own := $resources.limits | default dict -}}
 {{- range $name, $least := (first .).Values.requests -}}
   {{- $requests := $resources.requests | default dict -}}
-  {{- /* Without a request, Kubernetes takes the limit. */ -}}
+  {{- /* Kubernetes defaults a missing request to the limit. */ -}}
   {{- $request := get $requests $name | default (get $own $name) | default 0 -}}
   {{- if lt (include "convene.number" $request | float64) (include "convene.number" $least | float64) -}}
     {{- $_ := set $resources "requests" (set $requests $name $least) -}}
@@ -145,7 +160,10 @@ securityContext:
 {{- toYaml $resources -}}
 {{- end -}}
 
-{{- /* Returns a container that somebody has written in the values, with `requests` and `limits`: `(list . CONTAINER)`. */ -}}
+{{- /*
+Returns a user-supplied container with the `requests` and `limits` values applied. Arguments: `(list
+. CONTAINER)`.
+*/ -}}
 {{- define "convene.extraContainer" -}}
 {{- $container := deepCopy (last .) -}}
 {{- if or (first .).Values.limits (first .).Values.requests }}{{ $_ := set $container "resources" (include "convene.resources" (list (first .) $container.resources) | fromYaml) }}{{ end -}}
@@ -153,8 +171,8 @@ securityContext:
 {{- end -}}
 
 {{- /*
-Returns a quantity such as `100m` or `1Gi` as a number. Kubernetes itself turns `1.1Gi` into `1181116006400m`, and Helm turns `1073741824` into
-`1.073741824e+09`.
+Converts a quantity such as `100m` or `1Gi` to a number. It also handles `1181116006400m`
+(Kubernetes' form of `1.1Gi`) and `1.073741824e+09` (Helm's form of `1073741824`).
 */ -}}
 {{- define "convene.number" -}}
 {{- $units := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 -}}
@@ -162,19 +180,24 @@ Returns a quantity such as `100m` or `1Gi` as a number. Kubernetes itself turns 
 {{- mulf $number (toString . | trimPrefix $number | get $units) -}}
 {{- end -}}
 
-{{- /* Returns the checksum of files in ConfigMaps, for an annotation: Pods restart when it changes. */ -}}
+{{- /*
+Returns a checksum of ConfigMap files, for an annotation that restarts Pods on a change.
+*/ -}}
 {{- define "convene.checksum" -}}
 {{- $files := list -}}
 {{- range . }}{{ $files = append $files (printf "%s\n" . | fromYaml) }}{{ end -}}
 {{- toJson $files | sha256sum -}}
 {{- end -}}
 
-{{- /* Returns settings as an argument of Consul, in quotes. Kubernetes replaces `$(NAME)` in arguments, but not `$$(NAME)`. */ -}}
+{{- /*
+Returns config as a quoted Consul argument. `$(NAME)` is escaped as `$$(NAME)`, so that Kubernetes
+does not expand it.
+*/ -}}
 {{- define "convene.argument" -}}
 {{- toRawJson . | replace "$" "$$" | printf "-hcl=%s" | toJson -}}
 {{- end -}}
 
-{{- /* Returns the settings in `extraConfig`. People write null to remove a value of an earlier file. */ -}}
+{{- /* Returns `extraConfig` without nulls, which unset a value from an earlier values file. */ -}}
 {{- define "convene.extraConfig" -}}
 {{- $config := deepCopy (.Values.extraConfig | default dict) -}}
 {{- include "convene.removeNulls" $config -}}

@@ -1,11 +1,13 @@
 {{- /*
-People bring their values from HashiCorp's or Bitnami's chart. The schema refuses most of those, but not `global`, which Helm shares between
-charts. deploy/README.md has the same counterparts for people.
+Detects values carried over from HashiCorp's or Bitnami's chart. The schema rejects most of them,
+but not those under `global`, which Helm shares between charts. deploy/README.md documents the same
+mapping.
 */ -}}
 
 {{- /*
-Returns the names in `global` that change the servers of another chart. `use` is the counterpart. An empty value changes nothing, unless
-`isOn` says that this chart does the opposite. Neither does the value `same`.
+Returns the keys in `global` that configure the servers of another chart. `use` is this chart's
+equivalent. An empty value is harmless unless `isOn` marks a feature that this chart enables, and so
+is a value equal to `same`.
 */ -}}
 {{- define "convene.globalCounterparts" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
@@ -38,7 +40,10 @@ adminPartitions.enabled: {}
 secretsBackend.vault.enabled: {}
 {{- end -}}
 
-{{- /* Returns a line for each value of another chart that does not do here what it does there. Versions of this chart have accepted them. */ -}}
+{{- /*
+Returns a line for each value of another chart that does not have its usual effect here. Earlier
+versions of this chart accepted them.
+*/ -}}
 {{- define "convene.misleadingValues" -}}
 {{- range $name, $counterpart := include "convene.globalCounterparts" . | fromYaml -}}
   {{- $value := $.Values.global -}}
@@ -55,7 +60,10 @@ secretsBackend.vault.enabled: {}
 {{- end -}}
 {{- end -}}
 
-{{- /* Refuses the values of other charts, unless a release may depend on their having no effect. NOTES.txt warns of those. */ -}}
+{{- /*
+Rejects values of other charts, unless a release may rely on their being ignored. NOTES.txt warns
+about those.
+*/ -}}
 {{- define "convene.validateOtherCharts" -}}
 {{- $server := dict
   "replicas" "replicaCount" "bootstrapExpect" "replicaCount" "storage" "persistence.size" "storageClass" "persistence.storageClass"

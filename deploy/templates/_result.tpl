@@ -1,6 +1,7 @@
 {{- /*
-Returns what the servers run with, after `extraArgs` and `extraConfig` have overridden the chart's own settings. Use it as
-`{{- $result := include "convene.result" . | fromYaml }}`. Files on other volumes are unknown here: only `convene doctor` sees those.
+Returns the servers' effective config, after `extraArgs` and `extraConfig` override the chart's.
+Usage: `{{- $result := include "convene.result" . | fromYaml }}`. Config files on other volumes are
+invisible here, and only `convene doctor` checks them.
 */ -}}
 {{- define "convene.result" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
@@ -11,13 +12,16 @@ Returns what the servers run with, after `extraArgs` and `extraConfig` have over
 {{- $ports := dict "server" 8300 "serf_lan" 8301 "serf_wan" 8302 "http" 8500 "https" 8501 "grpc" 8502 "grpc_tls" 8503 "dns" 8600 -}}
 {{- $closed := dict -}}
 
-{{- /* Each text is HCL or JSON, and the last one wins. Consul accepts keys in any case, and a list around a single value. */ -}}
+{{- /*
+Each fragment is HCL or JSON, and the last one wins. Consul's keys are case-insensitive, and a
+single value may be wrapped in a list.
+*/ -}}
 {{- $texts := list -}}
 {{- range $text := .Values.extraArgs -}}
   {{- range $.Values.extraEnvVars }}{{ if .value }}{{ $text = replace (printf "$(%s)" .name) (toString .value) $text }}{{ end }}{{ end -}}
   {{- $texts = append $texts $text -}}
 {{- end -}}
-{{- /* Flags come before all of these texts. */ -}}
+{{- /* Consul applies flags first, so the fragments override them. */ -}}
 {{- range regexFindAll `(^| )--?[a-z-]+-port[= ]-?\d+` (join " " $texts) -1 | reverse -}}
   {{- $name := regexFind `[a-z][a-z-]*-port` . | trimSuffix "-port" | replace "-" "_" -}}
   {{- $texts = prepend $texts (printf "ports { %s = %s }" $name (regexFind `-?\d+$` .)) -}}
@@ -46,10 +50,10 @@ Returns what the servers run with, after `extraArgs` and `extraConfig` have over
   {{- end -}}
 {{- end -}}
 
-{{- /* Raft's files are on the volume with the longest path above them. */ -}}
+{{- /* The Raft data is on the volume whose mount path is its longest prefix. */ -}}
 {{- $persistent := list "data" -}}
 {{- range .Values.extraVolumes -}}
-  {{- /* A volume without a kind is an emptyDir. */ -}}
+  {{- /* A volume without a source defaults to emptyDir. */ -}}
   {{- if omit . "name" "emptyDir" "ephemeral" }}{{ $persistent = append $persistent .name }}{{ end -}}
 {{- end -}}
 {{- $volume := dict "name" "" "path" "" -}}
@@ -68,12 +72,18 @@ ports: {{ toJson $ports }}
 isApiClosed: {{ get $closed ($on.tls | ternary "https" "http") | default false }}
 {{- end -}}
 
-{{- /* Returns the fields of a Service's port that keeps its usual number, wherever the servers listen: `(list USUAL PORT)`. */ -}}
+{{- /*
+Returns the fields of a Service port that keeps its default number even if the servers listen on
+another. Arguments: `(list USUAL PORT)`.
+*/ -}}
 {{- define "convene.port" -}}
 port: {{ first . }}{{ if ne (first .) (int (last .)) }}, targetPort: {{ last . }}{{ end }}
 {{- end -}}
 
-{{- /* Warns of values that open Consul or lose its data. Such values are not refused, since an upgrade must not fail because of them. */ -}}
+{{- /*
+Warns about values that expose Consul or risk its data. They are not rejected, because that would
+break upgrades.
+*/ -}}
 {{- define "convene.warnings" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- $result := include "convene.result" . | fromYaml -}}

@@ -1,6 +1,7 @@
 {{- /*
-Refuses what Kubernetes or Consul could not do with the objects that exist, before anything changes. What this file reads in the cluster
-never changes the output, since `helm template` and Argo CD read nothing there.
+Rejects changes that Kubernetes or Consul cannot apply to the existing objects, before anything is
+modified. The lookups here must never affect the rendered output, because they return nothing under
+`helm template` and Argo CD.
 */ -}}
 {{- define "convene.validateUpgrade" -}}
 {{- $kubectl := printf "kubectl --namespace=%s" .Release.Namespace -}}
@@ -36,7 +37,10 @@ never changes the output, since `helm template` and Argo CD read nothing there.
     {{- end -}}
   {{- end -}}
 
-  {{- /* Servers that Helm takes over can have these settings in a ConfigMap. Without security, servers can have different domains. */ -}}
+  {{- /*
+  Servers that Helm adopts may have these settings in a ConfigMap. Without security, their domains
+  may differ.
+  */ -}}
   {{- if .Release.IsUpgrade -}}
     {{- $new := include "convene.extraConfig" . | fromJson -}}
     {{- range $name := ternary (list "datacenter") (list "datacenter" "domain") (eq $from "secure=false") -}}
@@ -67,7 +71,10 @@ never changes the output, since `helm template` and Argo CD read nothing there.
   {{- end -}}
 {{- end -}}
 
-{{- /* Consul reads only files with these endings. Servers that already run without a key must stay able to upgrade. */ -}}
+{{- /*
+Consul loads only files with these extensions. Servers that already run without a key must remain
+upgradable.
+*/ -}}
 {{- if and $on.gossipEncryption (not $old.parts.gossipEncryption) -}}
   {{- with lookup "v1" "Secret" .Release.Namespace "consul-gossip" -}}
     {{- $hasKey := false -}}
@@ -105,7 +112,10 @@ never changes the output, since `helm template` and Argo CD read nothing there.
 
 {{- include "convene.validatePorts" . -}}
 
-{{- /* This comes last, since its way out deletes the StatefulSet, and people then repeat their command. */ -}}
+{{- /*
+Check this last, because the fix is to delete the StatefulSet and rerun the command, which must then
+succeed.
+*/ -}}
 {{- with $old.volume -}}
   {{- $size := .resources.requests.storage -}}
   {{- $class := .storageClassName | default "" -}}
@@ -126,7 +136,8 @@ never changes the output, since `helm template` and Argo CD read nothing there.
 {{- end -}}
 
 {{- /*
-Without server-side apply, as in Helm 3, Helm merges a Service's ports by their numbers. So of TCP and UDP at one number, only one would move.
+Without server-side apply, as in Helm 3, Service ports are merged by number. If TCP and UDP share a
+number, only one of them would be updated.
 */ -}}
 {{- define "convene.validatePorts" -}}
 {{- $ports := (include "convene.result" . | fromYaml).ports -}}
@@ -143,14 +154,16 @@ Without server-side apply, as in Helm 3, Helm merges a Service's ports by their 
       {{- $setting := get $settings (toString .name) -}}
       {{- $wanted := get $ports $setting | int -}}
       {{- if and $setting (ne $wanted (.targetPort | default .port | int)) -}}
-        {{- /* An earlier upgrade may have left UDP behind. That alone refuses nothing. */ -}}
+        {{- /*
+        An earlier upgrade may have left the UDP port unchanged. That alone is not an error.
+        */ -}}
         {{- $moves = or $moves (ne (toString .protocol) "UDP") -}}
         {{- range eq $setting "dns" | ternary (list "targetPort") (list "port" "targetPort") -}}
           {{- $patch = append $patch (dict "op" "add" "path" (printf "/spec/ports/%d/%s" $index .) "value" $wanted) -}}
         {{- end -}}
       {{- end -}}
     {{- end -}}
-    {{- /* DNS returns from the Service consul-dns. */ -}}
+    {{- /* DNS is moving back from the consul-dns Service. */ -}}
     {{- $type := ($.Values.service).type | default "ClusterIP" -}}
     {{- if and (eq $name "consul") (ne $type "LoadBalancer") (not (toJson $service.spec.ports | contains `"dns-`)) -}}
       {{- $moves = true -}}
@@ -171,8 +184,8 @@ Without server-side apply, as in Helm 3, Helm merges a Service's ports by their 
 {{- end -}}
 
 {{- /*
-Returns what the servers in the cluster have. Reads it in their StatefulSet. If somebody has deleted that with `--cascade=orphan`, reads it in
-their Pods, which still run.
+Returns the configuration of the running servers, from their StatefulSet or, if that was deleted
+with `--cascade=orphan`, from their Pods.
 */ -}}
 {{- define "convene.runningServers" -}}
 {{- $namespace := .Release.Namespace -}}
@@ -193,7 +206,7 @@ their Pods, which still run.
   {{- range $number := until 5 -}}
     {{- $pod := lookup "v1" "Pod" $namespace (printf "consul-server-%d" $number) -}}
     {{- $isOurs := eq (toJson (pick (dig "metadata" "labels" dict $pod) "app.kubernetes.io/name" "app.kubernetes.io/component")) (toJson $labels) -}}
-    {{- /* After `helm uninstall`, Pods still end for a while. */ -}}
+    {{- /* Skip Pods that are still terminating after `helm uninstall`. */ -}}
     {{- if and $isOurs (not (dig "metadata" "deletionTimestamp" "" $pod)) -}}
       {{- $revisions = append $revisions (get $pod.metadata.labels "controller-revision-hash") | uniq -}}
       {{- $_ := set $result "pod" $pod.spec -}}
@@ -224,7 +237,7 @@ their Pods, which still run.
 {{- toJson $result -}}
 {{- end -}}
 
-{{- /* Returns the values that lead to the security of these parts. */ -}}
+{{- /* Returns the values that produce the security settings of these parts. */ -}}
 {{- define "convene.security" -}}
 {{- $components := list -}}
 {{- if .acls }}{{ $components = append $components "acls" }}{{ end -}}

@@ -1,4 +1,4 @@
-{{- /* Refuses values that would break Consul, or open it to others. */ -}}
+{{- /* Rejects values that would break or expose Consul. */ -}}
 {{- define "convene.validateValues" -}}
 {{- $components := .Values.components | default list -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
@@ -10,7 +10,7 @@
   {{- end -}}
 {{- end -}}
 
-{{- /* Until the last step to security, servers accept requests without tokens and certificates. */ -}}
+{{- /* Until the last security step, servers accept requests without tokens or certificates. */ -}}
 {{- if and $on.external $on.anyStep -}}
   {{- fail "external: This would let anybody outside of the cluster change Consul's data, since servers accept requests without tokens and certificates until the last step. Add external after that." -}}
 {{- else if and $on.anyStep (not .Values.secure) -}}
@@ -33,7 +33,7 @@
   {{- fail "ingress.tls: this also needs ingress.hostname." -}}
 {{- end -}}
 
-{{- /* Kubernetes cannot change the labels by which a StatefulSet selects its Pods. */ -}}
+{{- /* A StatefulSet's selector labels are immutable. */ -}}
 {{- range $value := list "commonLabels" "podLabels" -}}
   {{- range $label, $_ := index $.Values $value -}}
     {{- if has $label (list "app.kubernetes.io/name" "app.kubernetes.io/component" "convene.dev/reachable" "statefulset.kubernetes.io/pod-name") -}}
@@ -42,7 +42,7 @@
   {{- end -}}
 {{- end -}}
 
-{{- /* Kubernetes refuses a Pod in which two things have the same name. */ -}}
+{{- /* Kubernetes rejects a Pod with duplicate names. */ -}}
 {{- $variables := list "CONVENE_PROBE_PORT" "CONVENE_GRACE_PERIOD" -}}
 {{- if $on.acls }}{{ $variables = append $variables "CONSUL_HTTP_TOKEN_FILE" }}{{ end -}}
 {{- if $on.tls }}{{ $variables = concat $variables (list "CONSUL_HTTP_ADDR" "CONSUL_CACERT") }}{{ end -}}
@@ -80,7 +80,10 @@
   {{- fail (printf "backup.schedule: cron needs five fields, such as %q, and not %q." "0 * * * *" $schedule) -}}
 {{- end -}}
 
-{{- /* A secret is the value of a setting, or part of a text such as "provider=aws secret_access_key=…". */ -}}
+{{- /*
+A secret can be a setting's whole value, or part of a string such as "provider=aws
+secret_access_key=…".
+*/ -}}
 {{- $secret := "[a-z_]*(token|secret|secret_id|password|(access|api|private|secret)_key)" -}}
 {{- with regexFind (printf `(?i)"(encrypt|tokens|%s)":[\[{]?"[^"]|%s=[^ "]` $secret $secret) (include "convene.extraConfig" . | fromJson | toJson) -}}
   {{- fail (printf "extraConfig: the value of %s would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/security.md#secrets." (regexFind "[A-Za-z_]+" .)) -}}
@@ -90,7 +93,7 @@
   {{- if regexMatch (printf `(?i)^-+encrypt$|\b(encrypt|%s)"?\s*[=:]|\btokens"?\s*[=:{]` $secret) . -}}
     {{- fail "extraArgs: A secret would be visible in the Pods. Secrets such as consul-gossip and consul-server-acl are for it: see docs/security.md#secrets." -}}
   {{- end -}}
-  {{- /* The certificate and the checks of an upgrade read these names in extraConfig. */ -}}
+  {{- /* The certificate and the upgrade checks read these settings from extraConfig. */ -}}
   {{- if regexMatch `^-+(datacenter|domain)(=|$)|^(-+hcl=)?(.*[\s{,])?"?(datacenter|domain)"?\s*[=:]` . -}}
     {{- fail "extraArgs: Set the datacenter or the domain as extraConfig.datacenter or extraConfig.domain, since other parts of the chart need them too." -}}
   {{- end -}}

@@ -1,10 +1,10 @@
 {{- /*
-Saves Consul regularly, and restores backups. Each Job runs its steps one after the other. A step starts only if the previous one succeeded. The
-scripts are in deploy/components/backup.
+Scheduled backups and restores. Each Job runs its steps in sequence and stops at the first failure.
+The scripts are in deploy/components/backup.
 */ -}}
 {{- define "convene.backupJob" -}}
 metadata:
-  {{- /* The sidecar of a service mesh would never end, and so neither would the Job. */}}
+  {{- /* A service mesh sidecar never exits, so the Job would never complete. */}}
   {{- $noSidecar := dict "consul.hashicorp.com/connect-inject" "false" "linkerd.io/inject" "disabled" "sidecar.istio.io/inject" "false" }}
   {{- include "convene.podMetadata" (dict "context" .context "component" .component "annotations" $noSidecar) | nindent 2 }}
 spec:
@@ -51,7 +51,7 @@ name: {{ .name }}
 command: [sh, /scripts/{{ .script }}.sh{{ with .argument }}, {{ . }}{{ end }}]
 workingDir: /tmp
 env:
-  # Only clusters with ACLs have the token, and only those with TLS the certificate.
+  # The token exists only with ACLs, and the CA certificate only with TLS.
   - {name: CONSUL_HTTP_TOKEN_FILE, value: /tokens/consul-management-acl}
   - {name: CONSUL_CACERT, value: /ca/ca.pem}
   - {name: CONSUL_TLS_SERVER_NAME, value: localhost}
@@ -73,14 +73,14 @@ volumeMounts:
   {{- end }}
 {{- end -}}
 
-{{- /* The step that restores the backup into an empty Consul. */ -}}
+{{- /* The step that verifies the backup by restoring it into an empty Consul. */ -}}
 {{- define "convene.backupTest" -}}
 name: test
 {{ include "convene.container" (list . .Values.image (dict "requests" (dict "cpu" "10m" "memory" "256Mi"))) }}
 command: [sh, /scripts/test.sh]
 workingDir: /tmp
 env:
-  # Only Consul Enterprise needs a licence.
+  # Only Consul Enterprise needs a license.
   - {name: CONSUL_LICENSE, valueFrom: {secretKeyRef: {name: consul-ent-license, key: key, optional: true}}}
 terminationMessagePolicy: FallbackToLogsOnError
 volumeMounts:
@@ -88,7 +88,7 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
 {{- end -}}
 
-{{- /* A step that reads or writes where the backups are. */ -}}
+{{- /* A step that accesses the backup storage. */ -}}
 {{- define "convene.backupRclone" -}}
 name: {{ .name }}
 {{ include "convene.container" (list .context .context.Values.backup.image (dict "requests" (dict "cpu" "10m" "memory" "64Mi"))) }}
@@ -99,7 +99,7 @@ env:
   - {name: KEEP, value: {{ .context.Values.backup.keep | int64 | quote }}}
   {{- end }}
   {{- if not .context.Values.backup.secret }}
-  # These variables replace rclone.conf.
+  # These environment variables take the place of rclone.conf.
   - {name: RCLONE_CONFIG_BACKUP_TYPE, value: alias}
   - {name: RCLONE_CONFIG_BACKUP_REMOTE, value: /backup}
   {{- end }}
@@ -120,7 +120,9 @@ volumeMounts:
   - {name: bucket, mountPath: /config/rclone, readOnly: true}
 {{- end -}}
 
-{{- /* Returns the annotations of the ServiceAccount that the Jobs need only for these. */ -}}
+{{- /*
+Returns the annotations of the backup ServiceAccount, which is created only if there are any.
+*/ -}}
 {{- define "convene.backupAccount" -}}
 {{- include "convene.strings" (list (.Values.serviceAccount).annotations (.Values.backup.serviceAccount).annotations) -}}
 {{- end -}}
@@ -146,15 +148,18 @@ automountServiceAccountToken: false
 {{- end }}
 {{- if not .Values.backup.secret }}
 ---
-# `kubectl apply --prune` deletes this claim with the backups if you turn them off: see docs/backups.md#pruning.
+# If you disable backups, `kubectl apply --prune` deletes this PVC and its backups: see
+# docs/backups.md#pruning.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: consul-backup
   namespace: {{ .Release.Namespace | quote }}
-  {{- /* The command for uninstalling in docs/operate.md spares objects with this label. */}}
+  {{- /* The uninstall command in docs/operate.md skips objects with this label. */}}
   {{- $labels := dict "convene.dev/keep" "true" }}
-  {{- /* These annotations keep the backups if Argo CD, Helm, Flux, kpt, Config Sync or kapp removes everything else. */}}
+  {{- /*
+  These annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
+  */}}
   {{- $annotations := dict
     "argocd.argoproj.io/sync-options" "Prune=false,Delete=false"
     "client.lifecycle.config.k8s.io/deletion" "detach"
@@ -190,25 +195,26 @@ spec:
       labels:
         {{- include "convene.strings" (list (dict "app.kubernetes.io/name" "consul" "app.kubernetes.io/component" "backup") .Values.commonLabels) | nindent 8 }}
     spec:
-      # The next hour brings the next attempt.
+      # No retries: the next scheduled run is the retry.
       backoffLimit: 0
       template:
         {{- $backup | nindent 8 }}
 ---
-# The first backup shows whether the settings work. `helm install --wait` also waits for its volume, which needs a Pod.
+# An initial backup verifies the config. It also binds the PVC, which `helm install --wait` waits
+# for.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # Kubernetes cannot change a Job, so the next one has another name.
+  # Jobs are immutable, so the name includes a hash of the spec.
   name: consul-backup-{{ fromYaml $backup | toJson | sha256sum | trunc 8 }}
   namespace: {{ .Release.Namespace | quote }}
   {{- include "convene.metadata" (dict "context" . "component" "backup") | nindent 2 }}
 spec:
-  # Consul may still start.
+  # Consul may still be starting.
   backoffLimit: 6
   template:
     {{- $backup | nindent 4 }}
-{{- /* These CronJobs never run by themselves. They are the templates of the Jobs that restore a backup, or say what that would do. */}}
+{{- /* These CronJobs are never scheduled. They are the templates for restore and preview Jobs. */}}
 {{- range $name := list "consul-restore" "consul-restore-preview" }}
 {{- $preview := hasSuffix "preview" $name }}
 {{- $save := include "convene.backupServers" (dict "context" $ "name" "save" "script" "save" "argument" "before.snap") }}

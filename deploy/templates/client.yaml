@@ -25,7 +25,8 @@ spec:
       automountServiceAccountToken: false
       {{- if .Values.sync.enabled }}
       serviceAccountName: consul-sync
-      # During a rollout, the next node's client is replaced only when all applications of this node are registered again.
+      # A rollout moves on to the next node only after this node's applications are registered
+      # again.
       readinessGates: [{conditionType: convene.dev/registered}]
       {{- end }}
       {{- include "convene.pod" . | nindent 6 }}
@@ -59,11 +60,11 @@ spec:
             - -retry-join=consul-server:{{ . }}
             {{- end }}
             {{- end }}
-            {{- /* All agents must agree on these two. */}}
+            {{- /* These two settings must match on all agents. */}}
             {{- with pick $config "datacenter" "domain" }}
             - {{ include "convene.argument" . }}
             {{- end }}
-            {{- /* Agents that have a gossip key go on sending with it. */}}
+            {{- /* Agents that already have a gossip key keep encrypting with it. */}}
             {{- if and $on.firstStep (eq (toString $config.encrypt_verify_outgoing) "true") }}
             - -hcl=encrypt_verify_outgoing=true
             {{- end }}
@@ -74,12 +75,14 @@ spec:
             {{- if $on.acls }}
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}
             {{- end }}
-            # The client's name in Consul. So Consul treats the next Pod on this node as the same client.
+            # The client's node name, which makes Consul treat the next Pod on this node as the same
+            # client.
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: CONVENE_PROBE_PORT, value: "8510"}
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
             {{- if $on.tls }}
-            # For `kubectl exec CLIENT-POD -- consul …`. The container does not have the certificate of the client's authority.
+            # For `kubectl exec CLIENT-POD -- consul …`. The CA that issued the client's certificate
+            # is not available in the container.
             - {name: CONSUL_HTTP_ADDR, value: "https://localhost:8501"}
             - {name: CONSUL_HTTP_SSL_VERIFY, value: "false"}
             {{- end }}
@@ -110,7 +113,7 @@ spec:
             # Only clusters with ACLs have this token.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
           volumeMounts:
-            # convene reads the address of the agent's API from the volume `data`, and the agent's certificates from `config`.
+            # convene reads the agent's API address from `data` and its certificates from `config`.
             - {name: data, mountPath: /consul/data, readOnly: true}
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: sync-token, mountPath: /consul/sync, readOnly: true}
@@ -134,7 +137,7 @@ spec:
         - {name: data, emptyDir: {}}
         {{- if .Values.sync.enabled }}
         - {name: sync-token, secret: {secretName: consul-sync-acl, optional: true}}
-        # Only `sync` may use the Kubernetes API, and not the agent.
+        # Only `sync` gets access to the Kubernetes API, not the agent.
         - name: kubernetes-api
           projected:
             sources:

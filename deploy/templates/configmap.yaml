@@ -1,4 +1,4 @@
-{{- /* The files of the servers. When they change, the servers restart one at a time. */ -}}
+{{- /* The servers' config files. A change triggers a rolling restart. */ -}}
 {{- define "convene.serverFiles" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
 server.hcl: |
@@ -68,7 +68,7 @@ tls.hcl: |
 {{ include "convene.agentFiles" . }}
 {{- end -}}
 
-{{- /* Files that servers and clients have in common. */ -}}
+{{- /* Config files shared by servers and clients. */ -}}
 {{- define "convene.agentFiles" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- if $on.acls }}
@@ -79,7 +79,8 @@ acl.hcl: |
   }
 {{- end }}
 {{- if $on.anyStep }}
-# Consul reads this file last, so these settings override those above. docs/security.md has the steps from an open cluster to a secure one.
+# Consul loads this file last, so it overrides the ones above. docs/security.md has the steps for
+# securing an existing cluster.
 transition.hcl: |
   encrypt_verify_incoming = false
   acl {

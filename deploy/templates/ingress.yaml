@@ -6,7 +6,10 @@ kind: Ingress
 metadata:
   name: consul
   namespace: {{ .Release.Namespace | quote }}
-  {{- /* Without this annotation, ingress-nginx would speak HTTP to port 8501. Traefik sees it in the port's name. */}}
+  {{- /*
+  Otherwise ingress-nginx would send plain HTTP to port 8501. Traefik infers HTTPS from the port
+  name.
+  */}}
   {{- $own := $on.tls | ternary (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") nil }}
   {{- $annotations := include "convene.merge" (list $own $ingress.annotations) | fromYaml }}
   {{- include "convene.metadata" (dict "context" . "annotations" $annotations) | nindent 2 }}

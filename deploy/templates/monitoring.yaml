@@ -13,9 +13,9 @@ spec:
     - port: http
       path: /v1/agent/metrics
       params: {format: [prometheus]}
-      # The alerts select the servers' metrics by the name of this job.
+      # The alerts select the servers' metrics by this job name.
       relabelings: [{targetLabel: job, replacement: consul-server}]
-    # With TLS, the port has this name. The certificates do not contain the Pods' addresses.
+    # The port's name with TLS. The certificates do not include the Pod IPs.
     - port: https
       scheme: https
       tlsConfig: {insecureSkipVerify: true}

@@ -20,17 +20,19 @@ spec:
         - {port: 8301, protocol: UDP}
         - {port: 8302}
         - {port: 8302, protocol: UDP}
-        {{- /* Clients keep the usual ports. */}}
+        {{- /* Clients always use the default ports. */}}
         {{- range without (pick $ports "server" "serf_lan" "serf_wan" | values | toStrings | sortAlpha) "8300" "8301" "8302" }}
         - {port: {{ . }}}
         - {port: {{ . }}, protocol: UDP}
         {{- end }}
-      {{- /* Members outside of the cluster, and clients with their nodes' addresses, cannot be selected. */}}
+      {{- /*
+      A selector cannot match external members, or clients that advertise their node's IP.
+      */}}
       {{- if not (or $on.external $on.nodeAddress) }}
       from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: consul}
-            # The Pod of deploy/recover asks the other servers what they know.
+            # The Pod of deploy/recover queries the other servers.
             matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [server, client, recover]}]
       {{- end }}
     # The API, DNS, probes and metrics

@@ -1,5 +1,5 @@
 {{- $on := include "convene.parts" . | fromYaml -}}
-{{- /* What each right is for, and what happens without it: docs/reference/permissions.md. */ -}}
+{{- /* docs/reference/permissions.md explains each rule and what happens without it. */ -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:

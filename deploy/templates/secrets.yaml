@@ -16,7 +16,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
 rules:
-  {{- /* The comments in this file say what each right is for. */}}
+  {{- /* The comments in that file explain each rule. */}}
   {{- $access := regexSplit "(?m)^---$" (.Files.Get "components/secure/access.yaml") -1 }}
   {{- (index $access 1 | fromYaml).rules | toYaml | nindent 2 }}
 ---
@@ -60,7 +60,7 @@ spec:
       }}
       {{- include "convene.podMetadata" (dict "context" . "component" "secure" "annotations" $annotations) | nindent 6 }}
     spec:
-      # convene can be stopped at any time, since it makes each change with one call.
+      # convene can be killed at any time, because each change is a single API call.
       terminationGracePeriodSeconds: 1
       serviceAccountName: consul-secure
       automountServiceAccountToken: true
@@ -88,7 +88,7 @@ spec:
             - {name: EXTRA_CONFIG, value: {{ toJson . | toJson }}}
             {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
-          # The Pod is Ready as soon as Consul has all tokens.
+          # The Pod becomes Ready once all tokens exist in Consul.
           startupProbe: {exec: {command: [cat, /tmp/complete]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1800}
           volumeMounts:
             - {name: convene, mountPath: /convene, readOnly: true}
@@ -99,6 +99,6 @@ spec:
         - {name: convene, emptyDir: {}}
         - {name: policies, configMap: {name: consul-policies}}
         - {name: config, configMap: {name: consul-server-config}}
-        # The files in /tmp contain secrets, so they are only in memory.
+        # The files in /tmp contain secrets, so keep them in memory.
         - {name: tmp, emptyDir: {medium: Memory}}
 {{- end }}

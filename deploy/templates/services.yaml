@@ -1,6 +1,6 @@
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- $ports := (include "convene.result" . | fromYaml).ports -}}
-# The Service for applications and the UI. It selects only servers that are ready.
+# The Service for applications and the UI. It routes only to ready servers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,10 @@ spec:
     {{- else }}
     - {name: http, {{ include "convene.port" (list 8500 $ports.http) }}}
     {{- end }}
-    {{- /* Many load balancers do not accept TCP and UDP together. DNS has no tokens, so it stays inside the cluster. */}}
+    {{- /*
+    Many load balancers do not support mixed TCP and UDP. DNS is unauthenticated, so it stays inside
+    the cluster.
+    */}}
     {{- if ne $type "LoadBalancer" }}
     - {name: dns-tcp, {{ include "convene.port" (list 8600 $ports.dns) }}}
     - {name: dns-udp, {{ include "convene.port" (list 8600 $ports.dns) }}, protocol: UDP}
@@ -51,7 +54,8 @@ spec:
     - {name: dns-udp, {{ include "convene.port" (list 8600 $ports.dns) }}, protocol: UDP}
 {{- end }}
 ---
-# The StatefulSet's headless Service. It includes servers that are not ready, since they must find each other to become ready.
+# The StatefulSet's headless Service. It includes unready servers, which must discover each other in
+# order to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,10 +71,11 @@ spec:
     - {name: serf-lan, port: {{ $ports.serf_lan }}}
     - {name: http, port: {{ $ports.http }}}
 {{- /*
-Each server has its own Service, with the name of the server's Pod. The server advertises the Service's address, which stays when the Pod is
-replaced. There are always five, so that servers can be added without waiting for their addresses.
+The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
+stays the same when the Pod is replaced. There are always five, so that a scale-up does not wait for
+new addresses.
 */}}
-{{- /* With one family, these Services would lose the addresses that the running servers advertise. */}}
+{{- /* Switching to a single family would drop the addresses that running servers advertise. */}}
 {{- $needsSecondFamily := false }}
 {{- if $on.external }}
 {{- $needsSecondFamily = lookup "v1" "Service" .Release.Namespace "consul-server-0" | dig "spec" "ipFamilies" list | join "," | eq "IPv6,IPv4" }}
@@ -96,8 +101,9 @@ spec:
   type: ClusterIP
   {{- end }}
   {{- /*
-  A server uses IPv4 if its Pod has it, also if IPv6 is the first family of the cluster. But a cloud may replace a load balancer that gets a second
-  family. Kubernetes keeps a policy that is left out.
+  Servers prefer IPv4, even if the cluster's primary family is IPv6. But a cloud provider may
+  recreate a load balancer that gains a second family. The policy is always set, because Kubernetes
+  keeps the previous one if it is omitted.
   */}}
   ipFamilyPolicy: {{ and $on.external (not $needsSecondFamily) | ternary "SingleStack" "PreferDualStack" }}
   publishNotReadyAddresses: true

@@ -26,11 +26,13 @@ spec:
         "kubectl.kubernetes.io/default-container" "consul"
         "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "convene,tmp"
       }}
-      {{- /* The server's own Service selects this label, which convene changes before the server stops. */}}
+      {{- /*
+      The per-Pod Service selects this label, which convene changes before the server stops.
+      */}}
       {{- $labels := dict "convene.dev/reachable" "true" }}
       {{- include "convene.podMetadata" (dict "context" . "component" "server" "labels" $labels "annotations" $annotations) | nindent 6 }}
     spec:
-      # A restart takes only seconds, but a server may first have to wait until another server is ready again.
+      # A restart takes seconds, but a server may first have to wait for another to become ready.
       terminationGracePeriodSeconds: {{ $gracePeriod }}
       serviceAccountName: consul-server
       automountServiceAccountToken: {{ $on.kubernetesApi }}
@@ -51,7 +53,7 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - {{ toJson $otherNode }}
           {{- else }}
-          # Without this line, servers that kustomize has installed would keep their rule when Helm takes them over.
+          # Clears the rule of servers that were installed with kustomize, when Helm adopts them.
           requiredDuringSchedulingIgnoredDuringExecution: null
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -64,7 +66,7 @@ spec:
         {{- else }}
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          # DoNotSchedule could block a server whose volume exists in only one zone.
+          # DoNotSchedule could block a server whose volume is bound to one zone.
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {{ toJson $servers }}
         {{- end }}
@@ -100,7 +102,7 @@ spec:
             - {{ toJson . }}
             {{- end }}
             {{- with $config }}
-            # These settings are an argument, since all servers would read a changed ConfigMap at once.
+            # Passed as an argument, because a ConfigMap change would reach all servers at once.
             - {{ include "convene.argument" . }}
             {{- end }}
           ports:
@@ -170,7 +172,7 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  # Kubernetes can never change these. So they have no labels.
+  # These are immutable, so they have no labels.
   volumeClaimTemplates:
     {{- /* The API server adds apiVersion and kind. Without them, Argo CD reports the StatefulSet as OutOfSync. */}}
     - apiVersion: v1

@@ -1,4 +1,7 @@
-{{- /* The rights of `convene sync`, which runs beside each client and registers the Pods of its node in Consul. */ -}}
+{{- /*
+The RBAC permissions of `convene sync`, which runs alongside each client and registers the node's
+Pods in Consul.
+*/ -}}
 {{- if .Values.sync.enabled }}
 apiVersion: v1
 kind: ServiceAccount
@@ -11,7 +14,7 @@ automountServiceAccountToken: false
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  # This object belongs to no namespace, so another release could have it too.
+  # Cluster-scoped, so the name includes the namespace to avoid clashing with another release.
   name: consul-sync-{{ .Release.Namespace }}
   {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
 rules:

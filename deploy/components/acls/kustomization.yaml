@@ -1,11 +1,16 @@
-# For deploy/server and deploy/client: turns on ACLs, which deny every request without a token. Use TLS too, since convene sends its token
-# to other servers only over TLS. Without TLS, a server whose volume was lost joins again only if autopilot removes its old Raft peer. That is
-# Consul's default, but convene turns it off in a cluster without ACLs. So turn it on again when such a cluster gets ACLs without TLS:
+# For deploy/server and deploy/client: enables ACLs with a default policy of deny.
+#
+# Enable TLS too, because convene sends its token to other servers only over TLS. Without TLS, a
+# server that lost its volume can rejoin only after autopilot removes its old Raft peer. Consul does
+# that by default, but convene disables it in clusters without ACLs. If you add ACLs without TLS to
+# such a cluster, re-enable it:
 #     consul operator autopilot set-config -cleanup-dead-servers=true
-# Needs two Secrets: consul-server-acl for the servers, and consul-client-acl for the clients. Each Secret has one token in two forms: under
-# the key `token` for convene, and under `token.hcl` for the agent. components/secure contains this component, and creates the Secrets and
-# the tokens. If you create them yourself, deploy/policies has the commands for Consul. A new cluster's servers also need a management
-# token, so their `token.hcl` is:
+#
+# Requires the Secrets consul-server-acl for servers and consul-client-acl for clients. Each holds
+# one token under two keys: `token` for convene and `token.hcl` for the agent. components/secure
+# includes this component and creates the Secrets and tokens. To create them yourself, see the
+# commands in deploy/policies. The servers of a new cluster also need a management token, so their
+# `token.hcl` is:
 #     acl { tokens { agent = "TOKEN", initial_management = "MANAGEMENT-TOKEN" } }
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

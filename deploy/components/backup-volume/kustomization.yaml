@@ -1,5 +1,6 @@
-# For components/backup: keeps the backups on the volume consul-backup instead of in a bucket. Choose a StorageClass whose volumes survive
-# the loss of this Kubernetes cluster, such as NFS. The backups are not encrypted.
+# For components/backup: stores backups on the consul-backup PVC instead of in a bucket. Choose a
+# StorageClass whose volumes survive the loss of this Kubernetes cluster, such as NFS. The backups
+# are not encrypted.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [volume.yaml]
@@ -16,7 +17,7 @@ patches:
               spec:
                 containers:
                   - name: upload
-                    # These variables replace rclone.conf.
+                    # These environment variables take the place of rclone.conf.
                     env: [{name: RCLONE_CONFIG_BACKUP_TYPE, value: alias}, {name: RCLONE_CONFIG_BACKUP_REMOTE, value: /backup}]
                     volumeMounts: [{name: backup, mountPath: /backup}]
                 volumes: [{name: backup, persistentVolumeClaim: {claimName: consul-backup}}]
@@ -30,7 +31,7 @@ patches:
           spec:
             template:
               spec:
-                # Name all of them, since kustomize would put `fetch` first.
+                # List every init container, or kustomize would move `fetch` to the front.
                 initContainers:
                   - name: save
                   - name: fetch

@@ -5,10 +5,10 @@ metadata:
   labels:
     app.kubernetes.io/name: consul
     app.kubernetes.io/component: backup
-    # The command for uninstalling in docs/operate.md spares objects with this label.
+    # The uninstall command in docs/operate.md skips objects with this label.
     convene.dev/keep: "true"
-  # These annotations keep the backups if Argo CD, Helm, Flux, kpt, Config Sync or kapp removes everything else. `kubectl apply --prune` knows
-  # no such annotation: see docs/backups.md#pruning.
+  # These annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
+  # `kubectl apply --prune` has no equivalent: see docs/backups.md#pruning.
   annotations:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     client.lifecycle.config.k8s.io/deletion: detach

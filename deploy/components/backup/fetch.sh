@@ -1,5 +1,6 @@
 #!/bin/sh
-# fetch.sh: fetches the newest backup, or the one that $BACKUP names. Keeps the present state beside the backups, in `before-restore`.
+# fetch.sh: downloads the latest backup, or the one named by $BACKUP. Saves the current state
+# alongside the backups, in `before-restore`.
 set -eu
 # shellcheck source=deploy/components/backup/lib.sh
 . "${0%/*}/lib.sh"

@@ -1,4 +1,4 @@
-# Each Job runs its steps one after the other. A step starts only if the previous one succeeded.
+# Each Job runs its steps in sequence and stops at the first failure.
 apiVersion: v1
 kind: List
 items:
@@ -14,12 +14,12 @@ items:
       jobTemplate:
         metadata: {labels: *backup}
         spec:
-          # The next hour brings the next attempt.
+          # No retries: the next scheduled run is the retry.
           backoffLimit: 0
           template:
             metadata:
               labels: *backup
-              # The sidecar of a service mesh would never end, and so neither would the Job.
+              # A service mesh sidecar never exits, so the Job would never complete.
               annotations: &no-sidecar
                 consul.hashicorp.com/connect-inject: "false"
                 linkerd.io/inject: disabled
@@ -42,7 +42,7 @@ items:
                   command: [sh, /scripts/save.sh, backup.snap]
                   workingDir: /tmp
                   env: &servers
-                    # You need a token only with ACLs, and the certificate only with TLS.
+                    # The token is needed only with ACLs, and the CA certificate only with TLS.
                     - {name: CONSUL_HTTP_TOKEN_FILE, value: /tokens/consul-management-acl}
                     - {name: CONSUL_CACERT, value: /ca/ca.pem}
                     - {name: CONSUL_TLS_SERVER_NAME, value: localhost}
@@ -63,10 +63,12 @@ items:
                   command: [sh, /scripts/test.sh]
                   workingDir: /tmp
                   env:
-                    # Only Consul Enterprise needs a licence. The Secret has the name and key that HashiCorp's documentation uses.
+                    # Only Consul Enterprise needs a license. The Secret's name and key follow
+                    # HashiCorp's docs.
                     - {name: CONSUL_LICENSE, valueFrom: {secretKeyRef: {name: consul-ent-license, key: key, optional: true}}}
                   terminationMessagePolicy: FallbackToLogsOnError
-                  # The test must not take CPU time from a server on the same node, so it asks for little.
+                  # A low CPU request keeps the test restore from starving a server on the same
+                  # node.
                   resources: {requests: {cpu: 10m, memory: 256Mi}}
                   securityContext: *restricted
                   volumeMounts:
@@ -100,7 +102,7 @@ items:
                       - secret: {name: consul-server-acl, optional: true, items: [{key: token, path: consul-server-acl}]}
                       - secret: {name: consul-client-acl, optional: true, items: [{key: token, path: consul-client-acl}]}
                       - secret: {name: consul-sync-acl, optional: true, items: [{key: token, path: consul-sync-acl}]}
-  # This CronJob never runs by itself. It is the template of the Jobs that restore a backup.
+  # This CronJob is never scheduled. It is the template for restore Jobs.
   - apiVersion: batch/v1
     kind: CronJob
     metadata:
@@ -123,7 +125,7 @@ items:
                 - *test
               containers:
                 - {<<: *save, name: restore, command: [sh, /scripts/restore.sh]}
-  # The same, but the Jobs only say what a restore would do.
+  # The template for preview Jobs, which only report what a restore would do.
   - apiVersion: batch/v1
     kind: CronJob
     metadata:

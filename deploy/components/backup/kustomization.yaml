@@ -1,5 +1,6 @@
-# For deploy/server: saves Consul each hour. A backup is kept only after a test restored it. docs/backups.md has the steps to turn this on,
-# and to restore. Backups go where rclone.conf in the Secret consul-backup says, or with components/backup-volume to a volume.
+# For deploy/server: takes hourly backups, and keeps each only after a successful test restore.
+# Backups go to the remote configured by rclone.conf in the consul-backup Secret, or to a volume
+# with components/backup-volume. See docs/backups.md for setup and restore.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [jobs.yaml]
@@ -9,7 +10,7 @@ configMapGenerator:
 images:
   - {name: rclone/rclone, newTag: 1.75.2}
 replacements:
-  # Use the same image as the servers, so that the test shows what they can read.
+  # Use the servers' image, so that the test restore proves that they can read the backup.
   - source: {kind: StatefulSet, name: consul-server, fieldPath: "spec.template.spec.containers.[name=consul].image"}
     targets:
       - select: {kind: CronJob, name: consul-backup}

@@ -1,20 +1,21 @@
 #!/bin/sh
-# Functions for the other scripts. They run in Consul's image and in rclone's, in a directory that all steps of a Job share.
+# Shared functions. The scripts run in the Consul and rclone images, in a directory that all steps
+# of a Job share.
 
-# fail TEXT: ends this step. `kubectl describe pod` shows the text too.
+# fail TEXT: exits with an error message, which `kubectl describe pod` also shows.
 fail() {
   echo "$*" >&2
   exit 1
 }
 
-# last_line TEXT: prints the last line of a command's output, which says what failed.
+# last_line TEXT: prints the last line of a command's output, which holds the error message.
 last_line() {
   echo "$1" | grep . | tail -n 1
 }
 
-# connect: tells Consul's command how to reach the servers.
+# connect: configures the Consul CLI to reach the servers.
 connect() {
-  # With TLS, the Service `consul` has a port with the name `https`. Kubernetes sets this variable.
+  # Kubernetes sets this variable if the `consul` Service has an `https` port, which implies TLS.
   if [ -n "${CONSUL_SERVICE_PORT_HTTPS:-}" ]; then
     CONSUL_HTTP_ADDR=${CONSUL_HTTP_ADDR:-https://consul:$CONSUL_SERVICE_PORT_HTTPS}
   else
@@ -26,8 +27,8 @@ connect() {
   if [ ! -s "${CONSUL_HTTP_TOKEN_FILE:-}" ]; then unset CONSUL_HTTP_TOKEN_FILE; fi
 }
 
-# api PATH [OPTION…]: sends a request to Consul, for what Consul's command cannot do. curl reads the token from stdin, since other processes
-# can see its arguments.
+# api PATH [OPTION…]: calls the HTTP API, for requests that the CLI does not support. curl reads the
+# token from stdin, because its arguments are visible to other processes.
 api() {
   path=$1
   shift
@@ -37,8 +38,8 @@ api() {
       "${CONSUL_HTTP_ADDR%%://*}://${CONSUL_TLS_SERVER_NAME:-consul}$path"
 }
 
-# repeat COMMAND…: repeats a command until it succeeds, for up to 30 s, since Consul may have no leader for a moment. $output is what the
-# command printed last.
+# repeat COMMAND…: retries a command for up to 30 s, because Consul may briefly have no leader. Sets
+# $output to the output of the last attempt.
 repeat() {
   end=$(($(date +%s) + 30))
   until output=$("$@" 2>&1); do
@@ -47,25 +48,25 @@ repeat() {
   done
 }
 
-# inspect SNAPSHOT: sets $report to what is in the snapshot. Ends this step if the file is damaged.
+# inspect SNAPSHOT: sets $report to a summary of the snapshot. Exits if the file is corrupt.
 inspect() {
   report=$(consul snapshot inspect "$1" 2>&1) || fail "The snapshot cannot be read: $(last_line "$report")"
 }
 
-# count TYPE: prints how many objects of a type the last snapshot has that was inspected.
+# count TYPE: prints the number of objects of a type in the last inspected snapshot.
 count() {
   echo "$report" | awk -v type="$1" '$1 == type { count = $2 } END { print count + 0 }'
 }
 
-# bucket COMMAND…: runs rclone. If it fails, ends this step with rclone's last message.
+# bucket COMMAND…: runs rclone, and exits with its last message if it fails.
 bucket() {
   code=0
-  # By default, rclone would try for minutes to reach a server that does not answer.
+  # By default, rclone retries an unreachable server for minutes.
   { output=$(rclone --retries=1 --low-level-retries=3 --contimeout=10s "$@" 2>&1 >&3) || code=$?; } 3>&1
   case "$code $1" in
     "0 "*) return ;;
-    "3 lsf") return ;;        # There is no directory, which is normal before the first backup.
-    "4 deletefile") return ;; # There is no such file any more: another Job has deleted it.
+    "3 lsf") return ;;        # The directory does not exist before the first backup.
+    "4 deletefile") return ;; # Another Job has already deleted the file.
   esac
   reason=$(last_line "$output" | sed 's/^[0-9/: ]*[A-Z]* *: *//; s/.*last error was: //; s/\.$//')
   # components/backup-volume sets this variable instead of rclone.conf.
@@ -78,15 +79,16 @@ bucket() {
   fail "\`rclone $*\` failed: $reason. Its configuration is rclone.conf in the Secret consul-backup."
 }
 
-# backups: prints the names of all backups. `test.sh` chooses the names so that the newest backup is the last one.
+# backups: prints the names of all backups. `test.sh` names them so that the latest sorts last.
 backups() {
-  # By default, the remote `crypt` skips names that it cannot decrypt. So with a wrong password, there would seem to be no backups.
+  # By default, the `crypt` remote skips names that it cannot decrypt, so a wrong password would
+  # look like an empty bucket.
   unknown=
   if ! files=$(export RCLONE_CRYPT_STRICT_NAMES=true && bucket lsf --files-only backup: 2>strict); then
     unknown=yes
     files=$(bucket lsf --files-only backup:) || exit 1
   fi
-  # To a wrong password, one name of 256 looks right, and becomes random bytes.
+  # With a wrong password, 1 in 256 names still decrypts, to random bytes.
   if echo "$files" | LC_ALL=C grep -q '[^ -~]'; then unknown=yes; fi
   names=$(echo "$files" | grep '^[0-9]*_.*_.*_.*\.snap$' | sort)
   if [ -n "$unknown" ]; then

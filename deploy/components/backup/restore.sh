@@ -1,6 +1,6 @@
 #!/bin/sh
-# restore.sh: replaces all data of Consul by the backup, which has passed its test. With $KEYS, restores only the keys whose names begin like
-# that. With $PREVIEW, only says what would happen.
+# restore.sh: replaces all Consul data with the verified backup. With $KEYS, restores only the KV
+# entries with that prefix. With $PREVIEW, only reports what would happen.
 set -eu
 # shellcheck source=deploy/components/backup/lib.sh
 . "${0%/*}/lib.sh"
@@ -26,7 +26,8 @@ if [ -n "${PREVIEW:-}" ]; then exit; fi
 repeat timeout 600 consul snapshot restore backup.snap || fail "The restore failed: $(last_line "$output"). Consul may have replaced its data" \
   "all the same. The previous data is in the directory \`before-restore\` beside the backups."
 
-# The backup also contains the old servers. Until they are removed, Consul cannot add new servers with the same names to the catalog.
+# The backup also contains the previous servers' catalog entries, which block new servers with the
+# same names from registering.
 repeat consul operator raft list-peers || fail "The data is restored, but old servers may be in Consul's catalog: $(last_line "$output")"
 servers=$output
 repeat consul catalog nodes -service=consul -detailed || fail "The data is restored, but old servers may be in Consul's catalog: $(last_line "$output")"
@@ -38,7 +39,7 @@ done
 echo "Restored."
 
 if [ -z "${CONSUL_HTTP_TOKEN_FILE:-}" ]; then exit; fi
-# Check the tokens that agents use. components/secure creates a missing token within a minute.
+# Verify the agents' tokens. components/secure recreates a missing token within a minute.
 for _ in $(seq 30); do
   missing=
   for file in "${CONSUL_HTTP_TOKEN_FILE%/*}"/*; do

@@ -5,8 +5,9 @@ set -eu
 . "${0%/*}/lib.sh"
 connect
 
-# The ID of the cluster is part of its data, so a restore brings it back. Without the service mesh, there is no ID. Read the ID first: if a
-# restore replaces the data at this moment, the old data must not get the ID of the new data.
+# The cluster ID is part of the data, so a restore brings it back. It is empty without the service
+# mesh. Read it before the snapshot, so that a concurrent restore cannot label the old data with the
+# new ID.
 find_cluster() { api /v1/connect/ca/roots --no-fail >roots && grep -q -e TrustDomain -e 'Connect must be enabled' roots; }
 repeat find_cluster ||
   fail "Consul at $CONSUL_HTTP_ADDR does not say to which cluster it belongs: $(last_line "$output$(cat roots)"). If there is no leader," \

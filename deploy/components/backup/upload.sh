@@ -1,15 +1,15 @@
 #!/bin/sh
-# upload.sh: uploads the snapshot, which has passed its test. Keeps the last $KEEP backups, and deletes all others.
+# upload.sh: uploads the verified snapshot, and deletes all but the latest $KEEP backups.
 set -eu
 # shellcheck source=deploy/components/backup/lib.sh
 . "${0%/*}/lib.sh"
 
-# saved NAME: prints when a backup was saved, as a number.
+# saved NAME: prints a backup's timestamp as a number.
 saved() {
   echo "$1" | cut -d _ -f 2 | tr -dc 0-9
 }
 
-# delete_old NAMES: deletes all of these backups except the last $KEEP.
+# delete_old NAMES: deletes all but the last $KEEP of these backups.
 delete_old() {
   echo "$1" | grep . | sort -ru | tail -n "+$((KEEP + 1))" | while read -r old; do bucket deletefile "backup:$old"; done
 }
@@ -18,8 +18,8 @@ delete_old() {
 name=$(cat name)
 names=$(backups)
 newest=$(echo "$names" | tail -n 1)
-# A Consul that lost its data begins with a new ID and a Raft index of 0. After a restore it has the old ID, and a higher index than the
-# restored backup.
+# A cluster that lost its data restarts with a new ID and Raft index 0. After a restore, it has the
+# old ID and a higher index than the restored backup.
 id=${name##*_} newest_id=${newest##*_}
 # Without the service mesh, the ID is empty.
 if [ "$id" = .snap ]; then id=$newest_id; fi
@@ -27,14 +27,14 @@ if [ "$newest_id" = .snap ]; then newest_id=$id; fi
 if [ -z "$newest" ]; then
   echo "This is the first backup in this directory."
 elif [ "$id" = "$newest_id" ] && [ "${name%%_*}" -lt "${newest%%_*}" ] && [ "$(saved "$name")" -le "$(saved "$newest")" ]; then
-  # Another Job saved its snapshot after this one, and uploaded it first.
+  # Another Job took a later snapshot but uploaded it first.
   echo "There is a newer backup: $newest"
   exit
 elif [ "$id" != "$newest_id" ] || [ "${name%%_*}" -lt "${newest%%_*}" ]; then
   fail "This backup is refused, since Consul does not have the data of the newest backup, $newest. Restore that one. If you do not want" \
     "its data any more, choose a new directory for the remote \`backup\` in rclone.conf."
 fi
-# If KEEP was lowered because the volume is full, the new backup needs this space.
+# Delete first: if KEEP was lowered because the volume is full, the upload needs the space.
 delete_old "$names"
 bucket copyto backup.snap "backup:$name"
 delete_old "$(printf '%s\n' "$names" "$name")"

@@ -1,5 +1,6 @@
-# For deploy/recover, if the servers start after `convene init`: runs `convene recover` in Consul's image. convene then first puts the whole
-# log into a snapshot, so that the recovery keeps all intentions, proxies and configuration entries. The image must be that of your servers.
+# For deploy/recover, if the servers use `convene init`: runs `convene recover` in the Consul image.
+# convene can then compact the whole log into a snapshot first, so that the recovery keeps all
+# intentions, proxies and config entries. Use the same image as your servers.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

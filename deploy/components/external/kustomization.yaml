@@ -1,15 +1,17 @@
-# For deploy/server: gives each server a load balancer, whose address the server advertises. So machines, other Kubernetes clusters and
-# other datacenters can reach the servers. First turn on TLS, ACLs and gossip encryption, and remove the components step-1 and step-2.
-# docs/applications.md has the steps to add this component, and to remove it again.
+# For deploy/server: gives each server a load balancer and advertises its address, so that VMs,
+# other Kubernetes clusters and other datacenters can reach the servers. First enable TLS, ACLs and
+# gossip encryption, and remove the step-1 and step-2 components. See docs/applications.md for how
+# to add and remove this component.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
   - target: {kind: Service, name: "consul-server-[0-9]+"}
     patch: |
       - {op: add, path: /spec/type, value: LoadBalancer}
-      # A cloud may replace a load balancer that gets a second IP family. Kubernetes keeps a policy that is left out.
+      # A cloud provider may recreate a load balancer that gains a second IP family. Set the policy
+      # explicitly, because Kubernetes keeps the previous one if it is omitted.
       - {op: replace, path: /spec/ipFamilyPolicy, value: SingleStack}
-      # Open only the ports that other agents need. So Consul's HTTP API cannot be reached from outside.
+      # Expose only the ports that other agents need, which keeps the HTTP API private.
       - op: replace
         path: /spec/ports
         value:

@@ -3,8 +3,10 @@ kind: Role
 metadata:
   name: consul-server-failover
 rules:
-  # To mark a server as not ready when its node has died. Kubernetes cannot limit this right to one condition.
-  # Without it: the Service `consul` sends connections to a dead server until Kubernetes misses the node.
+  # To mark a server as not ready when its node has died. RBAC cannot restrict this permission to
+  # one condition.
+  # Without it: the `consul` Service routes connections to a dead server until Kubernetes marks the
+  # node NotReady.
   - apiGroups: [""]
     resources: [pods/status]
     resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]

@@ -1,5 +1,6 @@
-# For deploy/server and deploy/client: encrypts gossip with the key in the Secret consul-gossip, which must exist in the namespace of the
-# servers and in that of the clients. components/secure contains this component and creates the Secret, as does this command:
+# For deploy/server and deploy/client: encrypts gossip with the key in the consul-gossip Secret,
+# which must exist in the namespaces of both servers and clients. components/secure includes this
+# component and creates the Secret. To create it yourself:
 #     consul keygen | sed 's/.*/{"encrypt": "&"}/' | kubectl create secret generic consul-gossip --from-file=gossip.json=/dev/stdin
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

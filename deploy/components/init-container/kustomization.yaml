@@ -1,5 +1,5 @@
-# For deploy/server: makes Consul itself PID 1. convene prepares Consul's start in an init container, and shuts Consul down in a preStop
-# hook.
+# For deploy/server: runs Consul itself as PID 1. convene prepares the start in an init container,
+# and handles the shutdown in a preStop hook.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
@@ -19,7 +19,7 @@ patches:
         value: [consul, agent, -server, -data-dir=/consul/data, -config-dir=/consul/config, -config-file=/consul/data/convene/agent.json]
       - op: remove
         path: /spec/template/spec/containers/0/args
-      # Use exec probes. HTTP probes need a convene that keeps running, but here convene ends before Consul starts.
+      # Use exec probes, because convene exits before Consul starts and cannot serve HTTP probes.
       - op: replace
         path: /spec/template/spec/containers/0/livenessProbe
         value: {exec: {command: [/convene/convene, check, live]}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}

@@ -1,5 +1,6 @@
-# For deploy/server: applications keep their locks while a server is away for up to 25 s, as when its image is pulled. Use this component only
-# if no clients are members of the cluster: see docs/applications.md#locks.
+# For deploy/server: lets applications keep their locks while a server is down for up to 25 s, for
+# example during an image pull. Use this component only if the cluster has no client agents: see
+# docs/applications.md#locks.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

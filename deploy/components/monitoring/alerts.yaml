@@ -8,7 +8,7 @@ spec:
     - name: consul-server
       rules:
         - alert: ConsulNoLeader
-          # Because of [1h], the alert still fires for an hour after all servers were deleted.
+          # The [1h] range keeps the alert firing for an hour after all servers were deleted.
           expr: count by (namespace) (last_over_time(up{job="consul-server"}[1h])) unless max by (namespace) (consul_server_isLeader) == 1
           for: 2m
           labels: {severity: critical}
@@ -38,7 +38,7 @@ spec:
             summary: "{{ $labels.pod }} in {{ $labels.namespace }} stores no writes, so it does not count for a majority."
             runbook: docs/monitoring.md#consulservernotstoring
         - alert: ConsulVolumeFills
-          # Consul reserves 64 MiB for each file of its log.
+          # Consul preallocates 64 MiB for each log segment.
           expr: |
             min by (namespace, pod) (convene_volume_free_bytes < clamp_min(convene_volume_size_bytes / 10, 128 * 2^20)
             and convene_volume_size_bytes > 0)
@@ -47,7 +47,7 @@ spec:
           annotations:
             summary: The volume of {{ $labels.pod }} in {{ $labels.namespace }} has only {{ $value | humanize1024 }}B free.
             runbook: docs/monitoring.md#consulvolumefills
-        # The next two alerts use the leader's metrics only, since the other servers report old values.
+        # The next two alerts use only the leader's metrics, because followers report stale values.
         - alert: ConsulQuorumAtRisk
           expr: |
             consul_autopilot_failure_tolerance == 0 and consul_server_isLeader == 1
@@ -65,15 +65,16 @@ spec:
             summary: Consul in {{ $labels.namespace }} has a server that is away or lags behind.
             runbook: docs/monitoring.md#consulserverunhealthy
         - alert: ConsulLeaderUnstable
-          # The limit is 5, since a rollout of three servers already causes one or two elections.
+          # The threshold is 5 because a rollout of three servers already causes one or two
+          # elections.
           expr: sum by (namespace) (increase(consul_raft_state_leader[30m])) > 5
           labels: {severity: warning}
           annotations:
             summary: Consul in {{ $labels.namespace }} changes its leader again and again.
             runbook: docs/monitoring.md#consulleaderunstable
         - alert: ConsulCertificateExpires
-          # The metric is the time until a certificate expires, in seconds. Without TLS, the metric is 0. Consul 2 reports it only once an
-          # hour, so the query looks back two hours.
+          # The metric is the number of seconds until a certificate expires, or 0 without TLS.
+          # Consul 2 reports it only hourly, so the query looks back two hours.
           expr: min by (namespace, pod) (last_over_time(consul_agent_tls_cert_expiry[2h]) != 0) < 14 * 86400
           labels: {severity: warning}
           annotations:
@@ -85,7 +86,7 @@ spec:
             max by (namespace) (kube_cronjob_status_last_schedule_time{cronjob="consul-backup"}) unless
             max by (namespace) (kube_cronjob_status_last_successful_time{cronjob="consul-backup"}) >=
             max by (namespace) (kube_cronjob_status_last_schedule_time{cronjob="consul-backup"})
-          # After one failure, the next hourly backup may succeed.
+          # Tolerate one failure, because the next hourly backup may succeed.
           for: 90m
           labels: {severity: warning}
           annotations:

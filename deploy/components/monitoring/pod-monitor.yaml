@@ -9,17 +9,17 @@ spec:
     - port: http
       path: /v1/agent/metrics
       params: &params {format: [prometheus]}
-      # The alerts select the servers' metrics by the name of this job.
+      # The alerts select the servers' metrics by this job name.
       relabelings: &job [{targetLabel: job, replacement: consul-server}]
-    # This endpoint is for servers with components/tls, where the port of the HTTP API is named `https`. Prometheus does not verify the
-    # certificates, since they do not contain the Pods' addresses.
+    # For servers with components/tls, where the API port is named `https`. Certificate verification
+    # is skipped because the certificates do not include the Pod IPs.
     - port: https
       scheme: https
       tlsConfig: {insecureSkipVerify: true}
       path: /v1/agent/metrics
       params: *params
       relabelings: *job
-    # The metrics of convene itself.
+    # convene's own metrics.
     - port: convene
       path: /metrics
       relabelings: [{targetLabel: job, replacement: convene}]

@@ -1,5 +1,6 @@
-# For deploy/server: takes away the access to the Kubernetes API. The servers find each other by DNS, without a cluster marker or a restart
-# lock. DNS does not say how many servers there are. So if you do not have three servers, change CONVENE_EXPECT below, in both places.
+# For deploy/server: removes access to the Kubernetes API. The servers discover each other through
+# DNS, and run without a cluster marker or a restart lock. DNS does not provide the number of
+# servers, so change both occurrences of CONVENE_EXPECT below unless you have three.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

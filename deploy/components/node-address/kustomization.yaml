@@ -1,7 +1,8 @@
-# For deploy/client: clients advertise the addresses of their nodes. Add this component if Consul has members outside of this Kubernetes
-# cluster, and those members cannot reach Pods. The clients then use port 8301 of their nodes, TCP and UDP.
-# Apply this component with `kubectl apply --server-side --force-conflicts`. Without these flags, kubectl cannot distinguish two ports with
-# the same number, and opens only TCP on clients that already run.
+# For deploy/client: clients advertise their node's IP and use hostPort 8301, TCP and UDP. Add this
+# component if Consul has members outside this Kubernetes cluster that cannot reach Pod IPs.
+#
+# Apply it with `kubectl apply --server-side --force-conflicts`. Client-side apply cannot
+# distinguish two ports with the same number, and opens only TCP on existing clients.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

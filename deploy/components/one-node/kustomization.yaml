@@ -1,6 +1,6 @@
-# For deploy/server, if you have fewer nodes than servers, as in kind and minikube: allows servers to share a node. Kubernetes spreads the
-# servers as evenly as possible. The loss of one node can then cost the quorum. But five servers on three nodes survive the loss of any one
-# node.
+# For deploy/server: lets servers share a node, for clusters with fewer nodes than servers, such as
+# kind and minikube. Kubernetes still spreads them as evenly as possible. Losing one node can then
+# break quorum, although five servers on three nodes survive the loss of any one node.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
@@ -9,7 +9,8 @@ patches:
       - op: replace
         path: /spec/template/spec/affinity/podAntiAffinity
         value:
-          # Do not use a topologySpreadConstraint here. If the nodes have no zones, Kubernetes ignores all of them, because of the one for zones.
+          # A topologySpreadConstraint would not work here: on nodes without a zone label, the zone
+          # constraint makes Kubernetes ignore all constraints.
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:

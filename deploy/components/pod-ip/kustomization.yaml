@@ -1,5 +1,6 @@
-# For deploy/server: servers advertise the addresses of their Pods. Use this if clients or other datacenters can reach Pods, but no
-# ClusterIPs. Each restart then changes the server's address and the Raft membership, and takes longer.
+# For deploy/server: servers advertise their Pod IPs. Use this if clients or other datacenters can
+# reach Pod IPs but not ClusterIPs. Every restart then changes the server's address and the Raft
+# configuration, and takes longer.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

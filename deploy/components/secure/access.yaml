@@ -1,4 +1,4 @@
-# The rights of `convene secrets` in the Kubernetes API. The servers cannot read Secrets.
+# The RBAC permissions of `convene secrets`. The servers themselves cannot read Secrets.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -10,8 +10,8 @@ kind: Role
 metadata:
   name: consul-secure
 rules:
-  # To find out which secrets exist, and to create their policies and tokens in Consul.
-  # Without it: convene ends with an error.
+  # To check which Secrets exist, and to create their policies and tokens in Consul.
+  # Without it: convene exits with an error.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames:
@@ -24,23 +24,26 @@ rules:
       - consul-server-tls
       - consul-sync-acl
     verbs: [get]
-  # To create the secrets that are missing. Kubernetes cannot limit the right to create objects to some names.
+  # To create missing Secrets. RBAC cannot restrict `create` by name.
   # Without it: you must create the secrets yourself. Until then, the servers do not start.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   # To renew the servers' certificate each month.
-  # Without it: the servers refuse each other's connections after a year.
+  # Without it: the certificate expires after a year, and the servers reject each other's
+  # connections.
   - {apiGroups: [""], resources: [secrets], resourceNames: [consul-server-tls], verbs: [patch]}
-  # To replace the management token there after somebody has replaced it in consul-management-acl.
-  # Without it: convene then ends with an error, and a management token that you delete is valid again after the servers' next restart.
+  # To update the management token in this Secret after it was rotated in consul-management-acl.
+  # Without it: convene exits with an error after a rotation, and a deleted management token becomes
+  # valid again when the servers next restart.
   - {apiGroups: [""], resources: [secrets], resourceNames: [consul-server-acl], verbs: [patch]}
-  # To find out whether the certificate of the authority is published.
-  # Without it: convene ends with an error.
+  # To check whether the CA certificate is published.
+  # Without it: convene exits with an error.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [consul-ca], verbs: [get]}
-  # To publish the certificate of the authority.
+  # To publish the CA certificate.
   # Without it: you must create the ConfigMap `consul-ca` yourself. Until then, the servers do not start.
   - {apiGroups: [""], resources: [configmaps], verbs: [create]}
-  # To publish a new authority's certificate too, after the private key of the old one was lost.
-  # Without it: convene then ends with an error, until you delete the ConfigMap `consul-ca`.
+  # To add a new CA's certificate after the old CA's private key was lost.
+  # Without it: convene exits with an error in that case, until you delete the `consul-ca`
+  # ConfigMap.
   - {apiGroups: [""], resources: [configmaps], resourceNames: [consul-ca], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

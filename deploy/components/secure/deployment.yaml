@@ -1,4 +1,4 @@
-# A Deployment, since `kubectl apply` cannot change the image of a Job that exists.
+# This is a Deployment because `kubectl apply` cannot change the image of an existing Job.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -13,10 +13,11 @@ spec:
       labels: *labels
       annotations:
         kubectl.kubernetes.io/default-container: secure
-        # Without this annotation, the cluster autoscaler would never remove a node that runs this Pod, because of the emptyDir volume.
+        # Otherwise the emptyDir volume would stop the cluster autoscaler from removing this Pod's
+        # node.
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: convene
     spec:
-      # convene can be stopped at any time, since it makes each change with one call.
+      # convene can be killed at any time, because each change is a single API call.
       terminationGracePeriodSeconds: 1
       serviceAccountName: consul-secure
       automountServiceAccountToken: true
@@ -39,7 +40,7 @@ spec:
           volumeMounts: [{name: convene, mountPath: /shared}]
       containers:
         - name: secure
-          # convene needs no program of this image, but people do.
+          # convene does not need this image. It provides the Consul CLI for `kubectl exec`.
           image: hashicorp/consul
           command: [/convene/convene, secrets]
           env:
@@ -49,9 +50,10 @@ spec:
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /tmp/management-token}
           # If convene fails, `kubectl describe pod` shows why.
           terminationMessagePolicy: FallbackToLogsOnError
-          # The Pod is Ready as soon as Consul has all tokens.
+          # The Pod becomes Ready once all tokens exist in Consul.
           startupProbe: {exec: {command: [cat, /tmp/complete]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1800}
-          # The first servers wait for these secrets. With a smaller request, convene would hardly run on a busy node.
+          # New servers wait for these Secrets, and a smaller request would starve convene on a busy
+          # node.
           resources: {requests: {cpu: 100m, memory: 64Mi}}
           securityContext: *restricted
           volumeMounts:
@@ -62,7 +64,8 @@ spec:
       volumes:
         - {name: convene, emptyDir: {}}
         - {name: policies, configMap: {name: consul-policies}}
-        # convene reads the names of the datacenter and the domain, which are part of the servers' certificate.
+        # convene reads the datacenter and domain from here, for the names in the server
+        # certificate.
         - {name: config, configMap: {name: consul-server-config}}
-        # The files in /tmp contain secrets, so they are only in memory.
+        # The files in /tmp contain secrets, so keep them in memory.
         - {name: tmp, emptyDir: {medium: Memory}}

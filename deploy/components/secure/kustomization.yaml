@@ -1,6 +1,6 @@
-# For deploy/server, alone or together with deploy/client: turns on ACLs, TLS and gossip encryption for a new cluster, and creates all
-# secrets that they need. docs/security.md lists the secrets, and has the steps for a cluster that already runs.
-# Needs Consul 1.17 or newer.
+# For deploy/server, with or without deploy/client: enables ACLs, TLS and gossip encryption for a
+# new cluster, and creates the required Secrets. docs/security.md lists them, and has the steps for
+# an existing cluster. Requires Consul 1.17 or later.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -1,5 +1,6 @@
-# For deploy/client: registers the Pods of each node in Consul if they have convene's annotations, which docs/reference/labels.md lists.
-# Set `namespace` in your kustomization, since the ClusterRoleBinding must contain the namespace of the ServiceAccount.
+# For deploy/client: registers each node's annotated Pods in Consul. docs/reference/labels.md lists
+# the annotations. Set `namespace` in your kustomization, because the ClusterRoleBinding needs the
+# ServiceAccount's namespace.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [../../sync/access]
@@ -9,7 +10,8 @@ patches:
   - target: {kind: DaemonSet, name: consul-client}
     patch: |
       - {op: add, path: /spec/template/spec/serviceAccountName, value: consul-sync}
-      # During a rollout, the next node's client is replaced only when all applications of this node are registered again.
+      # A rollout moves on to the next node only after this node's applications are registered
+      # again.
       - {op: add, path: /spec/template/spec/readinessGates, value: [{conditionType: convene.dev/registered}]}
       - op: add
         path: /spec/template/spec/containers/-
@@ -18,7 +20,8 @@ patches:
           image: convene
           args: [sync]
           env:
-            # You need this token only with ACLs. It comes from the Secret consul-sync-acl, and needs the policy deploy/policies/sync.hcl.
+            # Needed only with ACLs. The token comes from the consul-sync-acl Secret, and needs the
+            # policy in deploy/policies/sync.hcl.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
           resources: {requests: {cpu: 20m, memory: 48Mi}}
           securityContext:
@@ -26,7 +29,7 @@ patches:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            # convene reads the address of the agent's API from the volume `data`, and the agent's certificates from `config`.
+            # convene reads the agent's API address from `data` and its certificates from `config`.
             - {name: data, mountPath: /consul/data, readOnly: true}
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: sync-token, mountPath: /consul/sync, readOnly: true}

@@ -1,12 +1,15 @@
-# For deploy/server and deploy/client: turns on TLS between all agents, and moves the HTTP API from port 8500 to 8501.
-# Servers need the Secret consul-server-tls and the ConfigMap consul-ca. Clients need only the ConfigMap, in their own namespace, since they
-# get their certificates from the servers. components/secure contains this component and creates both objects, as do these commands:
+# For deploy/server and deploy/client: enables TLS between all agents, and moves the HTTP API from
+# port 8500 to 8501.
+#
+# Servers need the consul-server-tls Secret and the consul-ca ConfigMap. Clients get their
+# certificates from the servers, so they need only the ConfigMap, in their own namespace.
+# components/secure includes this component and creates both objects. To create them yourself:
 #     consul tls ca create
 #     consul tls cert create -server
 #     kubectl create secret tls consul-server-tls --cert=dc1-server-consul-0.pem --key=dc1-server-consul-0-key.pem
 #     kubectl create configmap consul-ca --from-file=ca.pem=consul-agent-ca.pem
 # To renew a certificate, delete the Secret first.
-# convene cannot use keys of the type P-521, so create RSA, P-256, P-384 or Ed25519 keys.
+# convene does not support P-521 keys. Use RSA, P-256, P-384 or Ed25519.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
@@ -26,8 +29,8 @@ patches:
   - target: {kind: DaemonSet, name: consul-client}
     patch: |
       - {op: replace, path: /spec/template/spec/containers/0/ports/0/hostPort, value: 8501}
-      # For `kubectl exec CLIENT-POD -- consul …`. The client's certificate is from the authority of the service mesh, and the container does
-      # not have the certificate of that authority.
+      # For `kubectl exec CLIENT-POD -- consul …`. The client's certificate is issued by the service
+      # mesh CA, whose certificate is not in the container.
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: CONSUL_HTTP_ADDR, value: "https://localhost:8501"}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: CONSUL_HTTP_SSL_VERIFY, value: "false"}}
   - target: {kind: Service, name: consul}

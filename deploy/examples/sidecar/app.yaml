@@ -10,7 +10,8 @@ spec:
   template:
     metadata:
       labels: *labels
-      # Without this annotation, the cluster autoscaler would never remove a node that runs such a Pod, because of the emptyDir volumes.
+      # Otherwise the emptyDir volumes would stop the cluster autoscaler from removing this Pod's
+      # node.
       annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: "convene,consul"}
     spec:
       # The client does not use the Kubernetes API: it finds the servers by DNS.
@@ -32,17 +33,17 @@ spec:
           volumeMounts: [{name: convene, mountPath: /shared}]
         - name: consul
           image: hashicorp/consul
-          # This policy makes the container a native sidecar, which starts before the application and stops after the application.
+          # Makes this a native sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           command: [/convene/convene, run, --]
           # The name of the servers' headless Service. If the servers run in another namespace, write consul-server.NAMESPACE.svc instead.
           args: [consul, agent, -data-dir=/consul/data, -retry-join=consul-server]
           env:
-            # convene answers the probes at this port.
+            # convene serves its HTTP probes on this port.
             - {name: CONVENE_PROBE_PORT, value: "8510"}
-            # The same time as the Pod's terminationGracePeriodSeconds, which is 30 by default.
+            # Keep this equal to the Pod's terminationGracePeriodSeconds, which defaults to 30.
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
-          # If the agent fails, `kubectl describe pod` shows the end of the container's log.
+          # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
           # The application starts only when the agent has joined the cluster. If the servers fail later, the application keeps running.
           startupProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 60}
@@ -52,7 +53,8 @@ spec:
             - {name: convene, mountPath: /convene, readOnly: true}
             - {name: consul, mountPath: /consul/data}
       containers:
-        # Replace this container by your application, which reaches the Consul client at 127.0.0.1:8500.
+        # Replace this container with your application, which reaches the Consul client at
+        # 127.0.0.1:8500.
         - name: app
           image: hashicorp/consul
           command: [consul, watch, -type=services, cat]

@@ -1,4 +1,5 @@
-# The rights of `convene sync` in the Kubernetes API. The Consul container in the same Pod gets no token of this ServiceAccount.
+# The RBAC permissions of `convene sync`. The Consul container in the same Pod does not get this
+# ServiceAccount's token.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,11 +14,12 @@ rules:
   # To read the annotations, addresses and readiness of the node's Pods, in all namespaces. `convene sync` uses `get` only for its own Pod.
   # Without it: no application is registered.
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
-  # To open and close the readiness gate of Pods. Kubernetes cannot limit this right to one condition or to one node.
+  # To set the readiness gate condition of Pods. RBAC cannot restrict this permission to one
+  # condition or one node.
   # Without it: Pods with the readiness gate never become Ready. The rollout of the Consul clients stops at the first node.
   - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
-  # To create Events, which say what is wrong with a Pod's annotations, and why the Pod's readiness gate is closed.
-  # Without it: only the logs say this.
+  # To create Events that report invalid annotations, and why a Pod's readiness gate is closed.
+  # Without it: this information appears only in the logs.
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,5 +1,5 @@
-# The rights of `convene sync`. Set `namespace` in your kustomization, since the ClusterRoleBinding must contain the namespace of the
-# ServiceAccount.
+# The RBAC permissions of `convene sync`. Set `namespace` in your kustomization, because the
+# ClusterRoleBinding needs the ServiceAccount's namespace.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [access.yaml]

@@ -1,4 +1,4 @@
-{{- /* `helm test` waits until all servers vote. */ -}}
+{{- /* `helm test` waits until all servers are voters. */ -}}
 {{- define "convene.test" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- $needsCertificate := (include "convene.result" . | fromYaml).verifiesCallers -}}
@@ -44,14 +44,15 @@ volumes:
   - {name: tls, secret: {secretName: consul-server-tls}}
   {{- end }}
   - {name: ca, configMap: {name: consul-ca, optional: {{ not $on.tls }}}}
-  # This token can only read.
+  # A read-only token.
   - {name: acl, secret: {secretName: {{ .Values.secure | ternary "consul-probe-acl" "consul-server-acl" }}, optional: {{ not $on.acls }}}}
 {{- end -}}
 {{- $spec := include "convene.test" . -}}
 apiVersion: v1
 kind: Pod
 metadata:
-  # `helm template` prints this Pod too, unless you add `--skip-tests`. Kubernetes cannot change a Pod, so the next one has another name.
+  # `helm template` renders this Pod too, unless you pass `--skip-tests`. Pods are immutable, so the
+  # name includes a hash of the spec.
   name: consul-test-{{ fromYaml $spec | toJson | sha256sum | trunc 8 }}
   namespace: {{ .Release.Namespace | quote }}
   {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}

@@ -1,5 +1,6 @@
-# The first step from an open cluster to a secure one, together with components/secure: see docs/security.md. Agents accept TLS, tokens and
-# encrypted gossip, but do not send them yet, since agents that have not restarted would not understand them.
+# Step 1 of securing an existing cluster, used together with components/secure: see
+# docs/security.md. Agents accept TLS, tokens and encrypted gossip, but do not send them yet,
+# because agents that have not restarted would reject them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 components: [../step-2]

@@ -1,5 +1,6 @@
-# The second step from an open cluster to a secure one, together with components/secure: see docs/security.md. Agents send everything
-# encrypted and signed, but still accept requests without TLS, without a token and without the gossip key.
+# Step 2 of securing an existing cluster, used together with components/secure: see
+# docs/security.md. Agents encrypt and authenticate all outgoing traffic, but still accept traffic
+# without TLS, a token or the gossip key.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
