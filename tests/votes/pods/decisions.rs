@@ -1,5 +1,5 @@
-//! Starts and stops the servers. convene's own code decides. The model only shows it what it would
-//! see, and carries its steps out.
+//! Starts and stops servers by calling convene's production code. The model only supplies the
+//! observations and executes the resulting steps.
 
 use super::world::{GRACE_PERIOD, Phase, Rules, Stage, Stop, World};
 use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
@@ -19,12 +19,12 @@ use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
 use std::time::Duration;
 
-/// An agent leaves the WAN for this many seconds, and then the LAN.
+/// Seconds that an agent spends leaving the WAN pool before it leaves the LAN pool.
 const WAN_LEAVE: u64 = 5;
 
-/// The start.
+/// Startup.
 impl World {
-    /// Starts a server's agent, if convene prepares it and the rules allow it.
+    /// Starts the agent of a server that is preparing, if the rules allow it.
     pub fn prepare(&mut self, server: usize) {
         let pod = &self.pods[server];
         let (Phase::Preparing(since), false) = (&pod.phase, pod.is_paused) else {
@@ -100,7 +100,7 @@ impl World {
         self.start_agent(server, ledger.volume.node_id);
     }
 
-    /// Without a node ID on its disk, Consul chooses a new one.
+    /// Starts the agent. Consul generates a node ID if there is none on disk.
     fn start_agent(&mut self, server: usize, node_id: Option<String>) {
         let pod = &mut self.pods[server];
         pod.id = node_id.map(|id| id.parse().unwrap()).or(pod.id);
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// DNS has the address of each Pod, but no names.
+    /// Discovers peers through DNS, which returns Pod IPs but no names.
     fn discover(&self, server: usize) -> Discovery {
         let others = self.all().into_iter().filter(|other| *other != server);
         let peers = others
@@ -151,7 +151,7 @@ impl World {
     fn view(&self, server: usize, agent: &Node) -> View {
         let raft = self.raft(server);
         let listed = |peer: &RaftPeer| peer.listed_as(&name(self.owners[peer.id]));
-        // Before its first contact, an agent tells only addresses.
+        // Until its first Raft contact, an agent reports only addresses.
         let tells = agent.has_contact && !self.has_acls;
         View {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
@@ -162,7 +162,7 @@ impl World {
     }
 }
 
-/// The stop.
+/// Shutdown.
 impl World {
     pub fn begin_stop(&mut self, server: usize) {
         let pod = &self.pods[server];
@@ -190,7 +190,7 @@ impl World {
         self.continue_stop(server);
     }
 
-    /// Does what a server that stops does in one second.
+    /// Advances a server's shutdown by one second.
     pub fn continue_stop(&mut self, server: usize) {
         let Some(Stop { begun, stage }) = self.pods[server].stop.clone() else {
             return;
@@ -264,7 +264,7 @@ impl World {
         if !self.rules.is_chart() {
             return Lock::Skipped;
         }
-        // A server that is ready again has released the lock.
+        // A server releases the lock once it is ready again.
         let holder = self
             .lock
             .filter(|at| self.pods[*at].stop.is_some() || !self.keeps_up(*at));
@@ -287,7 +287,7 @@ impl World {
         )
     }
 
-    /// Whether a server runs, and has each acknowledged write.
+    /// Whether a server is responsive and has every acknowledged write.
     fn keeps_up(&self, server: usize) -> bool {
         let pod = &self.pods[server];
         pod.answers() && self.acknowledged.iter().all(|write| pod.raft.has(*write))
@@ -300,15 +300,15 @@ impl World {
     }
 
     fn leave(&mut self, server: usize, since: u64) -> Option<Stage> {
-        // Consul transfers leadership itself, without a token. It may choose a server that leaves
-        // too.
+        // On a leave, Consul transfers leadership itself, which needs no token. It may pick a
+        // server that is also leaving.
         self.transfer_leadership(server, (0..self.pods.len()).rev());
         let pod = &mut self.pods[server];
         pod.has_left = self.now >= since + WAN_LEAVE;
         pod.raft.peer(pod.id?).map(|_| Stage::Leaving(since))
     }
 
-    /// convene transfers leadership, which needs a token.
+    /// A leadership transfer by convene. It fails with ACLs, because convene has no token.
     fn transfer_with_token(&mut self, server: usize, candidates: impl Iterator<Item = usize>) {
         if !self.has_acls {
             self.transfer_leadership(server, candidates);
@@ -345,7 +345,7 @@ impl World {
         };
         let mut stops = others().filter_map(|other| other.stop.as_ref());
         let mut cluster = cluster_view(&pod.raft, pod.address, self.has_acls, |at| self.report(at));
-        // Servers that have left still answer.
+        // Servers that have left still respond.
         cluster
             .others
             .extend(others().filter_map(|it| Some((socket(it.address), self.report(it.address)?))));

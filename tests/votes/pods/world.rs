@@ -1,32 +1,33 @@
-//! The Pods, and what happens to them. An [`Event`] that is impossible at the moment changes
-//! nothing.
+//! The Pods and their events. An [`Event`] whose preconditions do not hold is a no-op.
 
 use crate::raft::{Cluster, Node, Peer, Raft};
 use convene::server::stop::progress::Progress;
 use std::collections::BTreeSet;
 
-/// Kubernetes kills a Pod this many seconds after its deletion.
+/// Seconds from a Pod's deletion until Kubernetes kills it.
 pub const GRACE_PERIOD: u64 = 30;
 
-/// Who starts and stops the servers. All but the first three are weaker than convene.
+/// The logic that starts and stops servers. All variants after the first three are deliberately
+/// weakened versions of convene.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Rules {
     Convene,
     /// convene with its Role and Services.
     Chart,
-    /// Consul with its defaults: a server starts and stops at once, and never leaves.
+    /// Consul with its defaults: servers start and stop immediately, and never leave.
     Plain,
     /// An empty server that has waited for a minute starts with its predecessor's node ID.
     VotesAfterAMinute,
-    /// Beside a leader, an empty server at a new address starts with its predecessor's node ID.
+    /// If there is a leader, an empty server at a new address starts with its predecessor's node
+    /// ID.
     InheritsBesideALeader,
     /// A server waits until all other servers have a Pod.
     WaitsForAll,
-    /// The server with the first ordinal leaves like any other server.
+    /// The server with the lowest ordinal leaves like any other.
     AlwaysLeaves,
-    /// Each server gets the restart lock at once.
+    /// Every server gets the restart lock immediately.
     ChartWithoutLock,
-    /// A server counts if it names a leader, wherever its log ends.
+    /// A server counts as healthy if it reports a leader, regardless of its last log index.
     ChartWithoutLogs,
 }
 
@@ -39,27 +40,27 @@ impl Rules {
     }
 }
 
-/// The numbers are ordinals of servers, unless a comment says otherwise.
+/// A step in a schedule. Numbers are server ordinals unless noted otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// A server stands for election, and its requests reach these servers.
     Elect(usize, Vec<usize>),
-    /// The leader gets a write, and its log reaches these servers.
+    /// The leader appends a write and replicates to these servers.
     Write(Vec<usize>),
-    /// The leader makes one change of the Raft peers, and its log reaches these servers.
+    /// The leader makes one configuration change and replicates to these servers.
     Autopilot(Vec<usize>),
-    /// This many seconds pass. Servers that start or stop act in each of them.
+    /// This many seconds pass. Starting and stopping servers take a step each second.
     Pass(u64),
     Kill(usize),
     /// A server is killed, and loses its disk.
     Wipe(usize),
-    /// A server does nothing and answers nobody, but still accepts connections.
+    /// A server is suspended: it accepts connections but does not respond.
     Pause(usize),
-    /// A follower stores nothing, but still names its leader.
+    /// A follower stops persisting entries but still reports its leader.
     Stall(usize),
     /// Ends a pause or a stall.
     Resume(usize),
-    /// The Pods of these servers are deleted at once.
+    /// The Pods of these servers are deleted simultaneously.
     Delete(Vec<usize>),
     /// A server gets a new Pod at this address.
     Return(usize, usize),
@@ -69,12 +70,12 @@ pub enum Event {
 pub enum Phase {
     /// There has been no Pod since this time.
     Away(u64),
-    /// convene has prepared the start since this time.
+    /// convene has been preparing the start since this time.
     Preparing(u64),
     Running(Node),
 }
 
-/// How far a server has come whose Pod was deleted.
+/// The shutdown state of a server whose Pod was deleted.
 #[derive(Debug, Clone)]
 pub struct Stop {
     pub begun: u64,
@@ -86,13 +87,13 @@ pub enum Stage {
     Deciding(Box<Progress>),
     /// Its turn has come, and it leaves its Service.
     Ending,
-    /// Its agent has left the WAN since this time.
+    /// The agent started leaving the WAN pool at this time.
     Leaving(u64),
 }
 
 #[derive(Debug, Clone)]
 pub struct Pod {
-    /// The address of the present Pod, or of the last one.
+    /// The address of the current or most recent Pod.
     pub address: usize,
     /// The node ID on the disk. `None` until an agent has run with this disk.
     pub id: Option<usize>,
@@ -101,9 +102,9 @@ pub struct Pod {
     pub stop: Option<Stop>,
     pub is_paused: bool,
     pub is_stalled: bool,
-    /// Whether gossip knows that the last agent has left.
+    /// Whether gossip lists the most recent agent as left.
     pub has_left: bool,
-    /// From the loss of its disk or of its vote, until it votes again.
+    /// True from the loss of its disk or its vote until it is a voter again.
     pub is_lost: bool,
 }
 
@@ -113,21 +114,21 @@ pub struct World {
     pub has_acls: bool,
     pub pods: Vec<Pod>,
     pub now: u64,
-    /// The server that has, or had, each node ID.
+    /// The server that owns or owned each node ID.
     pub owners: Vec<usize>,
-    /// How many addresses were used.
+    /// The number of addresses allocated so far.
     addresses: usize,
-    /// How many writes were tried.
+    /// The number of attempted writes.
     pub writes: usize,
     pub acknowledged: BTreeSet<usize>,
-    /// The acknowledged writes that a later leader has lacked.
+    /// The acknowledged writes that a later leader was missing.
     pub lost: BTreeSet<usize>,
     pub has_said_data_lost: bool,
-    /// Whether an empty server has found no cluster, and started at an address that Raft lists.
+    /// Whether an empty server found no cluster and started at an address that Raft lists.
     pub has_started_blindly: bool,
     /// The server that last took the restart lock.
     pub lock: Option<usize>,
-    /// Whether a server has stopped in its turn, although the cluster needed it.
+    /// Whether a restart that the rules allowed broke quorum.
     pub has_stop_cost_quorum: bool,
 }
 
@@ -143,14 +144,15 @@ impl Pod {
         !matches!(self.phase, Phase::Away(_))
     }
 
-    /// Whether its agent runs and answers.
+    /// Whether the agent is running and responsive.
     pub fn answers(&self) -> bool {
         self.agent().is_some() && !self.is_paused
     }
 }
 
 impl World {
-    /// Returns a cluster that server 0 leads. Each server's ordinal is its address and its node ID.
+    /// Returns a cluster with server 0 as its leader. A server's ordinal is also its address and
+    /// node ID.
     pub fn formed(size: usize, rules: Rules, has_acls: bool) -> Self {
         let mut raft = Raft::default();
         raft.bootstrap((0..size).map(Peer::voter));
@@ -188,7 +190,7 @@ impl World {
         self.addresses
     }
 
-    /// A server has one Pod at a time, and so has an address.
+    /// Whether an event is possible: each server and each address has at most one Pod.
     pub fn allows(&self, event: &Event) -> bool {
         let Event::Return(server, address) = event else {
             return true;
@@ -232,7 +234,8 @@ impl World {
         }
     }
 
-    /// The leader works meanwhile. If nobody stops, only the first seconds are played one by one.
+    /// Advances time and runs autopilot. Unless a server is shutting down, only the first few
+    /// seconds are simulated individually.
     fn pass(&mut self, seconds: u64) {
         let (calm, end) = (self.now + 8, self.now + seconds);
         while self.now < end {
@@ -240,7 +243,7 @@ impl World {
             self.now = if is_busy { self.now + 1 } else { end };
             self.expire_leaders();
             self.autopilot(&self.all());
-            // In this order, the others notice only a second later that server 0 has stopped.
+            // In reverse order, the others see that server 0 has stopped only a second later.
             for server in self.all().into_iter().rev() {
                 self.continue_stop(server);
                 self.prepare(server);
@@ -254,8 +257,8 @@ impl World {
         }
     }
 
-    /// Returns this world after all servers but `absent` have returned at new addresses, and have
-    /// had time.
+    /// Returns a copy of this world after all servers except `absent` have come back at new
+    /// addresses and the cluster has settled.
     pub fn settled(&self, absent: Option<usize>) -> Self {
         let mut world = self.clone();
         world.settle(absent);
@@ -274,7 +277,7 @@ impl World {
         let all = self.all();
         for round in 0..3 * all.len() {
             self.pass(20);
-            // In each round, another server is the first candidate.
+            // Rotate the first candidate.
             for server in all.iter().cycle().skip(round).take(all.len()) {
                 if self.leader().is_none() {
                     self.hold_election(*server, &all);
@@ -288,7 +291,7 @@ impl World {
         self.expire_leaders();
     }
 
-    /// Whether all servers vote, and each has every acknowledged write.
+    /// Whether all servers are voters and have every acknowledged write.
     pub fn is_whole(&self) -> bool {
         let is_back = |pod: &Pod| !pod.is_lost && pod.answers();
         let has_all = |pod: &Pod| self.acknowledged.iter().all(|write| pod.raft.has(*write));
@@ -297,7 +300,7 @@ impl World {
             && self.pods.iter().all(|pod| is_back(pod) && has_all(pod))
     }
 
-    /// Whether a write was acknowledged, no leader has lacked it, and a disk still has it.
+    /// Whether a write was acknowledged, was never missing from a leader, and is still on a disk.
     pub fn keeps(&self, write: usize) -> bool {
         self.acknowledged.contains(&write)
             && !self.lost.contains(&write)
