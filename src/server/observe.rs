@@ -7,6 +7,7 @@ pub mod catch_up;
 pub mod disk;
 pub mod port;
 pub mod query;
+pub mod temp_snapshot;
 pub mod vote;
 
 use crate::server::context::Context;

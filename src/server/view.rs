@@ -89,6 +89,9 @@ pub struct DiskView {
     pub error: Option<String>,
     /// `--disk-timeout`. `None` if the user has turned it off.
     pub timeout: Option<Duration>,
+    /// Time since the volume's block device last completed a write, from any process. `None` if the
+    /// kernel has no counter for the device.
+    pub device_idle: Option<Duration>,
 }
 
 impl Answer {
@@ -154,5 +157,15 @@ impl DiskView {
 
     pub fn hangs(&self) -> bool {
         self.timeout.is_some_and(|timeout| self.waited >= timeout)
+    }
+
+    /// Whether the block device still completes writes. A pending fsync is then queued behind other
+    /// I/O, such as a snapshot, and the disk is busy rather than hung.
+    pub fn is_device_progressing(&self) -> bool {
+        // Shorter than the default timeout, so that a stray journal commit on an otherwise hung
+        // device does not restart the whole countdown.
+        const MAX_IDLE: Duration = Duration::from_secs(5);
+        let max_idle = self.timeout.unwrap_or(MAX_IDLE).min(MAX_IDLE);
+        self.device_idle.is_some_and(|idle| idle < max_idle)
     }
 }

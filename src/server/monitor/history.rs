@@ -95,6 +95,8 @@ pub struct History {
     pub volume: Volume,
     /// The snapshots that this agent has begun. Raft never deletes an unfinished one of a former.
     pub snapshots: Option<Vec<Snapshot>>,
+    /// The size of the snapshot in Consul's temporary directory, if there is one.
+    pub temp_snapshot: Option<u64>,
     /// The other servers whose disks have just stored a write.
     pub witnesses: Vec<Witness>,
     pub(super) failover: Failover,
@@ -244,7 +246,6 @@ impl History {
     }
 
     pub fn note_snapshots(&mut self, snapshots: Vec<Snapshot>) {
-        let is_writing = snapshots.iter().any(|snapshot| snapshot.is_partial);
         let has_moved = changes(&mut self.snapshots, Some(snapshots));
         if has_moved {
             for condition in [Condition::Still, Condition::Behind, Condition::Sealed] {
@@ -253,8 +254,20 @@ impl History {
         }
         self.note(
             Condition::NoSnapshot,
-            !has_moved && !is_writing && self.restore().is_none(),
+            !has_moved && self.snapshot_in_progress().is_none(),
         );
+    }
+
+    /// The size of the largest snapshot that Consul is saving, installing or restoring.
+    pub fn snapshot_in_progress(&self) -> Option<u64> {
+        self.snapshots
+            .iter()
+            .flatten()
+            .filter(|snapshot| snapshot.is_partial)
+            .chain(self.restore())
+            .map(|snapshot| snapshot.bytes)
+            .chain(self.temp_snapshot)
+            .max()
     }
 
     pub fn note_address(&mut self, new: Option<IpAddr>) {

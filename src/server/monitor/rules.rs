@@ -186,11 +186,16 @@ fn witnesses(history: &History, counts: impl Fn(&Witness) -> bool) -> Servers {
 /// disks hang too, nobody could elect, and the kill would also end all reads.
 fn must_kill(history: &History) -> bool {
     let History { cluster, disk, .. } = history;
-    // The file of a restore has its size at once, and then syncs without a sign of progress.
-    let bytes = history.restore().map_or(0, |snapshot| snapshot.bytes);
+    // A snapshot file reaches its full size immediately and then shows no progress during its
+    // fsync. Without a device counter, only its size hints at how long that may take.
+    let bytes = match disk.device_idle {
+        Some(_) => history.restore().map_or(0, |snapshot| snapshot.bytes),
+        None => history.snapshot_in_progress().unwrap_or_default(),
+    };
     let delay = Duration::from_secs(bytes / RESTORE_RATE).min(MAX_RESTORE);
     let hung = disk.waited.min(history.lasted(Still));
     disk.timeout.is_some_and(|timeout| hung >= timeout + delay)
+        && !disk.is_device_progressing()
         && is_view_fresh(history)
         && cluster.leads()
         && cluster.log_end.is_some()

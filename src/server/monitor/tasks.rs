@@ -7,7 +7,7 @@ use super::{Monitor, rules};
 use crate::server::cluster::confirm::{confirm_ready, keep_votes, save_cluster};
 use crate::server::cluster::record;
 use crate::server::context::Context;
-use crate::server::observe::{port, replicas};
+use crate::server::observe::{port, replicas, temp_snapshot};
 use crate::server::peers::service_by_api;
 use crate::server::rejoin::join_running_servers;
 use crate::server::stop::leadership::{NextLeader, transfer};
@@ -91,6 +91,11 @@ impl Monitor {
     fn read_volume(&self) {
         let (data, state) = (&self.context.data, self.context.state());
         let (space, snapshots) = (data.capacity(), data.snapshots_since(self.observer.started));
+        // The temporary directory may be large, and matters only while the disk is slow.
+        let is_slow = self.history().disk.busy >= rules::FAST_DISK;
+        let temp_snapshot = is_slow
+            .then(|| temp_snapshot::size(&std::env::temp_dir(), self.observer.started))
+            .flatten();
         for (step, seconds) in &state.last_restart {
             METRICS.set_restart_step(step, *seconds);
         }
@@ -100,6 +105,7 @@ impl Monitor {
             METRICS.set_volume(space.free, space.size);
             history.note_space(space.free < SEGMENT);
         }
+        history.temp_snapshot = temp_snapshot;
         if let Some(snapshots) = snapshots {
             history.note_snapshots(snapshots);
         }

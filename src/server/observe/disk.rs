@@ -1,8 +1,12 @@
 //! Finds out whether a server's disk works: a small synced write to the volume must return.
 
+mod device;
+
 use crate::server::view::DiskView;
 use crate::volume::DataDir;
+use device::BlockDevice;
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -23,6 +27,8 @@ struct Writes {
     /// When the last writes began and returned.
     returned: Vec<Range<Instant>>,
     error: Option<String>,
+    /// When the block device's write counter last changed. `None` if there is no counter.
+    device_progress: Option<Instant>,
 }
 
 impl Disk {
@@ -32,6 +38,8 @@ impl Disk {
             timeout,
             ..Self::default()
         };
+        let (writes, directory) = (this.writes.clone(), data.path.clone());
+        std::thread::spawn(move || sample_device(&directory, &writes));
         let writes = this.writes.clone();
         std::thread::spawn(move || {
             loop {
@@ -67,11 +75,17 @@ impl Disk {
                 .sum(),
             error: writes.error.clone(),
             timeout: Some(self.timeout).filter(|timeout| !timeout.is_zero()),
+            device_idle: writes.device_progress.map(|at| at.elapsed()),
         }
     }
 
+    /// Waits until an fsync has exceeded the timeout and the block device makes no progress.
     pub async fn until_hangs(&self) {
-        while !self.view().hangs() {
+        loop {
+            let view = self.view();
+            if view.hangs() && !view.is_device_progressing() {
+                return;
+            }
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -83,5 +97,50 @@ impl Disk {
         let _ = writes
             .wait_for(|writes| writes.returned.iter().any(|write| write.start > now))
             .await;
+    }
+}
+
+/// Samples the write counter of the block device behind `directory`, forever. This needs its own
+/// thread, because the counter matters most while the fsync thread is blocked.
+fn sample_device(directory: &Path, writes: &watch::Sender<Writes>) {
+    let Some(device) = BlockDevice::of(directory) else {
+        return;
+    };
+    let mut previous = None;
+    loop {
+        let sectors = device.sectors_written();
+        if sectors != previous {
+            writes.send_modify(|writes| writes.device_progress = sectors.map(|_| Instant::now()));
+            previous = sectors;
+        }
+        std::thread::sleep(INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test]
+    async fn shutdown_shortcut_applies_only_without_device_progress() {
+        let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds));
+        for (case, pending, device_progress, expected) in [
+            ("hung device", ago(21), ago(21), true),
+            ("no counter", ago(21), None, true),
+            ("busy device", ago(21), ago(0), false),
+            ("idle device", None, ago(21), false),
+        ] {
+            let disk = Disk {
+                writes: watch::Sender::new(Writes {
+                    pending,
+                    device_progress,
+                    ..Writes::default()
+                }),
+                timeout: Duration::from_secs(20),
+            };
+            let is_hung = disk.until_hangs().now_or_never().is_some();
+            assert_eq!(is_hung, expected, "{case}");
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 mod probes;
 mod properties;
+mod slow_disks;
 
 use super::Position::{Behind, Leads, Level, NoLeader, Unknown};
 use super::*;
@@ -97,6 +98,7 @@ fn disk(waited: u64, timeout: Option<Duration>) -> DiskView {
         busy: seconds(waited.min(10)),
         error: None,
         timeout,
+        device_idle: None,
     }
 }
 

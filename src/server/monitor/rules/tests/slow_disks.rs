@@ -1,0 +1,70 @@
+//! A disk that is busy with a snapshot must not be mistaken for a hung or a slow one.
+
+use super::*;
+
+const MB: u64 = 1_000_000;
+/// A leader whose fsync never returns and whose log is stalled.
+const BLOCKED: Case = |s| IDLE.at(Leads).disk(s);
+
+#[test]
+fn device_progress_vetoes_the_kill() {
+    // Each case maps the current second to the time since the device last completed a write.
+    type DeviceIdle = fn(u64) -> u64;
+    let cases: [(&str, DeviceIdle, Option<u64>); 6] = [
+        ("steady writes", |_| 0, None),
+        ("a write every 5 s", |s| s % 5, None),
+        ("no writes", |s| s, Some(20)),
+        ("a journal commit at 5 s", |s| s.abs_diff(5), Some(20)),
+        ("a stray write at 19 s", |s| s.abs_diff(19), Some(24)),
+        ("busy, then hung", |s| s.saturating_sub(60), Some(65)),
+    ];
+    for (name, device_idle, expected) in cases {
+        let killed = first(BLOCKED, TIMEOUT, |history| {
+            history.disk.device_idle = Some(seconds(device_idle(history.now.as_secs())));
+            ends(history)
+        });
+        assert_eq!(killed, expected, "{name}");
+    }
+}
+
+#[test]
+fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
+    for (name, partial, temp, expected) in [
+        ("no snapshot", None, None, 20),
+        ("a Raft snapshot", Some(60 * MB), None, 80),
+        ("a scratch file", None, Some(30 * MB), 50),
+        ("both", Some(10 * MB), Some(30 * MB), 50),
+        ("a huge snapshot", Some(9000 * MB), None, 920),
+    ] {
+        for has_counter in [false, true] {
+            let case: Case = |s| BLOCKED(s).snapshot(None);
+            let killed = first(case, TIMEOUT, |history| {
+                history.disk.device_idle = has_counter.then_some(history.now);
+                history.temp_snapshot = temp;
+                history.note_snapshots(Vec::from_iter(partial.map(|bytes| Snapshot {
+                    term: 1,
+                    index: 1,
+                    bytes,
+                    is_partial: true,
+                })));
+                ends(history)
+            });
+            let expected = if has_counter { 20 } else { expected };
+            assert_eq!(killed, Some(expected), "{name}, counter: {has_counter}");
+        }
+    }
+}
+
+#[test]
+fn only_a_scratch_file_postpones_the_transfer_and_device_progress_does_not() {
+    for (scratch_file_until, expected) in [(0, 10), (40, 50)] {
+        let case: Case = |_| IDLE.at(Leads).disk(6).snapshot(None);
+        let transferred = first(case, TIMEOUT, |history| {
+            history.disk.device_idle = Some(Duration::ZERO);
+            history.temp_snapshot = (history.now < seconds(scratch_file_until)).then_some(MB);
+            history.note_snapshots(Vec::new());
+            transfers(history)
+        });
+        assert_eq!(transferred, Some(expected));
+    }
+}
