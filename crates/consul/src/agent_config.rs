@@ -38,6 +38,7 @@ const NEEDED: &[&str] = &[
     "addresses",
     "advertise_addr",
     "advertise_reconnect_timeout",
+    "auto_encrypt",
     "autopilot",
     "bind_addr",
     "bootstrap",

@@ -111,7 +111,9 @@ pub struct History {
     pub is_confirmed: bool,
     /// Whether `KeepVotes` has ended in another way than with an unknown token.
     pub has_tried_token: bool,
-    /// When a search first made the agent join, since it is `Lost`.
+    /// Whether a search has made the agent join a server since it became `Lost`.
+    pub has_joined: bool,
+    /// When the agent first joined servers that have had a leader at every search since.
     pub joined_at: Option<Duration>,
     /// Set by a task that has found that only a restart helps.
     pub wanted_restart: Option<RestartCause>,
@@ -168,6 +170,7 @@ impl History {
             Condition::ApiFails,
             api_failure.is_some() && !is_refused && !is_lost,
         );
+        self.has_joined &= is_lost;
         self.joined_at.take_if(|_| !is_lost);
         (self.answer, self.api_failure) = (answer, api_failure);
         if self.has_leader() {
@@ -234,6 +237,20 @@ impl History {
         self.cluster = view;
         self.is_withdrawn |= rules::must_withdraw(self);
         self.note_readiness();
+    }
+
+    /// Records whether the discovered servers have a leader. Time spent in an outage is not the
+    /// client's fault, so anything but a leader resets its restart timer.
+    pub fn note_search(&mut self, servers_have_leader: Option<bool>) {
+        self.joined_at
+            .take_if(|_| servers_have_leader != Some(true));
+    }
+
+    pub fn note_join(&mut self, servers_have_leader: Option<bool>) {
+        self.has_joined = true;
+        if servers_have_leader == Some(true) {
+            self.joined_at.get_or_insert(self.now);
+        }
     }
 
     pub fn note_space(&mut self, is_full: bool) {

@@ -283,7 +283,7 @@ pub fn after_search(history: &History, answer: Answer, are_led: Option<bool>) ->
         (_, Some(true)) if is_stuck && may_restart(history) => AfterSearch::Restart,
         // The client reaches a server. Each join would send all members both ways.
         (Answer::NoLeader, Some(false)) => AfterSearch::Wait,
-        (Answer::NoLeader, None) if history.joined_at.is_some() => AfterSearch::Wait,
+        (Answer::NoLeader, None) if history.has_joined => AfterSearch::Wait,
         _ => AfterSearch::Join,
     }
 }

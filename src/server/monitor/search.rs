@@ -14,6 +14,8 @@ use crate::server::observe::{answer_of, is_leaving};
 use crate::server::peers::discover;
 use crate::server::rejoin::join;
 use crate::settings::Role;
+use convene_consul::Error;
+use convene_consul::agent_config::AgentConfig;
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::ordinals;
 use convene_report::Reason;
@@ -36,14 +38,12 @@ impl Monitor {
         let discovery = discover(config, kube, &self.context.own_addresses()).await;
         // The servers may have elected by now. And a client with slow servers has not lost them.
         let leader = config.agent_client.leader_patiently().await;
-        let are_led = match &leader {
-            // Servers that reject the client's certificate do not tell convene about their leader.
-            Err(error) if error.is_about_closed_connection() => Some(true),
-            _ => discovery
-                .in_cluster()
-                .map(|(_, view)| view.leader.is_some())
-                .max(),
-        };
+        let discovered = discovery
+            .in_cluster()
+            .map(|(_, view)| view.leader.is_some())
+            .max();
+        let are_led = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
+        self.history().note_search(are_led);
         let next = rules::after_search(&self.history(), answer_of(&leader), are_led);
         match next {
             AfterSearch::Restart => return self.want_restart(RestartCause::ClientSeesNoLeader),
@@ -63,8 +63,7 @@ impl Monitor {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
-                    let history = &mut *self.history();
-                    history.joined_at.get_or_insert(history.now);
+                    self.history().note_join(are_led);
                 }
                 Some(Err(error))
                     if config.role == Role::Client && error.is_about_ended_gossip() =>
@@ -75,6 +74,30 @@ impl Monitor {
             }
         }
     }
+}
+
+/// Whether the servers have a leader that a restarted client could reach. `error` is the result of
+/// the agent's own leader query, and `discovered` is what the servers reported to convene.
+///
+/// Servers that reject a client's certificate close its connections. Gossip keeps working, so its
+/// services stay in the catalog, and a restart that reuses the certificate would only remove them.
+/// A restart helps in two cases:
+///
+/// - With `auto_encrypt`, the agent requests a new certificate at each start. convene has no
+///   certificate to query the servers with, so it assumes a leader. (`auto_config` reuses the
+///   certificate that it has persisted.)
+/// - The certificate files were replaced by valid ones. Discovery reads the current files, so it
+///   then finds the leader.
+fn servers_have_leader(
+    agent: &AgentConfig,
+    error: Option<&Error>,
+    discovered: Option<bool>,
+) -> Option<bool> {
+    let is_rejected = error.is_some_and(Error::is_about_closed_connection);
+    if is_rejected && agent.boolean("auto_encrypt.tls") == Some(true) {
+        return Some(true);
+    }
+    discovered
 }
 
 /// Asks for a restart if the StatefulSet was scaled before a cluster had formed: the agent then
@@ -92,4 +115,36 @@ async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     let (_, replicas) = ordinals(&context.stateful_set().await.ok()??);
     let new = bootstrap_expect(context.config.expect, Some(replicas))?;
     (new != old).then_some(RestartCause::ExpectChanged { old, new })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use convene_consul::agent_config::Format;
+
+    #[test]
+    fn rejected_certificate_leads_to_a_restart_only_if_that_renews_it() {
+        const REJECTED: &str = "rpc error making call: EOF";
+        const AUTO_ENCRYPT: &str = "auto_encrypt { tls = true }";
+        for (config, message, discovered, expected) in [
+            ("", REJECTED, None, None),
+            ("auto_encrypt { tls = false }", REJECTED, None, None),
+            ("auto_config { enabled = true }", REJECTED, None, None),
+            (AUTO_ENCRYPT, REJECTED, None, Some(true)),
+            (AUTO_ENCRYPT, "No known Consul servers", None, None),
+            // The servers accept the files on disk, which the agent has not reloaded.
+            ("", REJECTED, Some(true), Some(true)),
+            ("", REJECTED, Some(false), Some(false)),
+        ] {
+            let mut agent = AgentConfig::default();
+            agent.merge(config.as_bytes(), Format::Hcl).unwrap();
+            let error = Error::Status {
+                url: String::new(),
+                status: 500,
+                message: message.to_owned(),
+            };
+            let found = servers_have_leader(&agent, Some(&error), discovered);
+            assert_eq!(found, expected, "{config:?}, {message}, {discovered:?}");
+        }
+    }
 }

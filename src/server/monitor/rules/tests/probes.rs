@@ -156,6 +156,7 @@ fn a_client_joins_or_restarts_only_if_that_can_help() {
     ] {
         let mut history = History::default();
         (history.now, history.joined_at) = (seconds(6000), joined.map(|ago| seconds(6000 - ago)));
+        history.has_joined = joined.is_some();
         assert_eq!(after_search(&history, answer, are_led), Join, "a server");
         history.is_client = true;
         assert_eq!(
@@ -165,6 +166,43 @@ fn a_client_joins_or_restarts_only_if_that_can_help() {
         );
         history.not_a_member = Some(failure());
         assert_eq!(after_search(&history, Answer::Leader(at(0)), are_led), Join);
+    }
+}
+
+#[test]
+fn client_restart_timer_runs_only_while_the_servers_have_a_leader() {
+    // Each case maps the current second to whether the servers have a leader.
+    type Servers = fn(u64) -> Option<bool>;
+    let cases: [(&str, Servers, Option<u64>); 6] = [
+        ("no outage", |_| Some(true), Some(60)),
+        ("an outage ends", |s| Some(s >= 300), Some(360)),
+        (
+            "the servers return",
+            |s| (s >= 300).then_some(true),
+            Some(360),
+        ),
+        (
+            "an outage after the join",
+            |s| Some(!(30..300).contains(&s)),
+            Some(360),
+        ),
+        ("an endless outage", |_| Some(false), None),
+        ("a rejected certificate", |_| None, None),
+    ];
+    for (name, servers, expected) in cases {
+        let mut history = History::default();
+        history.is_client = true;
+        let restarted = (0..600).step_by(10).find(|second| {
+            history.now = seconds(*second);
+            history.note_answer(Answer::NoServer, None);
+            history.note_search(servers(*second));
+            let next = after_search(&history, Answer::NoServer, servers(*second));
+            if next == AfterSearch::Join {
+                history.note_join(servers(*second));
+            }
+            next == AfterSearch::Restart
+        });
+        assert_eq!(restarted, expected, "{name}");
     }
 }
 
