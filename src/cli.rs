@@ -150,6 +150,18 @@ pub struct RunArgs {
         value_parser = duration
     )]
     pub disk_timeout: Duration,
+    /// With false, only log what auto-repair would do, instead of killing or restarting an
+    /// unhealthy agent, transferring its leadership, or marking another Pod as not ready. The Pod
+    /// annotation convene.dev/auto-repair overrides this flag
+    #[arg(
+        long,
+        env = "CONVENE_AUTO_REPAIR",
+        value_name = "BOOL",
+        default_value = "true",
+        action = ArgAction::Set,
+        value_parser = convene_kubernetes::auto_repair::parse
+    )]
+    pub auto_repair: bool,
     /// The agent's command, such as: consul agent -server -data-dir=/consul/data
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,

@@ -4,6 +4,7 @@
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
 use crate::server::context::Context;
+use crate::server::monitor::auto_repair::AutoRepair;
 use crate::server::monitor::observer::Observer;
 use crate::server::observe::disk::Disk;
 use crate::server::run::probes::{ProbePort, Probes};
@@ -59,6 +60,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         context,
         disk,
         args.probe_port,
+        AutoRepair::new(args.auto_repair),
         &command,
         &args.shutdown,
     )

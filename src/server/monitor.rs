@@ -2,6 +2,7 @@
 //! tasks beside each other, so that a slow one stalls nothing. Each task adds what it has found to
 //! the [`history`]. The probes read the same history: see [`observer`].
 
+pub mod auto_repair;
 mod failover;
 pub mod history;
 pub mod observer;
@@ -47,7 +48,13 @@ impl Monitor {
         let mut running = FuturesUnordered::new();
         let mut told = Vec::new();
         loop {
-            let verdict = rules::decide(&self.history());
+            let verdict = {
+                let mut history = self.history();
+                let verdict = rules::decide(&history);
+                // A request that is skipped now must not fire when auto-repair is enabled again.
+                history.wanted_restart = None;
+                verdict
+            };
             if let Some(restart) = verdict.restart {
                 return restart;
             }

@@ -12,6 +12,7 @@ pub mod stand_in;
 use crate::server::cluster::peers_json;
 use crate::server::context::Context;
 use crate::server::monitor::Monitor;
+use crate::server::monitor::auto_repair::AutoRepair;
 use crate::server::monitor::observer::Observer;
 use crate::server::monitor::restart_cause::RestartCause;
 use crate::server::observe::disk::Disk;
@@ -141,6 +142,7 @@ pub async fn run(
     context: Context,
     disk: Disk,
     probe_port: Option<ProbePort>,
+    mut auto_repair: AutoRepair,
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
@@ -161,13 +163,21 @@ pub async fn run(
         Role::Client => MIN_RUN,
     };
     let (mut disk_pause, mut sealed_at) = (Duration::ZERO, None);
+    if !auto_repair.is_enabled() {
+        info!(
+            auto_repair = false,
+            "auto-repair is disabled by --auto-repair"
+        );
+    }
     loop {
+        monitor.history().auto_repair = auto_repair;
         monitor.history().earliest_restart = min_run;
         monitor.history().sealed_at = sealed_at;
         let restart = match run_once(&mut signals, &monitor, command, args).await? {
             Next::Exit(code) => return Ok(code),
             Next::Restart(restart) => restart,
         };
+        auto_repair = monitor.history().auto_repair.clone();
         if restart == RestartCause::VolumeHasSpace {
             sealed_at = monitor.history().seal();
         }

@@ -295,6 +295,9 @@ reasons! {
     /// leadership. To do: Repair the disk. If convene's token lacks `operator:write`, transfer
     /// leadership yourself.
     DiskSlow => Unavailable,
+    /// Auto-repair is disabled, so convene skipped the repair that the message names. To do: Repair
+    /// the agent yourself, or [enable auto-repair](servers.md#turn-auto-repair-off) again.
+    RepairSkipped => Unavailable,
     /// The leader has not replicated any entry to a majority for 30 s, although its heartbeats
     /// arrive. To do: Check the MTU between the servers. If only the leader's node is affected,
     /// delete its Pod.

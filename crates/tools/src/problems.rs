@@ -5,6 +5,7 @@
 
 mod agents;
 mod applications;
+mod auto_repair;
 mod backups;
 mod check;
 mod clients;

@@ -1,6 +1,7 @@
 //! What convene has seen during one run of the agent: the latest answers, and how long each
 //! condition has held. Times count from the preparation of its start.
 
+use super::auto_repair::AutoRepair;
 use super::failover::Failover;
 use super::restart_cause::RestartCause;
 use super::rules;
@@ -67,6 +68,7 @@ pub struct History {
     pub earliest_restart: Duration,
     /// The [seal](Self::seal) of an earlier agent that was restarted for a full volume.
     pub sealed_at: Option<LogEnd>,
+    pub auto_repair: AutoRepair,
 
     pub now: Duration,
     pub schedule: Schedule,

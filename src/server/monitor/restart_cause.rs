@@ -1,5 +1,6 @@
 //! Why convene itself restarts the agent.
 
+use super::auto_repair::Repair;
 use convene_report::Reason;
 use std::net::IpAddr;
 
@@ -42,6 +43,18 @@ pub enum RestartCause {
 }
 
 impl RestartCause {
+    /// `None` for a restart that applies new config, which happens even without auto-repair.
+    pub fn repair(self) -> Option<Repair> {
+        match self {
+            Self::AddressChanged(_) | Self::ExpectChanged { .. } => None,
+            Self::ClientSeesNoLeader | Self::GossipEnded => Some(Repair::RestartClient),
+            Self::ServerMissesLeader => Some(Repair::RestartForUntrackedLeader),
+            Self::VolumeHasSpace => Some(Repair::RestartAfterFullVolume),
+            Self::ReplicationStuck => Some(Repair::ReplaceStuckLeader),
+            Self::DiskHangs(_) => Some(Repair::KillHungLeader),
+        }
+    }
+
     pub fn reason(self) -> Reason {
         match self {
             Self::AddressChanged(_) => Reason::AddressChanged,

@@ -4,27 +4,28 @@
 //! without a file causes none of these actions, and a server that does not tell counts for no
 //! majority.
 //!
-//! | convene | when | but not |
-//! |---|---|---|
-//! | takes a server out of its Services | `/ready` has failed for 30 s | for a call that is denied, limited or slow, while the API or the server port names a leader |
-//! | takes it out sooner | the agent names no leader or is silent for a second, while a majority has a leader | |
-//! | makes a server unready, and takes it out (`NotStoring`) | its log stands still behind the leader's for 30 s | while a snapshot grows, or if no majority keeps up without the server |
-//! | marks another server as not ready (`ServerSilent`) | this server leads, and nothing answers at that Pod for 3 s | without the right, if no majority answers and stays ready, or if Kubernetes would replace the Pod |
-//! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that setting, or convene could not remove a Raft peer itself |
-//! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer names a leader, or Kubernetes does not tell the replicas |
-//! | makes a server join others | it knows no leader for 5 s (15 s if it is the only Raft peer), or does not vote after its start | while the agent leaves |
-//! | makes a client join servers | it has lost the leader or its servers for 5 to 25 s, or they do not list it | if the client answers "no leader", and no server names one; only once if that is unknown |
-//! | transfers leadership (`DiskSlow`) | the leader's synced writes have waited for 5 of the last 10 s | if no majority keeps up on fast disks; within 10 s of any snapshot or restore, or 5 minutes of the last attempt; with `--disk-timeout=0` |
-//! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted for a full volume in this term, and has got nothing for 15 s | while the leader's own volume is full or slow |
-//! | restarts a server * | its volume was full and has space again, but the server stays behind or without a leader for 15 s | if its log has grown since, its disk is slow, a snapshot grows, or the ends of the logs are unknown |
-//! | restarts a server * | it has answered "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority keeps up without the server |
-//! | restarts a server in its turn (`AddressChanged`) | its own Service has a new address, twice in 10 s | if the Service is missing |
-//! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | |
-//! | restarts a client * | its gossip has ended, or it sees no leader or no live server 60 s after it has joined servers that have a leader, or that reject its certificate | while it only limits its requests |
-//! | kills the leader, and starts it when the disk answers | its disk has hung for `--disk-timeout`; a restore adds 1 s for each MB, up to 15 minutes | if its log or a snapshot has grown in that time, if its log's end is unknown, or if no majority has just written to its disks |
+//! | convene | when | but not | `--auto-repair=false` |
+//! |---|---|---|---|
+//! | takes a server out of its Services | `/ready` has failed for 30 s | for a request that is denied, rate-limited or slow, while the HTTP API or the server port reports a leader | no effect |
+//! | takes it out sooner | the agent reports no leader or is unresponsive for a second, while a majority has a leader | | no effect |
+//! | makes a server unready and takes it out (`NotStoring`) | its Raft log has been stalled behind the leader's for 30 s | while a snapshot grows, or if no majority is caught up without this server | no effect |
+//! | marks another server's Pod as not ready (`ServerSilent`) | this server is the leader, and that Pod has been unreachable for 3 s | without the RBAC permission, if no majority is reachable and ready, or if Kubernetes would replace the Pod | disables it |
+//! | turns autopilot's `cleanup_dead_servers` off | a server with a stable address is ready, every 30 s | if you have set that option, or if convene could not remove a Raft peer itself | no effect |
+//! | removes a Raft peer that was scaled down | a server is ready, every 30 s | if that peer reports a leader, or if the StatefulSet's replica count is unknown | no effect |
+//! | makes a server join the others | it has had no leader for 5 s (15 s if it is the only Raft peer), or is not a voter after its start | while the agent is leaving | no effect |
+//! | makes a client join the servers | it has lost the leader or its servers for 5 to 25 s, or the catalog does not list it | if neither the client nor any server reports a leader; only once if the servers' state is unknown | no effect |
+//! | transfers leadership (`DiskSlow`) | the leader has waited for fsync during 5 of the last 10 s | if no majority is caught up on fast disks; during a snapshot save or restore and for 10 s afterwards; within 5 minutes of the last attempt; with `--disk-timeout=0` | disables it |
+//! | transfers leadership *, or else restarts the leader * (`ReplicationStuck`) | a follower was restarted after a full volume in this term, and has received no entries for 15 s | while the leader's own volume is full or slow | disables it |
+//! | restarts a server * | its volume was full and has space again, but the server stays behind or leaderless for 15 s | if its log has grown since, its disk is slow, a snapshot grows, or the last log indexes are unknown | disables it |
+//! | restarts a server * | it has returned "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority is caught up without this server | disables it |
+//! | restarts a server under the restart lock (`AddressChanged`) | its per-Pod Service has a new address in two reads, 10 s apart | if the Service is missing | no effect |
+//! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | | no effect |
+//! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that had a leader throughout | while it only rate-limits requests; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
+//! | kills the leader, and starts it again when the disk responds | an fsync has been pending for `--disk-timeout`; a restore adds 1 s per MB, up to 15 minutes | if its log or a snapshot has grown in that time, its block device has completed a write in the last 5 s, its last log index is unknown, or no majority has just completed an fsync | disables it |
 //!
 //! The pause after a restart, before an action with *, doubles from a minute up to an hour.
 
+use super::auto_repair::Repair;
 use super::history::Condition::{
     ApiFails, ApiRefuses, Behind, CutOff, Lost, MissesLeader, Moved, NoSnapshot, Sealed, Still,
     Unready, VoteUnknown,
@@ -66,6 +67,8 @@ const RESTORE_RATE: u64 = 1_000_000;
 const MAX_RESTORE: Duration = Duration::from_secs(900);
 /// How old an answer of the other servers may be, if an action depends on it.
 const FRESH: Duration = Duration::from_secs(3);
+/// How often to repeat the report of a skipped repair that is still due.
+const SKIPPED_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
 pub struct Verdict {
     /// The questions and actions that are due.
@@ -84,13 +87,27 @@ pub enum AfterSearch {
 }
 
 pub fn decide(history: &History) -> Verdict {
+    let skipped = |repair: Option<Repair>| repair.filter(|_| !history.auto_repair.is_enabled());
+    let report = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
+    let restarts = restarts(history);
+    let tasks = observations(history)
+        .into_iter()
+        .chain(actions(history))
+        .filter_map(|(task, interval)| Some((task, interval?)))
+        .map(|(task, interval)| skipped(task.repair()).map_or((task, interval), report))
+        .chain(
+            restarts
+                .iter()
+                .filter_map(|it| skipped(it.repair()))
+                .map(report),
+        )
+        .filter_map(|(task, interval)| history.is_due(task, interval).then_some(task))
+        .collect();
     Verdict {
-        tasks: [observations(history), actions(history)]
-            .concat()
+        tasks,
+        restart: restarts
             .into_iter()
-            .filter_map(|(task, interval)| history.is_due(task, interval?).then_some(task))
-            .collect(),
-        restart: restart(history),
+            .find(|it| skipped(it.repair()).is_none()),
         warnings: warnings(history),
     }
 }
@@ -132,29 +149,32 @@ fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
     ]
 }
 
-fn restart(history: &History) -> Option<RestartCause> {
+/// Returns every cause for a restart that currently applies, the most urgent first.
+fn restarts(history: &History) -> Vec<RestartCause> {
+    let mut causes = Vec::new();
     if must_kill(history) {
-        return Some(RestartCause::DiskHangs(history.disk.waited.as_secs()));
+        causes.push(RestartCause::DiskHangs(history.disk.waited.as_secs()));
     }
     if history.holds(Moved) {
-        return history.new_address.map(RestartCause::AddressChanged);
+        causes.extend(history.new_address.map(RestartCause::AddressChanged));
     }
     if !may_restart(history) {
-        return None;
+        return causes;
     }
     // Consul never tries again to begin a file of its log (raft-wal 0.4.1).
     if history.lasted(Sealed) >= SEALED_AFTER
         && history.cluster.position() != Position::Unknown
         && history.disk.waited < SLOW_WRITE
     {
-        return Some(RestartCause::VolumeHasSpace);
+        causes.push(RestartCause::VolumeHasSpace);
     }
     // Another member has failed at the leader's address (hashicorp/consul#23533).
     if history.lasted(MissesLeader) >= STUCK_AFTER && others_keep_up(history) {
-        return Some(RestartCause::ServerMissesLeader);
+        causes.push(RestartCause::ServerMissesLeader);
     }
     // A search for servers has asked for this, or a leader whose transfer has failed.
-    history.wanted_restart
+    causes.extend(history.wanted_restart);
+    causes
 }
 
 pub fn may_restart(history: &History) -> bool {

@@ -1,6 +1,7 @@
 //! The monitor's tasks, and when it asks its questions. A calm agent gets only the cheap ones. The
 //! [rules](super::rules) say when the actions are due.
 
+use super::auto_repair::Repair;
 use super::failover::ROUND;
 use super::history::{Condition, History, Volume};
 use super::rules;
@@ -44,6 +45,7 @@ pub enum Task {
     ReadVolume,
     ReadService,
     ReadPods,
+    ReadAutoRepairAnnotation,
     ConnectToPods,
 
     AddToService,
@@ -58,6 +60,20 @@ pub enum Task {
     MarkSilentServer,
     TransferFromSlowDisk,
     GiveUpLeadership,
+    /// Log a repair that is due while auto-repair is disabled.
+    ReportSkipped(Repair),
+}
+
+impl Task {
+    /// `None` for a task that runs even without auto-repair.
+    pub fn repair(self) -> Option<Repair> {
+        match self {
+            Self::MarkSilentServer => Some(Repair::MarkUnreachablePod),
+            Self::TransferFromSlowDisk => Some(Repair::ReplaceSlowLeader),
+            Self::GiveUpLeadership => Some(Repair::ReplaceStuckLeader),
+            _ => None,
+        }
+    }
 }
 
 /// When each task last began and ended.
@@ -103,6 +119,11 @@ impl History {
 /// Returns the tasks that only observe, each with its present interval. `None` means not now.
 pub fn observations(history: &History) -> Vec<(Task, Option<Duration>)> {
     let ask = |question| (Task::Ask(question), interval(history, question));
+    let annotation = if history.auto_repair.is_pod_forbidden() {
+        RARE
+    } else {
+        CALM
+    };
     if history.is_client {
         let catalog = if history.not_a_member.is_some() {
             CALM
@@ -112,6 +133,12 @@ pub fn observations(history: &History) -> Vec<(Task, Option<Duration>)> {
         return vec![
             ask(Question::Leader),
             ask(Question::Members),
+            // Only a client that has lost the cluster can need a repair. Thousands of healthy ones
+            // must not poll the API server.
+            (
+                Task::ReadAutoRepairAnnotation,
+                history.holds(Condition::Lost).then_some(annotation),
+            ),
             (
                 Task::AskCatalog,
                 (history.has_leader() && history.now >= RARE).then_some(catalog),
@@ -132,6 +159,7 @@ pub fn observations(history: &History) -> Vec<(Task, Option<Duration>)> {
         ask(Question::Cluster),
         (Task::AskDisks, disks.filter(|_| history.cluster.leads())),
         (Task::ReadService, Some(CALM)),
+        (Task::ReadAutoRepairAnnotation, Some(annotation)),
         (Task::ReadPods, Some(if has_right { CALM } else { SELDOM })),
         (Task::ConnectToPods, has_right.then_some(ROUND)),
     ]

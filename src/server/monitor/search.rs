@@ -46,9 +46,18 @@ impl Monitor {
         self.history().note_search(are_led);
         let next = rules::after_search(&self.history(), answer_of(&leader), are_led);
         match next {
-            AfterSearch::Restart => return self.want_restart(RestartCause::ClientSeesNoLeader),
-            AfterSearch::Join if !is_leaving(&config.agent_client).await => {}
-            AfterSearch::Join | AfterSearch::Wait => return,
+            AfterSearch::Wait => return,
+            AfterSearch::Join => {}
+            AfterSearch::Restart => {
+                self.want_restart(RestartCause::ClientSeesNoLeader);
+                // Without auto-repair, the agent keeps running and another join is its only chance.
+                if self.history().auto_repair.is_enabled() {
+                    return;
+                }
+            }
+        }
+        if is_leaving(&config.agent_client).await {
+            return;
         }
         let addresses = discovery.join_addresses(config);
         if addresses.is_empty() {

@@ -16,11 +16,13 @@ use crate::server::view::Servers;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
 use convene_consul::survivors::SEGMENT;
-use convene_kubernetes::Error;
+use convene_kubernetes::auto_repair::{self, ANNOTATION};
 use convene_kubernetes::events::Events;
+use convene_kubernetes::{Error, pod};
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, chain};
 use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::net::IpAddr;
 use tracing::{debug, info, warn};
@@ -74,7 +76,39 @@ impl Monitor {
                 self.transfer(&slow).await;
             }
             Task::GiveUpLeadership => self.give_up_leadership().await,
+            Task::ReadAutoRepairAnnotation => self.read_auto_repair_annotation().await,
+            Task::ReportSkipped(repair) => {
+                let message = format!("auto-repair is disabled; convene would {repair}");
+                self.warn(Failure::new(Reason::RepairSkipped, message));
+            }
         }
+    }
+
+    /// Reads the annotation from this Pod. If that fails, the last value stays in effect.
+    async fn read_auto_repair_annotation(&self) {
+        let Context { config, kube, .. } = &*self.context;
+        let own = match kube.get::<Pod>(&config.pod_name).await {
+            Ok(Some(own)) => own,
+            Err(error) if error.is_forbidden() => {
+                return self.history().auto_repair.record_forbidden();
+            }
+            Ok(None) | Err(_) => return,
+        };
+        let value = pod::annotation(&own, ANNOTATION);
+        if !self.history().auto_repair.record_annotation(value) {
+            return;
+        }
+        if let Some(value) = value
+            && let Err(error) = auto_repair::parse(value)
+        {
+            let message = format!("ignoring the annotation {ANNOTATION}={value:?}: {error}");
+            self.warn(Failure::new(Reason::InvalidConfiguration, message));
+        }
+        let enabled = self.history().auto_repair.is_enabled();
+        info!(
+            auto_repair = enabled,
+            "the annotation {ANNOTATION} has changed"
+        );
     }
 
     /// If the last client of this name did not leave, the new one ends its gossip. It still reaches

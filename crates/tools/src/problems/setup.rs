@@ -132,7 +132,7 @@ pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
     if !given.is_empty() {
         return given;
     }
-    let name = format!("CONVENE_{}", flag.to_uppercase());
+    let name = format!("CONVENE_{}", flag.to_uppercase().replace('-', "_"));
     let listed = variable(container, &name).unwrap_or_default().split(';');
     listed
         .filter(|value| !value.is_empty())

@@ -3,8 +3,8 @@
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::logged::LASTING;
 use super::{
-    Problem, agents, applications, backups, clients, crashes, diagnosis, exposure, foreign,
-    identity, logs, manifests, pods, secrets, services, setup, zones,
+    Problem, agents, applications, auto_repair, backups, clients, crashes, diagnosis, exposure,
+    foreign, identity, logs, manifests, pods, secrets, services, setup, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -112,6 +112,9 @@ checks! {
         "`-node-id` has changed. If all IDs change at once, there may be no leader.";
     UpdatesPaused Warning Later [] manifests::updates_paused,
         "A rescue has left the update strategy at `OnDelete`, so a rollout replaces no Pod.";
+    AutoRepairDisabled Warning Related [] auto_repair::disabled,
+        "Auto-repair is disabled, so convene does not replace a leader with a hung disk or restart \
+         a stuck agent.";
     Unprotected Warning Related [Events] pods::unprotected,
         "convene could not read a server's settings. So it started the agent unchanged, and does \
          not protect this server when it starts or stops.";

@@ -8,6 +8,7 @@ use std::process::Command;
 const CASES: &[&[Case]] = &[
     agents::tests::CASES,
     applications::tests::CASES,
+    auto_repair::tests::CASES,
     backups::tests::CASES,
     clients::tests::CASES,
     crashes::tests::CASES,

@@ -1,5 +1,6 @@
 //! Tables of cases for the rules about disks.
 
+mod auto_repair;
 mod probes;
 mod properties;
 mod slow_disks;

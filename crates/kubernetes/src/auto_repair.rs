@@ -1,0 +1,14 @@
+//! The auto-repair switch, as `convene run` and `convene doctor` both read it.
+
+/// The Pod annotation that overrides `--auto-repair`.
+pub const ANNOTATION: &str = "convene.dev/auto-repair";
+
+/// Parses a value of the flag or the annotation. Accepts the same spellings as convene's other
+/// boolean environment variables.
+pub fn parse(value: &str) -> Result<bool, &'static str> {
+    match value.trim().to_lowercase().as_str() {
+        "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),
+        "false" | "f" | "no" | "n" | "off" | "0" => Ok(false),
+        _ => Err("expected true or false"),
+    }
+}

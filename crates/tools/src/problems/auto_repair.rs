@@ -1,0 +1,68 @@
+//! Checks whether auto-repair was turned off for any server.
+
+use super::check::Finding;
+use super::setup::{Setup, option};
+use crate::cluster::ClusterView;
+use convene_kubernetes::auto_repair::{ANNOTATION, parse};
+use convene_kubernetes::pod::annotation;
+
+pub fn disabled(view: &ClusterView) -> Option<Finding> {
+    // Only `convene run` stays alongside the agent, so the other setups have nothing to turn off.
+    if Setup::of(&view.objects) != Setup::Run {
+        return None;
+    }
+    let flag = option(&view.objects, "auto-repair").pop();
+    let flag = flag.and_then(|value| parse(&value).ok());
+    view.each("pod", |server| {
+        let annotated = annotation(server.pod.as_ref()?, ANNOTATION);
+        match (annotated.and_then(|value| parse(value).ok()), flag) {
+            (Some(false), _) => Some((
+                format!("disabled by the annotation {ANNOTATION}"),
+                view.kubectl(&format!("annotate pod {} {ANNOTATION}-", server.name)),
+            )),
+            (None, Some(false)) => Some((
+                "disabled by --auto-repair or CONVENE_AUTO_REPAIR".to_owned(),
+                "# remove the flag or the environment variable from your manifest. With the Helm \
+                 chart of convene, set autoRepair.enabled=true"
+                    .to_owned(),
+            )),
+            _ => None,
+        }
+    })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+
+    pub const CASES: &[Case] = &[
+        (
+            "AutoRepairDisabled",
+            |view| annotate(view, 1, "false"),
+            |view| annotate(view, 1, "paused"),
+        ),
+        (
+            "AutoRepairDisabled",
+            |view| set_variable(view, "CONVENE_AUTO_REPAIR", "off"),
+            |view| set_variable(view, "CONVENE_AUTO_REPAIR", "true"),
+        ),
+        ("AutoRepairDisabled", disable_by_flag, |view| {
+            disable_by_flag(view);
+            (0..3).for_each(|number| annotate(view, number, "true"));
+        }),
+    ];
+
+    fn annotate(view: &mut ClusterView, number: usize, value: &str) {
+        let annotations = json!({"convene.dev/auto-repair": value});
+        pod(
+            view,
+            number,
+            json!({"metadata": {"annotations": annotations}}),
+        );
+    }
+
+    fn disable_by_flag(view: &mut ClusterView) {
+        let command = view.objects.container.command.as_mut().unwrap();
+        command.insert(2, "--auto-repair=false".to_owned());
+    }
+}

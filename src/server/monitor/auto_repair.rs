@@ -1,0 +1,114 @@
+//! The auto-repair switch, and the actions that it disables.
+
+use convene_kubernetes::auto_repair::parse;
+use std::fmt;
+
+/// An action that convene takes only while auto-repair is enabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Repair {
+    KillHungLeader,
+    RestartAfterFullVolume,
+    RestartForUntrackedLeader,
+    RestartClient,
+    ReplaceSlowLeader,
+    ReplaceStuckLeader,
+    MarkUnreachablePod,
+}
+
+/// The flag `--auto-repair`, and the Pod annotation that overrides it.
+#[derive(Debug, Clone)]
+pub struct AutoRepair {
+    flag: bool,
+    /// The annotation's value at the last successful read of the Pod.
+    annotation: Option<String>,
+    is_pod_forbidden: bool,
+}
+
+impl Default for AutoRepair {
+    fn default() -> Self {
+        Self::new(true)
+    }
+}
+
+impl AutoRepair {
+    pub fn new(flag: bool) -> Self {
+        Self {
+            flag,
+            annotation: None,
+            is_pod_forbidden: false,
+        }
+    }
+
+    /// A valid annotation takes precedence over the flag.
+    pub fn is_enabled(&self) -> bool {
+        self.annotation
+            .as_deref()
+            .and_then(|value| parse(value).ok())
+            .unwrap_or(self.flag)
+    }
+
+    /// Whether the last attempt to read the Pod was denied.
+    pub fn is_pod_forbidden(&self) -> bool {
+        self.is_pod_forbidden
+    }
+
+    /// Records a successful read of the Pod. Returns whether the annotation has changed.
+    pub fn record_annotation(&mut self, value: Option<&str>) -> bool {
+        let has_changed = self.annotation.as_deref() != value;
+        self.annotation = value.map(str::to_owned);
+        self.is_pod_forbidden = false;
+        has_changed
+    }
+
+    /// Records a denied read of the Pod. As after any API error, the last value stays in effect.
+    pub fn record_forbidden(&mut self) {
+        self.is_pod_forbidden = true;
+    }
+}
+
+/// Completes the sentence "convene would …".
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::KillHungLeader => "kill the agent, because it is the leader and its disk is hung",
+            Self::RestartAfterFullVolume => {
+                "restart the agent, because its Raft log has been stalled since the volume was full"
+            }
+            Self::RestartForUntrackedLeader => {
+                "restart the agent, because it cannot forward requests to the leader"
+            }
+            Self::RestartClient => "restart the agent, because it cannot rejoin the servers",
+            Self::ReplaceSlowLeader => "transfer leadership, because this server's disk is slow",
+            Self::ReplaceStuckLeader => {
+                "transfer leadership or restart the agent, because replication to a follower is \
+                 stuck"
+            }
+            Self::MarkUnreachablePod => "mark an unreachable server's Pod as not ready",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn valid_annotation_overrides_the_flag() {
+        for (flag, annotation, expected) in [
+            (true, None, true),
+            (false, None, false),
+            (true, Some("false"), false),
+            (true, Some(" Off"), false),
+            (false, Some("true"), true),
+            (true, Some("paused"), true),
+            (false, Some(""), false),
+        ] {
+            let mut switch = AutoRepair::new(flag);
+            switch.record_annotation(Some(&(!expected).to_string()));
+            assert!(switch.record_annotation(annotation));
+            assert!(!switch.record_annotation(annotation));
+            switch.record_forbidden();
+            assert_eq!(switch.is_enabled(), expected, "{flag}, {annotation:?}");
+        }
+    }
+}
