@@ -57,6 +57,9 @@ priorityClassName: ""
 podDisruptionBudget:
   # Limits node drains to one server at a time. Not created for a single server. Disable it if you have your own, since two budgets block every drain.
   enabled: true
+autoRepair:
+  # Lets convene kill or restart an unhealthy agent, transfer its leadership, and mark an unreachable server as not ready. With `false`, convene only logs what it would do. A change restarts the Pods; the Pod annotation `convene.dev/auto-repair` does not.
+  enabled: true
 fastFailover:
   # If a server's node dies, the Service `consul` avoids it after seconds, instead of a minute. This gives the servers a right that the roles `admin` and `edit` cannot grant: `patch` for their own `pods/status`.
   enabled: false

@@ -80,6 +80,9 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: CONVENE_PROBE_PORT, value: "8510"}
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
+            {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
+            - {name: CONVENE_AUTO_REPAIR, value: "false"}
+            {{- end }}
             {{- if $on.tls }}
             # For `kubectl exec CLIENT-POD -- consul …`. The CA that issued the client's certificate
             # is not available in the container.

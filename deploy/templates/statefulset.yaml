@@ -126,6 +126,9 @@ spec:
             {{- end }}
             - {name: CONVENE_PROBE_PORT, value: "8510"}
             - {name: CONVENE_GRACE_PERIOD, value: {{ $gracePeriod }}s}
+            {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
+            - {name: CONVENE_AUTO_REPAIR, value: "false"}
+            {{- end }}
             {{- if $on.tls }}
             # For `kubectl exec consul-server-0 -- consul …`.
             - {name: CONSUL_HTTP_ADDR, value: "https://localhost:{{ $ports.https }}"}

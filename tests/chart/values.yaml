@@ -276,6 +276,14 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/args/5
     expected: '-hcl=telemetry { dogstatsd_addr = "$(HOST_IP):8125" }'
+  - values: {autoRepair: {enabled: false}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/env/3
+    expected: {name: CONVENE_AUTO_REPAIR, value: "false"}
+  - values: {autoRepair: {enabled: false}, client: {enabled: true}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/env/4
+    expected: {name: CONVENE_AUTO_REPAIR, value: "false"}
   - values: {fastFailover: {enabled: true}}
     object: Role consul-server-failover
     field: /rules/0/resources

@@ -23,7 +23,7 @@
 //! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that had a leader throughout | while it only rate-limits requests; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
 //! | kills the leader, and starts it again when the disk responds | an fsync has been pending for `--disk-timeout`; a restore adds 1 s per MB, up to 15 minutes | if its log or a snapshot has grown in that time, its block device has completed a write in the last 5 s, its last log index is unknown, or no majority has just completed an fsync | disables it |
 //!
-//! The pause after a restart, before an action with *, doubles from a minute up to an hour.
+//! Actions marked with * back off after each restart, exponentially from a minute up to an hour.
 
 use super::auto_repair::Repair;
 use super::history::Condition::{
