@@ -15,6 +15,11 @@ const SERVER_PORT: u16 = 8300;
 /// Returns the first of three ready servers, whose agent runs and sees `leader` as the leader.
 /// The addresses of the other two refuse connections.
 fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
+    running_with(kubernetes, leader, &[])
+}
+
+/// Like [`running`], with additional flags for `convene run`.
+fn running_with(kubernetes: &Kubernetes, leader: usize, flags: &[&str]) -> (Server, [IpAddr; 3]) {
     let mut server = fake("echo up; exec sleep 600");
     let ips = [server.ip, new_ip(), new_ip()];
     kubernetes.stateful_set("consul-server", &ips);
@@ -40,7 +45,7 @@ fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
     server
         .in_kubernetes(kubernetes)
         .set("CONSUL_HTTP_ADDR", &api.to_string());
-    run_fake(&mut server, &[]);
+    run_fake(&mut server, flags);
     (server, ips)
 }
 
@@ -60,6 +65,17 @@ pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
     // If this fails, a connection of convene has filled the queue.
     let filler = TcpStream::connect_timeout(&address, Duration::from_secs(1));
     (listener, filler)
+}
+
+/// The permission that enables fast failover.
+fn status_permission() -> Value {
+    json!({
+        "verb": "patch",
+        "resource": "pods",
+        "subresource": "status",
+        "namespace": NAMESPACE,
+        "name": "consul-server-0",
+    })
 }
 
 fn readiness(kubernetes: &Kubernetes, number: usize) -> Value {
@@ -89,15 +105,8 @@ fn warnings(server: &Server) -> Vec<Value> {
 #[test]
 fn only_a_leader_with_the_right_marks_a_silent_server() {
     let [allowed, following, not_allowed, forbidden] = [api(), api(), api(), api()];
-    let right = json!({
-        "verb": "patch",
-        "resource": "pods",
-        "subresource": "status",
-        "namespace": NAMESPACE,
-        "name": "consul-server-0",
-    });
     for kubernetes in [&allowed, &following, &forbidden] {
-        kubernetes.allow(&right);
+        kubernetes.allow(&status_permission());
     }
     forbidden.fail("PATCH", "pods/consul-server-2/status", 403);
     let (leader, ips) = running(&allowed, 0);
@@ -130,4 +139,56 @@ fn only_a_leader_with_the_right_marks_a_silent_server() {
         assert_eq!(marks(kubernetes), 0);
         assert_eq!(warnings(server), Vec::<Value>::new());
     }
+}
+
+/// Sets the auto-repair annotation on the first Pod, and waits until convene has read it.
+fn set_auto_repair(kubernetes: &Kubernetes, server: &Server, enabled: bool) {
+    let annotations = json!({"convene.dev/auto-repair": enabled.to_string()});
+    kubernetes.apply(
+        "pods/consul-server-0",
+        json!({"metadata": {"annotations": annotations}}),
+    );
+    server.until("the annotation", || {
+        server
+            .log()
+            .into_iter()
+            .find(|line| line["auto_repair"] == enabled)
+    });
+}
+
+#[test]
+fn auto_repair_flag_prevents_marking_until_the_annotation_overrides_it() {
+    let kubernetes = api();
+    kubernetes.allow(&status_permission());
+    let (leader, ips) = running_with(&kubernetes, 0, &["--auto-repair=false"]);
+    let _silent = silence(ips[2], SERVER_PORT);
+    leader.until_logged("RepairSkipped");
+    assert_eq!(readiness(&kubernetes, 2), "True");
+
+    set_auto_repair(&kubernetes, &leader, true);
+    leader.until_logged("ServerSilent");
+    assert_eq!(readiness(&kubernetes, 2), "False");
+    assert_eq!(leader.count("RepairSkipped"), 1);
+}
+
+#[test]
+fn auto_repair_annotation_survives_api_errors() {
+    let kubernetes = api();
+    kubernetes.allow(&status_permission());
+    let (leader, ips) = running(&kubernetes, 0);
+    set_auto_repair(&kubernetes, &leader, false);
+    let _silent = silence(ips[2], SERVER_PORT);
+    leader.until_logged("RepairSkipped");
+
+    kubernetes.fail("GET", "pods/consul-server-0", 500);
+    // The annotation poll and fast failover each read this Pod once per interval.
+    leader.until("a failed poll", || (kubernetes.failed() >= 2).then_some(()));
+    kubernetes.recover();
+    // Had the error enabled auto-repair, the Pod would be marked before the next poll.
+    set_auto_repair(&kubernetes, &leader, true);
+    leader.until_logged("ServerSilent");
+    let log = leader.log();
+    let enabled = log.iter().position(|line| line["auto_repair"] == true);
+    let marked = log.iter().position(|line| line["reason"] == "ServerSilent");
+    assert!(enabled < marked, "{log:?}");
 }

@@ -434,3 +434,20 @@ fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
     survivor.until("the key", || has_key(survivor, "after").then_some(()));
     assert_eq!(survivor.count("AgentRestarted"), 0);
 }
+
+/// A restore starts with a scratch file in `TMPDIR`, and a leadership transfer would abort it.
+#[test]
+#[ignore = "needs consul, root, loop devices"]
+fn scratch_file_prevents_the_transfer_but_not_the_kill_of_a_hung_leader() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::formed_with(3, ("TMPDIR", temp_dir.path().to_str().unwrap()));
+    let leader = &cluster.pods.servers[0];
+    // Without a device counter, this size would delay the kill until the test has given up.
+    File::create(temp_dir.path().join("snapshot123"))
+        .unwrap()
+        .set_len(900_000_000)
+        .unwrap();
+    let _frozen = cluster.disks[0].freeze().unwrap();
+    leader.until_logged("AgentRestarted");
+    assert_eq!(leader.count("DiskSlow"), 0);
+}
