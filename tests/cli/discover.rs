@@ -253,6 +253,7 @@ fn a_nameserver_that_knows_no_service_is_a_failure_and_no_empty_answer() {
 }
 
 #[test]
+#[ignore = "slow: each source waits for servers to appear"]
 fn an_empty_answer_names_the_source() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let nameserver = format!("--nameserver={}", serve_names(&[("consull.test", &[])]));

@@ -1,5 +1,6 @@
 //! Checks of the repository itself: the docs, the generated reference pages and the module graph.
 
 mod documentation;
+mod layout;
 mod modules;
 mod reference;

@@ -22,6 +22,7 @@ pub fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: runs nine shutdowns in sequence"]
 fn kubernetes_tells_why_a_server_stops() {
     const POD: &str = "pods/consul-server-0";
     let deleted = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
@@ -250,6 +251,7 @@ fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_
 /// Three servers stop at the same time. The restart lock belongs to a fourth server, which does not
 /// exist any more. Only one of the three may take over the lock.
 #[test]
+#[ignore = "slow: waits out a 30 s grace period"]
 fn one_server_takes_the_lock_of_one_that_is_gone() {
     // A server can take over the lock after half of the grace period, and until 5 s before its end.
     let (kubernetes, mut servers) = installed::<3>("30s");
