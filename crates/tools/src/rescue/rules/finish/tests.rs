@@ -112,7 +112,7 @@ fn healthy_only_if_applications_can_use_every_server() {
 /// what this version writes.
 #[test]
 fn resumes_a_rescue_started_by_an_earlier_version() {
-    let note = include_str!("annotation.json");
+    let note = include_str!("tests/annotation.json");
     let mut view = healthy(3);
     (view.rescue, view.rollout.is_manual) = (Some(serde_json::from_str(note).unwrap()), true);
     assert_eq!(
