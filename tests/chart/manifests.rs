@@ -10,7 +10,7 @@ use support::kustomize::relative;
 use support::markdown::Markdown;
 
 /// The directories of earlier versions, which users reference in their own kustomizations.
-const EARLIER: [&str; 27] = [
+const RELEASED_DIRECTORIES: [&str; 27] = [
     "client",
     "components/acls",
     "components/backup",
@@ -80,7 +80,7 @@ fn kustomize_builds_every_directory_with_its_components() {
         .lines()
         .filter(|file| !file.starts_with("components/"))
         .collect();
-    for directory in EARLIER {
+    for directory in RELEASED_DIRECTORIES {
         let file = format!("{directory}/kustomization.yaml");
         assert!(found.lines().any(|found| found == file), "{directory}");
     }

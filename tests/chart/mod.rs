@@ -21,7 +21,7 @@ use tempfile::{NamedTempFile, TempPath};
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 
 /// The `--set` values for which Helm and kustomize are compared.
-const COMPARED: [&str; 22] = [
+const COMPARED_VALUES: [&str; 22] = [
     "",
     "secure=false,extraConfig.log_level=debug",
     "replicaCount=5,podAntiAffinityPreset=hard,priorityClassName=high,persistence.size=2Gi,persistence.storageClass=fast,resources.requests.cpu=2",
@@ -173,7 +173,7 @@ fn helm_renders_the_same_objects_as_kustomize() {
     fs::write(path("chart/templates/kustomization.yaml"), own).unwrap();
     let deploy = relative(directory.path(), "deploy");
 
-    for values in COMPARED {
+    for values in COMPARED_VALUES {
         let text = template(
             &chart,
             &["--skip-tests", "--set", values, "--namespace=compared"],
@@ -193,13 +193,16 @@ fn helm_renders_the_same_objects_as_kustomize() {
             .arg(directory.path()))
         .unwrap();
         for (name, mut object) in objects(&text) {
-            let mut made = helm.remove(&name).expect(&name);
-            for object in [&mut made, &mut object] {
+            let mut rendered = helm.remove(&name).expect(&name);
+            for object in [&mut rendered, &mut object] {
                 remove_labels(object);
                 object.sort_all_objects();
                 sort_volumes(object);
             }
-            assert_eq!(made, object, "{name} with {values}: Helm, then kustomize");
+            assert_eq!(
+                rendered, object,
+                "{name} with {values}: Helm, then kustomize"
+            );
         }
         // Only Helm has a Job that takes the first backup immediately.
         helm.retain(|name, _| !name.contains("\"consul-backup-"));

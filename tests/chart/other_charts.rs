@@ -38,9 +38,9 @@ fn first_install_is_rejected_with_the_equivalent_value() {
         ("server.replicas=5", "replicaCount"),
         ("syncCatalog.enabled=true", "sync.enabled"),
     ];
-    for (value, counterpart) in ACCEPTED.into_iter().chain(never_accepted) {
+    for (value, equivalent) in ACCEPTED.into_iter().chain(never_accepted) {
         let refused = template(DEPLOY, &["--set", value]).expect_err(value);
-        assert!(refused.contains(counterpart), "{value}: {refused}");
+        assert!(refused.contains(equivalent), "{value}: {refused}");
     }
     for (value, _) in never_accepted {
         template(DEPLOY, &["--is-upgrade", "--set", value]).expect_err(value);
@@ -67,6 +67,6 @@ fn notes_list_the_ignored_values() {
 
     // `global.team` may be meant for another chart.
     let values = "global.datacenter=prod,global.team=a";
-    let below = notes(parent.path(), values);
-    assert!(below.contains("extraConfig.datacenter") && !below.contains("global.team"));
+    let subchart = notes(parent.path(), values);
+    assert!(subchart.contains("extraConfig.datacenter") && !subchart.contains("global.team"));
 }

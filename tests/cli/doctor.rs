@@ -13,9 +13,9 @@ fn reports_servers_that_run_in_a_deployment() {
         let deployment = json!({"spec": {"selector": {}, "template": pod}});
         kubernetes.apply(&format!("deployments/{name}"), deployment);
     }
-    let mut person = Server::new("person");
-    let doctor = person.in_kubernetes(&kubernetes).convene(["doctor"]);
-    person.spawn(doctor);
-    assert_eq!(person.end(), 64);
-    assert!(person.output().contains("deployment/ring"));
+    let mut workstation = Server::new("person");
+    let doctor = workstation.in_kubernetes(&kubernetes).convene(["doctor"]);
+    workstation.spawn(doctor);
+    assert_eq!(workstation.end(), 64);
+    assert!(workstation.output().contains("deployment/ring"));
 }

@@ -8,11 +8,11 @@ use support::server::{BIN, Server};
 /// Runs the image's entrypoint with these arguments, and returns the exit code. `/usr/local` is
 /// laid out as in the image that `Dockerfile` builds.
 fn run(server: &mut Server, words: &[String]) -> i32 {
-    run_behind(server, &[], words)
+    run_wrapped(server, &[], words)
 }
 
-/// Like [`run`], but with the wrapper command `before` in front of the entrypoint.
-fn run_behind(server: &mut Server, before: &[&str], words: &[String]) -> i32 {
+/// Like [`run`], but with the wrapper command `wrapper` in front of the entrypoint.
+fn run_wrapped(server: &mut Server, wrapper: &[&str], words: &[String]) -> i32 {
     let image = "mount -t tmpfs none /usr/local && mkdir /usr/local/bin /usr/local/libexec && ln -s \"$1\" /usr/local/libexec && \
                  ln -s \"$2\" /usr/local/bin/docker-entrypoint.sh && shift 2 && exec \"$@\"";
     server
@@ -28,7 +28,7 @@ fn run_behind(server: &mut Server, before: &[&str], words: &[String]) -> i32 {
         "sh",
         &format!("{BIN}/docker-entrypoint.sh"),
     ]);
-    command.arg(environment.get_program()).args(before);
+    command.arg(environment.get_program()).args(wrapper);
     command
         .arg("/usr/local/bin/docker-entrypoint.sh")
         .args(words)
@@ -50,15 +50,15 @@ fn runs_agents_and_passes_other_commands_to_the_original_entrypoint() {
     assert_eq!(run(&mut server, &command), 7, "{}", server.output());
     assert!(server.output().contains(" -hcl={"), "{}", server.output());
     let convene = env!("CARGO_BIN_EXE_convene");
-    for before in [
+    for wrapper in [
         &[convene, "run", "--"][..],
         &[convene, "run", "--", "timeout", "20"],
         &[convene, "run", "--exec", "--"],
     ] {
         assert_eq!(
-            run_behind(&mut server, before, &command),
+            run_wrapped(&mut server, wrapper, &command),
             7,
-            "{before:?}: {}",
+            "{wrapper:?}: {}",
             server.output()
         );
         let words = server.output();

@@ -98,7 +98,7 @@ fn missing_volume_is_an_error_in_a_pod() {
 
 /// Returns the second server of a StatefulSet whose first server is the leader, and its
 /// `--discover` flag.
-fn beside_a_leader() -> (Server, String) {
+fn next_to_leader() -> (Server, String) {
     let first = Server::new("consul-server-0");
     serve_peer(first.ip, healthy(&first));
     let mut second = Server::new("consul-server-1");
@@ -113,7 +113,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
         "-bootstrap-expect=1",
         "-hcl=bootstrap_expect = 1",
     ] {
-        let (mut server, discover) = beside_a_leader();
+        let (mut server, discover) = next_to_leader();
         let command = [agent(&server), vec![flag.to_owned()]].concat();
         begin_init(&mut server, &[&discover], &command);
         server.until_logged("BootstrapForced");
@@ -124,7 +124,7 @@ fn empty_server_waits_if_a_flag_would_bootstrap_a_second_cluster() {
 #[test]
 fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
-    let (mut server, discover) = beside_a_leader();
+    let (mut server, discover) = next_to_leader();
     let command = [
         "consul",
         "agent",
@@ -144,7 +144,7 @@ fn bootstrap_flag_is_detected_in_the_agent_containers_command() {
 
 #[test]
 fn other_ways_to_set_bootstrap_expect_still_work() {
-    let (mut server, discover) = beside_a_leader();
+    let (mut server, discover) = next_to_leader();
     let command = [agent(&server), vec!["-bootstrap-expect=3".to_owned()]].concat();
     assert_eq!(init(&mut server, &[&discover], &command), 0);
     assert_eq!(
@@ -153,7 +153,7 @@ fn other_ways_to_set_bootstrap_expect_still_work() {
     );
 
     // convene's config file overrides the user's.
-    let (mut server, discover) = beside_a_leader();
+    let (mut server, discover) = next_to_leader();
     let file = server.file("one.hcl");
     fs::write(&file, "bootstrap_expect = 1").unwrap();
     let command = [
@@ -192,9 +192,9 @@ fn server_that_advertises_its_pod_ip_has_no_stable_address() {
 #[test]
 fn datacenter_in_an_unreadable_file_is_not_guessed() {
     let first = Server::new("consul-server-0");
-    let mut answers = healthy(&first);
-    answers["/v1/catalog/datacenters"] = json!(["eu1"]);
-    serve_peer(first.ip, answers);
+    let mut responses = healthy(&first);
+    responses["/v1/catalog/datacenters"] = json!(["eu1"]);
+    serve_peer(first.ip, responses);
     let mut server = Server::new("consul-server-1");
     let command = [agent(&server), vec!["-config-dir=/missing".to_owned()]].concat();
     let discover = format!("--discover=static:{}", first.ip);

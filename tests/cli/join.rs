@@ -45,13 +45,13 @@ fn serf(ip: IpAddr) -> String {
 
 #[test]
 fn unresponsive_server_stays_in_the_join_list() {
-    let (running, silent) = (Server::new("running"), new_ip());
+    let (running, unresponsive) = (Server::new("running"), new_ip());
     serve_peer(running.ip, healthy(&running));
-    accept(SocketAddr::new(silent, 8300), std::mem::forget);
-    let source = format!("--discover=static:{},{silent}", running.ip);
+    accept(SocketAddr::new(unresponsive, 8300), std::mem::forget);
+    let source = format!("--discover=static:{},{unresponsive}", running.ip);
     assert_eq!(
         join_list(&mut member(), &[&source]),
-        json!([serf(running.ip), serf(silent)])
+        json!([serf(running.ip), serf(unresponsive)])
     );
 }
 
@@ -129,11 +129,11 @@ fn client_keeps_discovered_servers_if_another_source_is_slow() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let (mut client, other) = (Server::new("client"), new_ip());
     kubernetes.pod("consul-server-0", other);
-    let silent = std::net::UdpSocket::bind((new_ip(), 0)).unwrap();
+    let unresponsive = std::net::UdpSocket::bind((new_ip(), 0)).unwrap();
     client.in_kubernetes(&kubernetes).fake_agent("");
     client.set(
         "CONVENE_NAMESERVER",
-        &silent.local_addr().unwrap().to_string(),
+        &unresponsive.local_addr().unwrap().to_string(),
     );
     let data = format!("-data-dir={}", client.data.display());
     let command = ["consul", "agent", &data].map(str::to_owned);

@@ -12,25 +12,28 @@ use support::wait::until;
 
 /// Returns an operator's workstation, whose kubeconfig file `config` points to an API server with
 /// an empty StatefulSet.
-fn machine() -> (Server, Kubernetes) {
+fn workstation() -> (Server, Kubernetes) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let template = json!({"spec": {"containers": [{"name": "consul", "image": "consul"}]}});
     let spec = json!({"replicas": 0, "selector": {}, "template": template});
     kubernetes.apply("statefulsets/consul", json!({ "spec": spec }));
-    let mut machine = Server::new("laptop");
-    fs::write(machine.file("config"), kubernetes.kubeconfig()).unwrap();
-    use_files(&mut machine, &["config"]);
-    (machine, kubernetes)
+    let mut workstation = Server::new("laptop");
+    fs::write(workstation.file("config"), kubernetes.kubeconfig()).unwrap();
+    use_files(&mut workstation, &["config"]);
+    (workstation, kubernetes)
 }
 
-fn use_files(machine: &mut Server, names: &[&str]) {
-    let files = std::env::join_paths(names.iter().map(|name| machine.file(name))).unwrap();
-    machine.set("KUBECONFIG", files.to_str().unwrap());
+fn use_files(workstation: &mut Server, names: &[&str]) {
+    let files = std::env::join_paths(names.iter().map(|name| workstation.file(name))).unwrap();
+    workstation.set("KUBECONFIG", files.to_str().unwrap());
 }
 
 #[track_caller]
-fn assert_reaches(machine: &Server) {
-    let output = machine.convene(["doctor", "-o", "json"]).output().unwrap();
+fn assert_reaches(workstation: &Server) {
+    let output = workstation
+        .convene(["doctor", "-o", "json"])
+        .output()
+        .unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let found = (&report["look"]["context"], &report["namespace"]);
     assert_eq!(found, (&json!("test"), &json!(NAMESPACE)), "{output:?}");
@@ -40,13 +43,13 @@ fn assert_reaches(machine: &Server) {
 #[ignore = "needs kubectl"]
 fn kubeconfig_files_are_merged_like_kubectl() {
     for first in ["missing", "no-context"] {
-        let (mut machine, _) = machine();
-        fs::write(machine.file("no-context"), "current-context: \"\"\n").unwrap();
-        use_files(&mut machine, &[first, "config"]);
-        assert_reaches(&machine);
-        let rescue = machine.convene(["rescue"]).output().unwrap();
-        let said = String::from_utf8_lossy(&rescue.stdout);
-        assert!(said.contains("context test"), "{rescue:?}");
+        let (mut workstation, _) = workstation();
+        fs::write(workstation.file("no-context"), "current-context: \"\"\n").unwrap();
+        use_files(&mut workstation, &[first, "config"]);
+        assert_reaches(&workstation);
+        let rescue = workstation.convene(["rescue"]).output().unwrap();
+        let stdout = String::from_utf8_lossy(&rescue.stdout);
+        assert!(stdout.contains("context test"), "{rescue:?}");
     }
 }
 
@@ -56,40 +59,40 @@ fn proxies_are_chosen_like_kubectl() {
     // Nothing listens on this address. `kubectl` bypasses the proxy for loopback addresses.
     let proxy = format!("{}:3128", new_ip());
     let url = format!("http://{proxy}");
-    for (proxy, exceptions) in [(&proxy, ""), (&url, ""), (&url, ".internal,")] {
-        let (mut machine, _) = machine();
-        machine
+    for (proxy, no_proxy) in [(&proxy, ""), (&url, ""), (&url, ".internal,")] {
+        let (mut workstation, _) = workstation();
+        workstation
             .set("HTTPS_PROXY", proxy)
-            .set("NO_PROXY", exceptions);
-        assert_reaches(&machine);
+            .set("NO_PROXY", no_proxy);
+        assert_reaches(&workstation);
     }
 }
 
 #[test]
 #[ignore = "needs kubectl"]
 fn path_prefix_in_the_api_server_url_is_kept() {
-    let (mut machine, kubernetes) = machine();
+    let (mut workstation, kubernetes) = workstation();
     let gateway = SocketAddr::new(new_ip(), 6443);
-    let behind = kubernetes.at(gateway, |api, asked| {
-        let path = asked.path.strip_prefix("/clusters/one")?.to_owned();
+    let proxied = kubernetes.at(gateway, |api, request| {
+        let path = request.path.strip_prefix("/clusters/one")?.to_owned();
         Some(api.answer(&Request {
             path,
-            ..asked.clone()
+            ..request.clone()
         }))
     });
-    let config = behind.kubeconfig().replace(":6443", ":6443/clusters/one");
-    fs::write(machine.file("config"), config).unwrap();
+    let config = proxied.kubeconfig().replace(":6443", ":6443/clusters/one");
+    fs::write(workstation.file("config"), config).unwrap();
     // Only `kubectl` accepts this list.
-    use_files(&mut machine, &["missing", "config"]);
-    assert_reaches(&machine);
+    use_files(&mut workstation, &["missing", "config"]);
+    assert_reaches(&workstation);
 }
 
 #[test]
 fn kubeconfig_is_read_without_kubectl() {
-    let (mut machine, _) = machine();
-    let empty = machine.data.display().to_string();
-    machine.set("PATH", &empty);
-    assert_reaches(&machine);
+    let (mut workstation, _) = workstation();
+    let empty = workstation.data.display().to_string();
+    workstation.set("PATH", &empty);
+    assert_reaches(&workstation);
 }
 
 #[test]
@@ -101,23 +104,23 @@ fn credential_plugins_restricted_by_kuberc_are_not_run() {
         ("credentialPluginPolicy: Allowlist", false),
         ("{damaged", false),
     ] {
-        let (mut machine, kubernetes) = machine();
-        let script = format!(": >{}", machine.file("ran").display());
+        let (mut workstation, kubernetes) = workstation();
+        let script = format!(": >{}", workstation.file("ran").display());
         let plugin = json!({
             "apiVersion": "client.authentication.k8s.io/v1", "interactiveMode": "Never",
             "command": "/bin/sh", "args": ["-c", script],
         });
         let mut config: Value = serde_json::from_str(&kubernetes.kubeconfig()).unwrap();
         config["users"] = json!([{"name": "test", "user": {"exec": plugin}}]);
-        fs::write(machine.file("config"), config.to_string()).unwrap();
-        fs::write(machine.file("kuberc"), kuberc).unwrap();
-        let [empty, file] = [machine.data.clone(), machine.file("kuberc")];
-        machine
+        fs::write(workstation.file("config"), config.to_string()).unwrap();
+        fs::write(workstation.file("kuberc"), kuberc).unwrap();
+        let [empty, file] = [workstation.data.clone(), workstation.file("kuberc")];
+        workstation
             .set("PATH", empty.to_str().unwrap())
             .set("KUBERC", file.to_str().unwrap());
-        let output = machine.convene(["doctor"]).output().unwrap();
+        let output = workstation.convene(["doctor"]).output().unwrap();
         assert_eq!(output.status.code(), Some(69), "{output:?}");
-        assert_eq!(machine.file("ran").exists(), is_run, "{kuberc}");
+        assert_eq!(workstation.file("ran").exists(), is_run, "{kuberc}");
     }
 }
 
@@ -137,9 +140,9 @@ fn socket_of_proxy(argument: &str) -> Option<String> {
 #[test]
 #[ignore = "needs kubectl"]
 fn proxy_socket_is_private_and_the_proxy_exits_with_convene() {
-    let (machine, _) = machine();
-    let flag = format!("--kubeconfig={}", machine.file("config").display());
-    let mut doctor = machine.convene(["doctor", "--watch", &flag]);
+    let (workstation, _) = workstation();
+    let flag = format!("--kubeconfig={}", workstation.file("config").display());
+    let mut doctor = workstation.convene(["doctor", "--watch", &flag]);
     let mut doctor = doctor.stdout(std::process::Stdio::null()).spawn().unwrap();
     let socket = until("the proxy", || socket_of_proxy(&flag));
     let directory = Path::new(&socket).parent().unwrap();

@@ -14,14 +14,14 @@ use support::rpc::{serve_peer, serve_peer_until, serve_peer_while};
 use support::server::{Server, new_ip};
 
 /// Starts a mock agent, and returns a live list of the paths of its non-GET requests.
-fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>>> {
+fn serve_recording(address: SocketAddr, responses: Value) -> Arc<Mutex<Vec<String>>> {
     let changes = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&changes);
     serve(address, move |request| {
         if request.method != "GET" {
             seen.lock().unwrap().push(request.path.clone());
         }
-        Some((200, answers[&request.path].clone()))
+        Some((200, responses[&request.path].clone()))
     });
     changes
 }
@@ -30,9 +30,9 @@ fn serve_recording(address: SocketAddr, answers: Value) -> Arc<Mutex<Vec<String>
 fn leave_is_not_sent_to_another_servers_agent() {
     let mut server = Server::new("consul-server-0");
     let address = SocketAddr::new(server.ip, 8500);
-    let mut answers = healthy(&server);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
-    let changes = serve_recording(address, answers);
+    let mut responses = healthy(&server);
+    responses["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+    let changes = serve_recording(address, responses);
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always"]));
     assert_eq!(server.end(), 64, "{}", server.output());
@@ -44,16 +44,16 @@ fn leave_is_not_sent_to_another_servers_agent() {
 fn client_leaves_in_its_hook() {
     let mut client = fake("");
     client.in_namespace("demo");
-    let words = [
+    let args = [
         format!("-data-dir={}", client.data.display()),
         format!("-client={}", client.ip),
     ];
-    let command = [&["consul".to_owned(), "agent".to_owned()], &words[..]].concat();
+    let command = [&["consul".to_owned(), "agent".to_owned()], &args[..]].concat();
     assert_eq!(init(&mut client, &[], &command), 0);
-    let mut answers = healthy(&client);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
-    answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
-    let changes = serve_recording(SocketAddr::new(client.ip, 8500), answers);
+    let mut responses = healthy(&client);
+    responses["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
+    responses["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
+    let changes = serve_recording(SocketAddr::new(client.ip, 8500), responses);
     client.spawn(client.convene(["leave"]));
     assert_eq!(client.end(), 0, "{}", client.output());
     assert_eq!(*changes.lock().unwrap(), ["/v1/agent/leave"]);
@@ -67,24 +67,24 @@ fn last_server_waits_only_until_its_peer_has_exited() {
     let mut server = Server::new("consul-server-0");
     let other = new_ip();
     let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
-    let has_asked = Arc::new(AtomicBool::new(false));
+    let leave_requested = Arc::new(AtomicBool::new(false));
     let rounds = Arc::new(AtomicUsize::new(0));
-    let (is_last, counted) = (Arc::clone(&has_asked), Arc::clone(&rounds));
+    let (is_last, counted) = (Arc::clone(&leave_requested), Arc::clone(&rounds));
     serve_peer_while(
         other,
         json!({"/v1/status/leader": own, "/v1/status/peers": [own]}),
         move || !is_last.load(SeqCst) || counted.fetch_add(1, SeqCst) < ROUNDS,
     );
-    let answers = healthy(&server);
+    let responses = healthy(&server);
     let address = SocketAddr::new(server.ip, 8500);
     serve(address, move |request| match request.path.as_str() {
         "/v1/agent/leave" => {
-            has_asked.store(true, SeqCst);
+            leave_requested.store(true, SeqCst);
             Some((200, Value::Null))
         }
-        "/v1/status/peers" if !has_asked.load(SeqCst) => Some((200, json!([own, others]))),
+        "/v1/status/peers" if !leave_requested.load(SeqCst) => Some((200, json!([own, others]))),
         "/v1/operator/raft/configuration" => Some((403, json!("Permission denied"))),
-        path => Some((200, answers[path].clone())),
+        path => Some((200, responses[path].clone())),
     });
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
@@ -100,14 +100,14 @@ fn server_retries_its_removal_while_peers_still_list_it() {
     let mut server = Server::new("consul-server-0");
     let other = new_ip();
     let [own, others] = [server.ip, other].map(|ip| format!("{ip}:8300"));
-    let mut answers = healthy(&server);
-    answers["/v1/status/leader"] = json!(others);
-    answers["/v1/status/peers"] = json!([own, others]);
-    answers["/v1/operator/raft/configuration"] = Value::Null;
+    let mut responses = healthy(&server);
+    responses["/v1/status/leader"] = json!(others);
+    responses["/v1/status/peers"] = json!([own, others]);
+    responses["/v1/operator/raft/configuration"] = Value::Null;
     // The peer rejects every removal request.
-    serve_peer(other, answers.clone());
+    serve_peer(other, responses.clone());
     let address = SocketAddr::new(server.ip, 8500);
-    serve_agent(address, answers);
+    serve_agent(address, responses);
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=always", "--grace-period=1h"]));
     server.until("a second request", || {
@@ -120,19 +120,19 @@ fn server_retries_its_removal_while_peers_still_list_it() {
 /// Stops the leader of three servers, and returns the leadership transfer targets in order. `data`
 /// is the index of the last applied change on each server. The first `losers` targets lose their
 /// election.
-fn successors(data: [u64; 3], losers: usize) -> Vec<String> {
-    successors_of(Server::new("consul-server-0"), data, losers)
+fn transfer_targets(data: [u64; 3], losers: usize) -> Vec<String> {
+    transfer_targets_of(Server::new("consul-server-0"), data, losers)
 }
 
-fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<String> {
+fn transfer_targets_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<String> {
     let ips = [server.ip, new_ip(), new_ip()];
     let addresses = ips.map(|ip| format!("{ip}:8300"));
     let raft = |(number, address): (usize, &String)| json!({"ID": number.to_string(), "Node": format!("consul-server-{number}"), "Address": address, "Leader": number == 0, "Voter": true});
     let configuration: Vec<Value> = addresses.iter().enumerate().map(raft).collect();
-    let mut answers = healthy(&server);
-    answers["/v1/status/leader"] = json!(addresses[0]);
-    answers["/v1/status/peers"] = json!(addresses);
-    answers["/v1/operator/raft/configuration"] = json!({"Servers": configuration});
+    let mut responses = healthy(&server);
+    responses["/v1/status/leader"] = json!(addresses[0]);
+    responses["/v1/status/peers"] = json!(addresses);
+    responses["/v1/operator/raft/configuration"] = json!({"Servers": configuration});
     for (ip, index) in ips.into_iter().zip(data) {
         serve_peer(
             ip,
@@ -144,8 +144,8 @@ fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<Strin
             }),
         );
     }
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&asked);
+    let transfers = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&transfers);
     let new_leader = json!(addresses[1]);
     let address = SocketAddr::new(server.ip, 8500);
     serve(address, move |request| {
@@ -156,24 +156,24 @@ fn successors_of(mut server: Server, data: [u64; 3], losers: usize) -> Vec<Strin
         if request.path == "/v1/status/leader" && seen.len() > losers {
             return Some((200, new_leader.clone()));
         }
-        Some((200, answers[&request.path].clone()))
+        Some((200, responses[&request.path].clone()))
     });
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
     server.spawn(server.convene(["leave", "--leave=never"]));
     assert_eq!(server.end(), 0, "{}", server.output());
-    asked.lock().unwrap().clone()
+    transfers.lock().unwrap().clone()
 }
 
 #[test]
 fn leadership_transfer_is_retried_if_the_target_loses_the_election() {
-    assert_eq!(successors([9, 9, 9], 1), ["id=2", "id=1"]);
+    assert_eq!(transfer_targets([9, 9, 9], 1), ["id=2", "id=1"]);
 }
 
 /// After a restart, a server with a long log cannot accept writes for several seconds.
 #[test]
 fn leadership_transfer_prefers_a_server_that_has_applied_its_log() {
-    assert_eq!(successors([9, 9, 5], 0), ["id=1"]);
-    assert_eq!(successors([9, 5, 9], 0), ["id=2"]);
+    assert_eq!(transfer_targets([9, 9, 5], 0), ["id=1"]);
+    assert_eq!(transfer_targets([9, 5, 9], 0), ["id=2"]);
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn leadership_transfer_avoids_a_recently_restarted_server() {
         let state = json!({"server": true, "outlives_pod": true}).to_string();
         write_file(&server, "convene/state.json", state);
         server.in_kubernetes(&kubernetes);
-        assert_eq!(successors_of(server, [9, 9, 9], 0), [expected]);
+        assert_eq!(transfer_targets_of(server, [9, 9, 9], 0), [expected]);
     }
 }
 
@@ -269,14 +269,14 @@ fn server_does_not_wait_once_its_role_and_service_are_deleted() {
         let state =
             json!({"server": true, "outlives_pod": true, "advertise": service, "marker_id": "a"});
         write_file(&server, "convene/state.json", state.to_string());
-        let mut answers = healthy(&server);
-        answers["/v1/status/peers"] =
+        let mut responses = healthy(&server);
+        responses["/v1/status/peers"] =
             json!([service, new_ip(), new_ip()].map(|ip| format!("{ip}:8300")));
         if has_service {
-            serve_peer(service, answers.clone());
+            serve_peer(service, responses.clone());
         }
         let address = SocketAddr::new(server.ip, 8500);
-        serve_agent(address, answers);
+        serve_agent(address, responses);
         server.set("CONSUL_HTTP_ADDR", &address.to_string());
         kubernetes.fail("GET", "", 403);
         server.spawn(server.convene(["leave", "--grace-period=12s"]));
@@ -288,7 +288,7 @@ fn server_does_not_wait_once_its_role_and_service_are_deleted() {
 #[test]
 fn leader_waits_for_the_election_only_while_another_voter_is_running() {
     /// How many times the agent reports no leader before it reports the successor.
-    const ELECTION: usize = 6;
+    const LEADERLESS_RESPONSES: usize = 6;
     for (stop, waits) in [
         ([false, false], true),
         ([true, false], true),
@@ -301,39 +301,43 @@ fn leader_waits_for_the_election_only_while_another_voter_is_running() {
             "convene/state.json",
             json!({"server": true, "advertise": server.ip}).to_string(),
         );
-        let mut answers = healthy(&server);
+        let mut responses = healthy(&server);
         let peers = [server.ip, others[0], others[1]].map(|ip| format!("{ip}:8300"));
-        answers["/v1/status/peers"] = json!(peers);
-        answers["/v1/operator/raft/configuration"]["Servers"] = peers.iter().map(|at| {
+        responses["/v1/status/peers"] = json!(peers);
+        responses["/v1/operator/raft/configuration"]["Servers"] = peers.iter().map(|at| {
             json!({"ID": at, "Node": at, "Address": at, "Leader": *at == peers[0], "Voter": true})
         }).collect();
         // The number of leader queries since the transfer, or `None` before it.
-        let questions = Arc::new(Mutex::new(None));
+        let queries = Arc::new(Mutex::new(None));
         for (ip, stops) in others.into_iter().zip(stop) {
-            let seen = Arc::clone(&questions);
-            serve_peer_until(ip, answers.clone(), move || {
+            let seen = Arc::clone(&queries);
+            serve_peer_until(ip, responses.clone(), move || {
                 stops && seen.lock().unwrap().is_some()
             });
         }
-        let (address, seen) = (SocketAddr::new(server.ip, 8500), Arc::clone(&questions));
+        let (address, seen) = (SocketAddr::new(server.ip, 8500), Arc::clone(&queries));
         serve(address, move |request| {
-            let answer = match (request.path.as_str(), &mut *seen.lock().unwrap()) {
+            let response = match (request.path.as_str(), &mut *seen.lock().unwrap()) {
                 ("/v1/operator/raft/transfer-leader", count) => {
                     *count = Some(0);
                     json!({"Success": true})
                 }
                 ("/v1/status/leader", Some(count)) => {
                     *count += 1;
-                    json!(if *count > ELECTION { &peers[1] } else { "" })
+                    json!(if *count > LEADERLESS_RESPONSES {
+                        &peers[1]
+                    } else {
+                        ""
+                    })
                 }
-                (path, _) => answers[path].clone(),
+                (path, _) => responses[path].clone(),
             };
-            Some((200, answer))
+            Some((200, response))
         });
         server.set("CONSUL_HTTP_ADDR", &address.to_string());
         server.spawn(server.convene(["leave", "--leave=never"]));
         assert_eq!(server.end(), 0);
-        let has_waited = questions.lock().unwrap().unwrap() > ELECTION;
+        let has_waited = queries.lock().unwrap().unwrap() > LEADERLESS_RESPONSES;
         assert_eq!(has_waited, waits, "{stop:?}");
     }
 }

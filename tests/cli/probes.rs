@@ -82,9 +82,9 @@ fn probes_reflect_agent_health() {
     });
     assert_eq!(ask(probes, "/ready"), (503, "AgentUnavailable".to_owned()));
     assert_eq!(ask(probes, "/live").0, 200);
-    let mut answers = healthy(&server);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
-    serve_agent(SocketAddr::new(server.ip, 8500), answers);
+    let mut responses = healthy(&server);
+    responses["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
+    serve_agent(SocketAddr::new(server.ip, 8500), responses);
     // convene serves the cached result while a slow check is in progress.
     for path in ["/ready", "/serving", "/joined", "/live"] {
         server.until(path, || (ask(probes, path).0 == 200).then_some(()));

@@ -153,14 +153,14 @@ fn waiting_server_may_become_leader_before_the_marker_records_the_recovery() {
 fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
     for (state, recovers) in [("Follower", false), ("Candidate", true)] {
         let (_kubernetes, [first, second, _]) = three();
-        let mut answers = leaderless(&first, 9);
-        answers["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
-        answers["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
-        answers["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+        let mut responses = leaderless(&first, 9);
+        responses["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
+        responses["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
+        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
             "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
             first.ip, second.ip
         ));
-        serve_agent(SocketAddr::new(first.ip, 8500), answers);
+        serve_agent(SocketAddr::new(first.ip, 8500), responses);
         assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]), "{state}");
         let has_peers_json = first.data.join("raft/peers.json").exists();
         assert_eq!(has_peers_json, recovers, "{state}");
@@ -170,16 +170,16 @@ fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
 #[test]
 fn recovery_is_skipped_if_the_candidate_wins_during_the_checks() {
     let (_kubernetes, [first, ..]) = three();
-    let mut answers = leaderless(&first, 9);
-    answers["/v1/status/leader"] = answers["/v1/status/peers"][0].clone();
+    let mut responses = leaderless(&first, 9);
+    responses["/v1/status/leader"] = responses["/v1/status/peers"][0].clone();
     let has_won = AtomicBool::new(false);
     serve(SocketAddr::new(first.ip, 8500), move |request| {
-        let mut answer = answers[&request.path].clone();
+        let mut response = responses[&request.path].clone();
         if request.path == "/v1/agent/self" {
             let leads = has_won.swap(true, SeqCst);
-            answer["Stats"]["raft"]["state"] = json!(if leads { "Leader" } else { "Candidate" });
+            response["Stats"]["raft"]["state"] = json!(if leads { "Leader" } else { "Candidate" });
         }
-        Some((200, answer))
+        Some((200, response))
     });
     assert_eq!(recover(&first, &["--yes", BOTH]), (0, vec![]));
     assert!(!first.data.join("raft/peers.json").exists());
@@ -217,9 +217,9 @@ fn servers_with_new_addresses_are_matched_by_name() {
     let peers: Vec<Value> = earlier.iter().enumerate().map(peer).collect();
     write_state(first, json!({ "raft_peers": peers }));
     assert_eq!(recover(first, &[BOTH]), (0, vec![]));
-    let mut answers = leaderless(second, 9);
-    answers["/v1/status/peers"] = json!(earlier);
-    serve_peer(second.ip, answers);
+    let mut responses = leaderless(second, 9);
+    responses["/v1/status/peers"] = json!(earlier);
+    serve_peer(second.ip, responses);
     // Two of three voters still have their data.
     assert_eq!(
         recover(first, &[BOTH]),
@@ -263,9 +263,9 @@ fn data_of_another_cluster_does_not_count_as_newer() {
         [vec![0x80, 15], settings].concat(),
     )
     .unwrap();
-    let mut answers = leaderless(second, 9);
-    answers["/v1/connect/ca/roots"] = json!({"TrustDomain": format!("{}.consul", IDS[1])});
-    serve_peer(second.ip, answers);
+    let mut responses = leaderless(second, 9);
+    responses["/v1/connect/ca/roots"] = json!({"TrustDomain": format!("{}.consul", IDS[1])});
+    serve_peer(second.ip, responses);
     let others = "--stopped=consul-server-2";
     assert_eq!(recover(first, &[others]), refused(&["OthersKnown"]));
 }

@@ -169,7 +169,7 @@ impl Cluster {
 
     #[track_caller]
     pub fn rescue(&self, arguments: &[&str], code: i32) -> String {
-        ended(self.convene(&["rescue"]).args(arguments), code)
+        stdout_with_exit_code(self.convene(&["rescue"]).args(arguments), code)
     }
 
     /// Returns the report of `convene doctor`.
@@ -210,13 +210,17 @@ impl Cluster {
     }
 }
 
-fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, is_led: bool) -> (u16, Value) {
+fn agent(request: &Request, ips: [IpAddr; 3], has_data: bool, has_leader: bool) -> (u16, Value) {
     let peers = ips.map(|ip| format!("{ip}:8300"));
     match request.path.as_str() {
-        "/v1/status/leader" => (200, json!(if is_led { &peers[0] } else { "" })),
+        "/v1/status/leader" => (200, json!(if has_leader { &peers[0] } else { "" })),
         "/v1/status/peers" => (
             200,
-            json!(if has_data || is_led { &peers[..] } else { &[] }),
+            json!(if has_data || has_leader {
+                &peers[..]
+            } else {
+                &[]
+            }),
         ),
         _ if request.method == "DELETE" => (200, json!(true)),
         _ => (403, json!("Permission denied")),
@@ -238,7 +242,7 @@ fn candidate_with_old_leader(request: &Request, ips: [IpAddr; 3]) -> (u16, Value
 }
 
 #[track_caller]
-fn ended(command: &mut Command, code: i32) -> String {
+fn stdout_with_exit_code(command: &mut Command, code: i32) -> String {
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -435,7 +439,7 @@ fn unreadable_pvcs_are_not_treated_as_lost() {
 fn confirmation_from_the_environment_is_reported() {
     let cluster = Cluster::healthy();
     let mut rescue = cluster.convene(&["rescue"]);
-    assert!(ended(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
+    assert!(stdout_with_exit_code(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
     assert!(!cluster.rescue(&["--yes"], 0).contains("CONVENE_YES"));
 }
 
@@ -443,7 +447,7 @@ fn confirmation_from_the_environment_is_reported() {
 fn token_is_never_passed_as_an_argument() {
     let cluster = Cluster::without_majority();
     let mut rescue = cluster.convene(&["rescue", "--yes"]);
-    assert!(!ended(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
+    assert!(!stdout_with_exit_code(rescue.env("CONSUL_HTTP_TOKEN", TOKEN), 0).contains(TOKEN));
     let calls = cluster.read("all-calls");
     assert!(calls.contains(" exec ") && !calls.contains(TOKEN));
 }
@@ -474,8 +478,8 @@ fn doctor_and_rescue_choose_the_same_cluster() {
     fs::write(cluster.path("kubeconfig"), config.to_string()).unwrap();
     // `doctor` has findings for this manifest.
     for (tool, code) in [("doctor", 1), ("rescue", 0)] {
-        ended(&mut cluster.convene(&[tool]), 69);
-        ended(
+        stdout_with_exit_code(&mut cluster.convene(&[tool]), 69);
+        stdout_with_exit_code(
             cluster.convene(&[tool]).env("CONVENE_CONTEXT", "test"),
             code,
         );
@@ -483,7 +487,7 @@ fn doctor_and_rescue_choose_the_same_cluster() {
             ["--context=test", "consul"],
             ["--kubeconfig=right", "--stateful-set=consul"],
         ] {
-            ended(cluster.convene(&[tool]).args(flags), code);
+            stdout_with_exit_code(cluster.convene(&[tool]).args(flags), code);
         }
     }
     let calls = cluster.read("all-calls");

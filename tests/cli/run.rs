@@ -104,13 +104,13 @@ fn client_leaves_through_the_api_before_it_is_signalled() {
     ] {
         let mut client = trapping("trap 'echo signal; exit 0' TERM INT");
         let left = Arc::new(AtomicUsize::new(0));
-        let mut answers = healthy(&client);
-        answers["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
-        answers["/v1/agent/self"]["DebugConfig"] = settings.clone();
+        let mut responses = healthy(&client);
+        responses["/v1/agent/self"]["Config"]["NodeName"] = json!(client.name);
+        responses["/v1/agent/self"]["DebugConfig"] = settings.clone();
         let (count, output) = (Arc::clone(&left), client.file("stdout"));
         serve(SocketAddr::new(client.ip, 8500), move |request| {
             if request.path != "/v1/agent/leave" {
-                return Some((200, answers[&request.path].clone()));
+                return Some((200, responses[&request.path].clone()));
             }
             let printed = fs::read_to_string(&output).unwrap();
             assert!(request.method == "PUT" && !printed.contains("signal"));
@@ -133,16 +133,16 @@ fn client_leaves_through_the_api_before_it_is_signalled() {
 fn second_signal_stops_a_leaving_agent() {
     // Consul starts to leave on the first signal and exits on the second.
     let mut server = trapping("trap 'n=$((n + 1)); [ $n = 1 ] || exit 0' TERM INT");
-    let mut answers = healthy(&server);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
-    answers["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
+    let mut responses = healthy(&server);
+    responses["/v1/agent/self"]["Config"]["NodeName"] = json!(server.name);
+    responses["/v1/agent/self"]["DebugConfig"] = json!({"LeaveOnTerm": true});
     let (sender, leaves) = mpsc::channel();
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         if request.path == "/v1/agent/leave" {
             sender.send(()).unwrap();
             std::thread::park();
         }
-        Some((200, answers[&request.path].clone()))
+        Some((200, responses[&request.path].clone()))
     });
     let client = format!("-client={}", server.ip);
     let command = agent_with(&server, &["-hcl=leave_on_terminate = true", &client]);
@@ -159,13 +159,13 @@ fn second_signal_stops_a_leaving_agent() {
 #[test]
 fn new_data_directory_inherits_its_parents_permissions() {
     let mut server = fake("exit 7");
-    let above = server.file("above");
-    fs::create_dir(&above).unwrap();
-    fs::set_permissions(&above, Permissions::from_mode(0o1777)).unwrap();
-    server.data = above.join("consul/data");
+    let parent = server.file("above");
+    fs::create_dir(&parent).unwrap();
+    fs::set_permissions(&parent, Permissions::from_mode(0o1777)).unwrap();
+    server.data = parent.join("consul/data");
     let command = [vec!["env".to_owned()], agent(&server)].concat();
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
-    for directory in [above.join("consul"), server.data.clone()] {
+    for directory in [parent.join("consul"), server.data.clone()] {
         assert_eq!(
             fs::metadata(&directory).unwrap().permissions().mode() & 0o7777,
             0o1777
@@ -304,8 +304,8 @@ fn search_domains_alone_do_not_indicate_a_pod() {
 #[test]
 fn unresponsive_address_does_not_block_other_joins() {
     let mut server = fake("exec sleep 600");
-    let (silent, other) = (new_ip(), new_ip());
-    let _silence = failover::silence(silent, 8301);
+    let (unresponsive, other) = (new_ip(), new_ip());
+    let _silence = failover::silence(unresponsive, 8301);
     let (sender, joins) = mpsc::channel();
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         if let Some(address) = request.path.strip_prefix("/v1/agent/join/") {
@@ -315,7 +315,10 @@ fn unresponsive_address_does_not_block_other_joins() {
         Some((200, json!("")))
     });
     let command = agent_with(&server, &[&format!("-client={}", server.ip)]);
-    server.run(&[&format!("--discover=static:{silent},{other}")], &command);
+    server.run(
+        &[&format!("--discover=static:{unresponsive},{other}")],
+        &command,
+    );
     for _ in 0..2 {
         let joined = server.until("a join", || joins.try_recv().ok());
         assert_eq!(joined, format!("{other}:8301"));

@@ -1,4 +1,4 @@
 //! Tests `convene secrets` against a mock API server.
 
-mod authorities;
+mod ca;
 pub mod takeover;

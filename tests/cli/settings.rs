@@ -63,11 +63,11 @@ fn discover_uses_the_agents_retry_join() {
     assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
     // The agent joins through the user's own `-retry-join`, so convene adds nothing.
     assert_eq!(server.rendered()["retry_join"], json!([]));
-    let answer = server.convene(["discover"]).output().unwrap();
-    let text = String::from_utf8_lossy(&answer.stdout);
+    let output = server.convene(["discover"]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
     assert!(
-        answer.status.success() && text.contains(&other.to_string()),
-        "{answer:?}"
+        output.status.success() && text.contains(&other.to_string()),
+        "{output:?}"
     );
 }
 

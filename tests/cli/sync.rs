@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use support::http::{Request, serve};
 use support::server::{Server, new_ip};
 
-/// Creates a node with a mock agent. `answer` returns a status code and a body, or `None` for the
+/// Creates a node with a mock agent. `handler` returns a status code and a body, or `None` for the
 /// response of a healthy agent without services.
-fn node(answer: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
+fn node(handler: impl Fn(&Request) -> Option<(u16, Value)> + Send + Sync + 'static) -> Node {
     let address = SocketAddr::new(new_ip(), 8500);
     serve(address, move |request| {
-        answer(request).or_else(|| Some((200, healthy(&request.path))))
+        handler(request).or_else(|| Some((200, healthy(&request.path))))
     });
     Node::beside(Server::new("agent"), address)
 }
@@ -30,7 +30,7 @@ fn healthy(path: &str) -> Value {
 }
 
 /// Creates a Pod that is blocked only by its readiness gate, since its check does not have to pass.
-fn pod_at_its_gate(node: &Node, name: &str) {
+fn gated_pod(node: &Node, name: &str) {
     let annotations =
         json!({"convene.dev/service-names": "web", "convene.dev/service-health": "warning"});
     node.pod(name, true, annotations);
@@ -117,8 +117,8 @@ fn errors_that_differ_only_in_the_local_port_share_one_event() {
 #[test]
 fn missing_permissions_are_logged_once_for_all_pods() {
     let mut node = node(|_| None);
-    pod_at_its_gate(&node, "web-1");
-    pod_at_its_gate(&node, "web-2");
+    gated_pod(&node, "web-1");
+    gated_pod(&node, "web-2");
     node.kubernetes.fail("GET", "pods/", 403);
     node.start_sync();
     node.sync.until_logged("KubernetesForbidden");
@@ -138,7 +138,7 @@ fn missing_permissions_are_logged_once_for_all_pods() {
 #[test]
 fn failed_watch_is_logged_with_its_reason() {
     let mut node = node(|_| None);
-    pod_at_its_gate(&node, "web-1");
+    gated_pod(&node, "web-1");
     node.start_sync();
     node.until_gate_is_open("web-1");
     for (status, reason) in [(403, "KubernetesForbidden"), (503, "KubernetesUnavailable")] {

@@ -11,7 +11,7 @@ const SECRET: &str = "pUqJrVyVRj5jsiYEkM";
 
 #[test]
 fn usage_error_is_a_single_log_line() {
-    for words in [
+    for args in [
         &["run", "--expct=3", "--", "consul", "agent"][..],
         &["run", "--expect=0", "--", "consul", "agent"],
         &["run", "--discover=statefullset", "--", "consul", "agent"],
@@ -22,27 +22,27 @@ fn usage_error_is_a_single_log_line() {
         &["inject", "--image=convene", "missing.yaml"],
     ] {
         let mut server = Server::new("consul-server-0");
-        server.spawn(server.convene(words));
+        server.spawn(server.convene(args));
         assert_eq!(
             (server.end(), server.output().lines().count()),
             (64, 1),
-            "{words:?}: {}",
+            "{args:?}: {}",
             server.output()
         );
     }
 }
 
 /// Runs convene as a user would in a terminal. Returns the exit code and the output.
-fn by_hand(words: &[&str]) -> (i32, String) {
+fn run_interactively(args: &[&str]) -> (i32, String) {
     let mut server = Server::new("consul-server-0");
     server.set("CONVENE_LOG_FORMAT", "");
-    server.spawn(server.convene(words));
+    server.spawn(server.convene(args));
     (server.end(), server.output())
 }
 
 #[test]
 fn usage_error_suggests_a_fix_and_the_subcommands_help() {
-    for (words, meant) in [
+    for (args, suggestion) in [
         (&["run", "consul", "agent"][..], "run -- consul agent"),
         (&["init", "consul", "agent"], "init -- consul agent"),
         (&["run", "--expct=3", "--", "consul"], "--expect"),
@@ -58,11 +58,11 @@ fn usage_error_suggests_a_fix_and_the_subcommands_help() {
         (&["discover", "--discover", "consul.prod.svc"], "dns:"),
         (&["inject", "--image=a", "-f", "a", "b"], "--filename"),
     ] {
-        let (code, output) = by_hand(words);
+        let (code, output) = run_interactively(args);
         assert_eq!(code, 64, "{output}");
         let (message, help) = output.trim_end().rsplit_once('\n').unwrap();
-        assert!(message.contains(meant), "{output}");
-        let expected = format!("convene {} --help", words[0]);
+        assert!(message.contains(suggestion), "{output}");
+        let expected = format!("convene {} --help", args[0]);
         assert!(help.contains(&expected), "{output}");
     }
 }
@@ -70,7 +70,7 @@ fn usage_error_suggests_a_fix_and_the_subcommands_help() {
 #[test]
 fn usage_error_does_not_echo_secrets() {
     let (setting, key) = (format!("secret_access_key={SECRET}"), format!("{SECRET}="));
-    for words in [
+    for args in [
         &["run", "--discover", &format!("provider=aws {setting}")][..],
         &["run", "--discover", &setting],
         &["run", "--discover", "provider=k8s", &setting],
@@ -80,7 +80,7 @@ fn usage_error_does_not_echo_secrets() {
         &["check", &key],
         &[&setting],
     ] {
-        let (code, output) = by_hand(words);
+        let (code, output) = run_interactively(args);
         assert_eq!(code, 64, "{output}");
         assert!(!output.contains(SECRET), "{output}");
     }
@@ -88,10 +88,13 @@ fn usage_error_does_not_echo_secrets() {
 
 #[test]
 fn aliases_are_equivalent() {
-    assert_eq!(by_hand(&["version"]), by_hand(&["--version"]));
-    let missing = by_hand(&["inject", "--image=a", "missing.yaml"]);
     assert_eq!(
-        by_hand(&["inject", "--image=a", "-f", "missing.yaml"]),
+        run_interactively(&["version"]),
+        run_interactively(&["--version"])
+    );
+    let missing = run_interactively(&["inject", "--image=a", "missing.yaml"]);
+    assert_eq!(
+        run_interactively(&["inject", "--image=a", "-f", "missing.yaml"]),
         missing
     );
     let parsed = |flag: &str| {
@@ -268,9 +271,9 @@ fn accepts_value_formats_common_in_manifests() {
     server.set("CONVENE_EXEC", "0");
     assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
 
-    let words = "convene run --grace-period=45 --nameserver=10.0.0.1 --nameserver=[::1] \
+    let args = "convene run --grace-period=45 --nameserver=10.0.0.1 --nameserver=[::1] \
                  --nameserver=10.0.0.2:5353 -- consul";
-    let parsed = cli::parse(words.split_whitespace().map(Into::into)).unwrap();
+    let parsed = cli::parse(args.split_whitespace().map(Into::into)).unwrap();
     let cli::Command::Run(run) = parsed.command else {
         panic!("{parsed:?}")
     };
@@ -283,14 +286,14 @@ fn accepts_value_formats_common_in_manifests() {
 #[test]
 fn audience_depends_only_on_the_subcommand() {
     use cli::Audience::{self, Container, Person};
-    for (words, expected) in [
+    for (args, expected) in [
         ("convene doctor sync", Person),
         ("convene rescue -n secrets", Person),
         ("convene --log-level debug sync", Container),
         ("convene run --wrong -- doctor", Container),
     ] {
-        let arguments: Vec<_> = words.split(' ').map(Into::into).collect();
-        assert_eq!(Audience::of(&arguments), expected, "{words}");
+        let arguments: Vec<_> = args.split(' ').map(Into::into).collect();
+        assert_eq!(Audience::of(&arguments), expected, "{args}");
     }
 }
 

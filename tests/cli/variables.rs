@@ -20,7 +20,7 @@ fn with_variables() -> Server {
     server
 }
 
-fn warned_of(server: &Server) -> Vec<String> {
+fn warned_variables(server: &Server) -> Vec<String> {
     assert!(!server.output().contains("s3cret"));
     let lines = server.log().into_iter();
     lines
@@ -34,7 +34,7 @@ fn run_warns_about_each_variable_and_applies_none() {
     for options in [&ALONE[..], &[ALONE[0], ALONE[1], "--exec"]] {
         let mut server = with_variables();
         assert_eq!(server.run_to_end(options, &agent(&server)), 0);
-        assert_eq!(warned_of(&server), [LOCAL, BIND]);
+        assert_eq!(warned_variables(&server), [LOCAL, BIND]);
         let written = [server.rendered(), server.json("convene/state.json")];
         assert!(!json!(written).to_string().contains("s3cret"));
     }
@@ -50,12 +50,12 @@ fn run_does_not_warn_about_a_variable_that_takes_effect() {
     fs::write(directory.join("local.json"), format!("{SETTINGS}\n")).unwrap();
     command.push(format!("-config-dir={}", directory.display()));
     assert_eq!(server.run_to_end(&ALONE, &command), 0);
-    assert_eq!(warned_of(&server), [BIND]);
+    assert_eq!(warned_variables(&server), [BIND]);
 
     let mut server = with_variables();
     server.set("CONSUL_CONFIG_DIR", directory.to_str().unwrap());
     server.run_to_end(&ALONE, &agent(&server)[1..]);
-    assert_eq!(warned_of(&server), [""; 0]);
+    assert_eq!(warned_variables(&server), [""; 0]);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn init_warns_about_its_own_variables_unless_the_command_uses_the_entrypoint() {
         server.set("PATH", "/usr/bin:/bin");
         let command = agent(&server);
         assert_eq!(init(&mut server, &ALONE, &command[first_word..]), 0);
-        assert_eq!(warned_of(&server), expected);
+        assert_eq!(warned_variables(&server), expected);
     }
 }
 
@@ -86,6 +86,6 @@ fn init_warns_about_variables_of_the_agent_container() {
         server.in_kubernetes(&kubernetes);
         let command = agent(&server);
         assert_eq!(init(&mut server, &ALONE, &command), 0);
-        assert_eq!(warned_of(&server), expected, "{key}");
+        assert_eq!(warned_variables(&server), expected, "{key}");
     }
 }

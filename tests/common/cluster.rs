@@ -32,9 +32,9 @@ pub fn start_with(server: &mut Server, consul: &Path, options: &[String], flags:
 /// Starts one of three servers without convene.
 pub fn start_plain(server: &mut Server, consul: &Path, flags: &[String]) {
     let node = format!("-node={}", server.name);
-    let words = server.consul(consul, &["-server", "-bootstrap-expect=3", &node]);
+    let args = server.consul(consul, &["-server", "-bootstrap-expect=3", &node]);
     let mut command = Command::new(consul);
-    command.args(&words[1..]).args(flags);
+    command.args(&args[1..]).args(flags);
     server.spawn(command);
 }
 
@@ -97,10 +97,10 @@ pub fn until_probe(server: &Server, probe: &str) {
 
 /// Creates a CA and a server certificate in `directory`.
 pub fn certificates(consul: &Path, directory: &Path) {
-    for words in [&["ca", "create"][..], &["cert", "create", "-server"]] {
+    for args in [&["ca", "create"][..], &["cert", "create", "-server"]] {
         let created = Command::new(consul)
             .arg("tls")
-            .args(words)
+            .args(args)
             .current_dir(directory)
             .output()
             .unwrap();

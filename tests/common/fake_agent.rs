@@ -54,14 +54,14 @@ pub fn until_printed(server: &Server, text: &str) {
 }
 
 /// Starts `unshare WORDS convene run OPTIONS -- AGENT`.
-pub fn run_unshared(server: &mut Server, words: &[&str], options: &[&str], agent: &[String]) {
+pub fn run_unshared(server: &mut Server, args: &[&str], options: &[&str], agent: &[String]) {
     let run = server.convene([&["run"], options, &["--"]].concat());
     let variables = run
         .get_envs()
         .filter_map(|(name, value)| Some((name, value?)));
     let mut command = Command::new("unshare");
     command
-        .args(words)
+        .args(args)
         .arg(run.get_program())
         .args(run.get_args())
         .args(agent)

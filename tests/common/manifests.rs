@@ -22,10 +22,14 @@ pub fn check_grace_period(template: &Value) {
     let containers = ["initContainers", "containers"].map(|list| pod[list].as_array());
     for container in containers.into_iter().flatten().flatten() {
         let mut variables = container["env"].as_array().into_iter().flatten();
-        let told = variables.find(|variable| variable["name"] == "CONVENE_GRACE_PERIOD");
+        let configured = variables.find(|variable| variable["name"] == "CONVENE_GRACE_PERIOD");
         if container.to_string().contains("/convene/convene") {
-            let told = told.map(|variable| &variable["value"]);
-            assert_eq!(told, Some(&json!(format!("{seconds}s"))), "{container}");
+            let configured = configured.map(|variable| &variable["value"]);
+            assert_eq!(
+                configured,
+                Some(&json!(format!("{seconds}s"))),
+                "{container}"
+            );
         }
     }
 }

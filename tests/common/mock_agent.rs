@@ -22,11 +22,11 @@ pub fn healthy(server: &Server) -> Value {
     })
 }
 
-/// Starts a mock agent at `address` that serves `answers`, a JSON object keyed by path. Other paths
+/// Starts a mock agent at `address` that serves `responses`, a JSON object keyed by path. Other paths
 /// return 404.
-pub fn serve_agent(address: SocketAddr, answers: Value) {
-    serve(address, move |request| match answers.get(&request.path) {
-        Some(answer) => Some((200, answer.clone())),
+pub fn serve_agent(address: SocketAddr, responses: Value) {
+    serve(address, move |request| match responses.get(&request.path) {
+        Some(response) => Some((200, response.clone())),
         None => Some((404, Value::Null)),
     });
 }

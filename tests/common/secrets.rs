@@ -133,8 +133,8 @@ impl Cluster {
         );
         fs::write(mounted.join("settings.hcl"), settings).unwrap();
         let directory = format!("-config-dir={}", mounted.display());
-        let more = ["-server", "-node=server", "-bootstrap", &directory];
-        self.server.run_plain(consul, &more);
+        let flags = ["-server", "-node=server", "-bootstrap", &directory];
+        self.server.run_plain(consul, &flags);
     }
 
     /// Sends a request to the ACL token API, retrying until Consul has a leader. Returns the
@@ -151,8 +151,8 @@ impl Cluster {
 
     /// Returns the accessor ID of a token, or `None` if the token does not exist.
     pub fn id(&self, token: &str) -> Option<String> {
-        let own = self.ask("GET", "self", token)?;
-        Some(own["AccessorID"].as_str().unwrap().to_owned())
+        let info = self.ask("GET", "self", token)?;
+        Some(info["AccessorID"].as_str().unwrap().to_owned())
     }
 
     /// Waits until the management token is rotated in both Consul and the servers' Secret. Returns

@@ -25,9 +25,9 @@ impl Node {
     }
 
     /// Like `new`, with extra agent flags.
-    pub fn with(consul: &Path, more: &[&str]) -> Self {
+    pub fn with(consul: &Path, flags: &[&str]) -> Self {
         let mut agent = Server::new("agent");
-        start(&mut agent, consul, more);
+        start(&mut agent, consul, flags);
         let address = SocketAddr::new(agent.ip, 8500);
         Self::beside(agent, address)
     }
@@ -142,8 +142,8 @@ impl Node {
 }
 
 /// Starts a single-server cluster and waits for its leader.
-pub fn start(agent: &mut Server, consul: &Path, more: &[&str]) {
-    let own = ["-server", "-bootstrap-expect=1", "-node=agent"];
-    agent.run_plain(consul, &[&own, more].concat());
+pub fn start(agent: &mut Server, consul: &Path, flags: &[&str]) {
+    let base_flags = ["-server", "-bootstrap-expect=1", "-node=agent"];
+    agent.run_plain(consul, &[&base_flags, flags].concat());
     agent.until("a leader", || agent.leader());
 }

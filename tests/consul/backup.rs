@@ -75,10 +75,10 @@ impl Job {
     }
 
     /// Runs rclone and returns its output.
-    fn rclone(&self, words: &[&str]) -> String {
+    fn rclone(&self, args: &[&str]) -> String {
         let config = self.file("rclone.conf");
         run(Command::new("rclone")
-            .args(words)
+            .args(args)
             .env("RCLONE_CONFIG", config))
         .unwrap()
     }
@@ -125,11 +125,11 @@ impl Job {
     }
 
     fn output(&self, step: &str, server: &Server) -> Output {
-        let mut words = step.split(' ');
+        let mut args = step.split(' ');
         let path = std::env::var("PATH").unwrap();
         let output = Command::new("sh")
-            .arg(Path::new(SCRIPTS).join(words.next().unwrap()))
-            .args(words)
+            .arg(Path::new(SCRIPTS).join(args.next().unwrap()))
+            .args(args)
             .current_dir(&self.bucket.data)
             .env("PATH", format!("{}:{path}", self.bucket.data.display()))
             .env("CONSUL_HTTP_ADDR", format!("http://{}:8500", server.ip))
@@ -222,9 +222,9 @@ fn partial_restore_leaves_other_keys_untouched() {
 
     // An unknown name fails and lists the valid ones. The last of them undoes the restore.
     job.name = "typo.snap".to_owned();
-    let refusal = job.output("fetch.sh", &server);
-    let names = String::from_utf8(refusal.stderr).unwrap();
-    assert!(!refusal.status.success() && names.contains(&job.backups()[0]));
+    let failure = job.output("fetch.sh", &server);
+    let names = String::from_utf8(failure.stderr).unwrap();
+    assert!(!failure.status.success() && names.contains(&job.backups()[0]));
     let replaced = names
         .lines()
         .rfind(|name| name.starts_with("before-restore/"));

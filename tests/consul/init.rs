@@ -30,8 +30,8 @@ fn probe_reads_config_files_mounted_only_in_the_agent_container() {
         if case == Directory::Empty {
             fs::create_dir(&directory).unwrap();
         }
-        let words = command.len() - usize::from(case == Directory::NotInCommand);
-        assert_eq!(init(&mut server, &ALONE, &command[..words]), 0);
+        let arg_count = command.len() - usize::from(case == Directory::NotInCommand);
+        assert_eq!(init(&mut server, &ALONE, &command[..arg_count]), 0);
         let state = server.json("convene/state.json");
         assert_eq!(
             state["access"].is_null(),

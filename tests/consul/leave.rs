@@ -119,14 +119,14 @@ fn run_completes_an_interrupted_leave() {
 }
 
 /// Starts three agents with ACLs enabled, each after a `convene init` that has no token.
-fn three_without_token(consul: &Path, more: &[&str]) -> [Server; 3] {
+fn three_without_token(consul: &Path, extra_flags: &[&str]) -> [Server; 3] {
     let (mut servers, options) = three();
     let options = options.each_ref().map(String::as_str);
     let prepare = |server: &mut Server| {
         server
             .in_namespace("demo")
             .set("CONVENE_GRACE_PERIOD", "120s");
-        let command = server.consul(consul, &[&["-server", ACLS], more].concat());
+        let command = server.consul(consul, &[&["-server", ACLS], extra_flags].concat());
         assert_eq!(init(server, &options, &command), 0);
         assert_eq!(server.count_naming("TokenMissing", "minReadySeconds"), 1);
         start_agent(server, &command);

@@ -15,8 +15,8 @@ use support::server::{Server, new_ip};
 /// Returns a server that was ready and has since lost its leader. `others` are its two Raft peers.
 fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
     let (server, probes) = start(&ALONE, &[]);
-    let answers = Arc::new(Mutex::new(healthy(&server)));
-    let served = Arc::clone(&answers);
+    let responses = Arc::new(Mutex::new(healthy(&server)));
+    let served = Arc::clone(&responses);
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         Some((200, served.lock().unwrap()[&request.path].clone()))
     });
@@ -24,8 +24,8 @@ fn without_leader(others: [IpAddr; 2]) -> (Server, SocketAddr) {
         (ask(probes, "/serving").0 == 200).then_some(())
     });
     let peers = [server.ip, others[0], others[1]].map(|ip| SocketAddr::new(ip, 8300));
-    answers.lock().unwrap()["/v1/status/peers"] = json!(peers);
-    answers.lock().unwrap()["/v1/status/leader"] = json!("");
+    responses.lock().unwrap()["/v1/status/peers"] = json!(peers);
+    responses.lock().unwrap()["/v1/status/leader"] = json!("");
     server.until("/ready to fail", || {
         (ask(probes, "/ready") == (503, "NoLeader".to_owned())).then_some(())
     });
@@ -42,25 +42,25 @@ fn leaderless_server_serves_until_a_peer_reports_leader_contact() {
         ("the other server has voted", false, "12ms"),
         ("the leader may be isolated and not know it", true, "0"),
     ]
-    .map(|(case, names_leader, contact)| {
-        let (other, silent) = (new_ip(), new_ip());
-        let leader = names_leader.then(|| format!("{silent}:8300"));
-        let answers = json!({
+    .map(|(case, reports_leader, contact)| {
+        let (other, unresponsive) = (new_ip(), new_ip());
+        let leader = reports_leader.then(|| format!("{unresponsive}:8300"));
+        let responses = json!({
             "/v1/status/leader": leader.unwrap_or_default(),
             "Status.RaftStats": {"LastContact": contact},
         });
-        serve_peer(other, answers);
-        (case, without_leader([other, silent]))
+        serve_peer(other, responses);
+        (case, without_leader([other, unresponsive]))
     });
     // At least one of two real servers is a follower.
     let (cut_off, probes) = without_leader([cluster[0].ip, cluster[1].ip]);
-    let mut answers = 0;
+    let mut responses = 0;
     cut_off.until("/serving to fail", || {
         for (case, (_, probes)) in &in_election {
             assert_eq!(ask(*probes, "/serving").0, 200, "{case}");
         }
         // Repeat so that the other servers are probed a few more times. They also started earlier.
-        answers += usize::from(ask(probes, "/serving") == (503, "NoLeader".to_owned()));
-        (answers == 3).then_some(())
+        responses += usize::from(ask(probes, "/serving") == (503, "NoLeader".to_owned()));
+        (responses == 3).then_some(())
     });
 }

@@ -169,13 +169,13 @@ fn pending_recovery_is_cancelled_once_the_agent_reports_a_leader() {
     assert_eq!(recover(first, &["--yes", &stopped]), (0, vec![]));
     let prepared = fs::read(first.data.join("raft/peers.json")).unwrap();
     // The recovery stays pending as long as there is no leader.
-    let searches = || {
+    let discovery_attempts = || {
         let log = first.log();
         log.iter().filter(|line| line["waited_s"].is_u64()).count()
     };
-    let before = searches();
+    let before = discovery_attempts();
     first.until("a discovery attempt", || {
-        (searches() > before).then_some(())
+        (discovery_attempts() > before).then_some(())
     });
     assert!(first.data.join("raft/peers.json").exists());
     others

@@ -1,6 +1,6 @@
 //! Tests `convene secrets` with a real Consul and a mock Kubernetes API.
 
-mod authorities;
+mod ca;
 mod takeover;
 
 use crate::common::secrets::{AUTHORITY, CERTIFICATE, Cluster, MANAGEMENT, SERVER, TRUSTED};
@@ -22,16 +22,16 @@ fn rotated_management_token_stays_deleted() {
     let second = cluster.replaced(&first);
 
     // The servers' Secret may be user-provided, so its other settings must be preserved.
-    let own = |token: &str| {
+    let user_config = |token: &str| {
         format!(
             "# initial_management = \"example\"\nacl {{\n  tokens {{\n    initial_management = \"{token}\"\n    agent = \"a\"\n  }}\n}}\n"
         )
     };
-    cluster.write(SERVER, "token.hcl", &own(&second));
+    cluster.write(SERVER, "token.hcl", &user_config(&second));
     let third = "6b1e3c2a-0000-4000-8000-00000000000a";
     cluster.write(MANAGEMENT, "token", &format!("{third}\n"));
     assert_eq!(cluster.replaced(&second), third);
-    assert_eq!(cluster.value(SERVER, "token.hcl"), own(third));
+    assert_eq!(cluster.value(SERVER, "token.hcl"), user_config(third));
 
     // The log contains the accessor IDs of the old tokens.
     let ids = [&first, &second].map(|token| cluster.id(token).unwrap());
@@ -59,8 +59,8 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     let mut cluster = Cluster::new();
     cluster.start(&consul);
     let token = cluster.replaced("");
-    let authority = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
-    let before = authority(&cluster);
+    let ca = |cluster: &Cluster| cluster.value(TRUSTED, "ca.pem");
+    let before = ca(&cluster);
     for name in [
         "ca-key",
         "gossip",
@@ -74,7 +74,7 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
     // The server gets a certificate signed by the new CA.
     cluster.restart(&consul);
     cluster.replaced(&token);
-    let after = authority(&cluster);
+    let after = ca(&cluster);
     assert!(after.starts_with(&before));
     assert_eq!(after.matches("BEGIN CERTIFICATE").count(), 2);
 }
@@ -84,8 +84,8 @@ fn agents_trust_the_old_and_new_ca_after_all_secrets_are_lost() {
 fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_once() {
     let consul = consul_binary();
     let mut cluster = Cluster::new();
-    let own = "acl { tokens { agent = \"a\", initial_management = \"m\" } }";
-    cluster.write(SERVER, "token.hcl", own);
+    let user_config = "acl { tokens { agent = \"a\", initial_management = \"m\" } }";
+    cluster.write(SERVER, "token.hcl", user_config);
     for arguments in [
         "ca create",
         "cert create -server -additional-dnsname=consul",
@@ -95,9 +95,9 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
         run(command.current_dir(cluster.path(""))).unwrap();
     }
     let read = |name: &str| fs::read_to_string(cluster.path(name)).unwrap();
-    let authority = read("consul-agent-ca.pem");
+    let ca = read("consul-agent-ca.pem");
     let old = read("dc1-server-consul-0.pem");
-    cluster.write(AUTHORITY, "tls.crt", &authority);
+    cluster.write(AUTHORITY, "tls.crt", &ca);
     cluster.write(AUTHORITY, "tls.key", &read("consul-agent-ca-key.pem"));
     cluster.write(CERTIFICATE, "tls.crt", &old);
     cluster.write(CERTIFICATE, "tls.key", &read("dc1-server-consul-0-key.pem"));
@@ -107,7 +107,7 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
         .apply(CERTIFICATE, json!({"metadata": {"labels": labels}}));
     cluster
         .kubernetes
-        .apply(TRUSTED, json!({"data": {"ca.pem": authority}}));
+        .apply(TRUSTED, json!({"data": {"ca.pem": ca}}));
 
     // convene writes this file after all Secrets.
     let token = cluster.path("tmp/management-token");
@@ -122,12 +122,12 @@ fn existing_secrets_are_kept_and_a_certificate_with_missing_sans_is_reissued_onc
     }
     assert_ne!(certificates[0], old);
     assert_eq!(certificates[0], certificates[1]);
-    assert_eq!(cluster.value(SERVER, "token.hcl"), own);
+    assert_eq!(cluster.value(SERVER, "token.hcl"), user_config);
     let file = cluster.path("certificate");
     fs::write(&file, &certificates[0]).unwrap();
     for name in ["server.dc1.consul", "consul.demo.svc.cluster.local"] {
         let check = ["x509", "-noout", "-checkhost", name, "-in"];
-        let answer = run(Command::new("openssl").args(check).arg(&file)).unwrap();
-        assert!(answer.contains("does match"), "{answer}");
+        let output = run(Command::new("openssl").args(check).arg(&file)).unwrap();
+        assert!(output.contains("does match"), "{output}");
     }
 }

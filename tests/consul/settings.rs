@@ -22,16 +22,16 @@ fn client_with_inaccessible_api_is_not_treated_as_disconnected() {
     let consul = consul_binary();
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     let directory = server.file("");
-    for words in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
+    for args in [["ca", "create"].as_slice(), &["cert", "create", "-server"]] {
         let mut tls = Command::new(&consul);
-        let made = tls.arg("tls").args(words).current_dir(&directory).output();
+        let made = tls.arg("tls").args(args).current_dir(&directory).output();
         assert!(made.unwrap().status.success());
     }
     let file = |name: &str| directory.join(name).display().to_string();
     let tls = |more: &str| {
-        let authority = file("consul-agent-ca.pem");
+        let ca = file("consul-agent-ca.pem");
         format!(
-            "tls {{ defaults {{ ca_file = {authority:?}, verify_incoming = true, verify_outgoing = true {more} }} }}"
+            "tls {{ defaults {{ ca_file = {ca:?}, verify_incoming = true, verify_outgoing = true {more} }} }}"
         )
     };
     let (cert, key) = (
@@ -91,8 +91,8 @@ fn templated_address_is_looked_up_from_consul() {
     let ip = servers[0].until("a leader", || servers[0].leader());
     let mut servers = servers.iter_mut();
     let leader = servers.find(|server| server.ip == ip).unwrap();
-    let answer = leader.convene(["check", "ready"]).output().unwrap();
-    assert!(answer.status.success(), "{answer:?}");
+    let output = leader.convene(["check", "ready"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(leader.stop(), 0);
     assert!(leader.output().contains("leadership transferred to"));
 }
@@ -122,8 +122,8 @@ fn server_without_pod_ip_leaves() {
     let consul = consul_binary();
     let mut servers = on_one_machine(3, &consul);
     let last = &mut servers[2];
-    let answer = last.convene(["leave", "--leave=always"]).output().unwrap();
-    assert!(answer.status.success(), "{answer:?}");
+    let output = last.convene(["leave", "--leave=always"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     until_voters(&servers[0], 2);
 }
 
@@ -139,11 +139,11 @@ fn exactly_one_survivor_may_recover_without_pod_ip() {
             server.leader().is_none().then_some(())
         });
     }
-    let vouched = format!("--stopped={},{}", lost[0].name, lost[1].name);
+    let stopped = format!("--stopped={},{}", lost[0].name, lost[1].name);
     let may_recover = |server: &Server| {
-        let answer = server.convene(["recover", &vouched]).output().unwrap();
-        println!("{answer:?}");
-        answer.status.success()
+        let output = server.convene(["recover", &stopped]).output().unwrap();
+        println!("{output:?}");
+        output.status.success()
     };
     assert_eq!(
         remaining
@@ -178,12 +178,12 @@ fn every_command_finds_the_bootstrap_token_of_hashicorps_chart() {
     server.until_logged("Ready");
     // `check` waits only 1 s for the Secret and then continues without a token, and Consul creates
     // the token some time after the election. Only a run with the token can report "a voter".
-    for (words, expected) in [
+    for (args, expected) in [
         (&["check", "ready"][..], "ready: a voter"),
         (&["recover"], "AlreadyLed"),
     ] {
         server.until(expected, || {
-            let output = server.convene(words).output().unwrap();
+            let output = server.convene(args).output().unwrap();
             (output.status.success() && output.stdout.starts_with(expected.as_bytes()))
                 .then_some(())
         });
@@ -210,7 +210,7 @@ fn single_server_skips_rediscovery_during_its_first_election() {
 }
 
 /// Rarely used HCL syntax that Consul accepts.
-const UNUSUAL: &str = r#"/* a "comment" { */ "server" = [true] # [
+const UNUSUAL_HCL: &str = r#"/* a "comment" { */ "server" = [true] # [
 limits { rpc_max_burst = 0x10, rpc_rate = .5 }
 ports { dns = 020000 server = 0x2080, http = -0x1, https = 8.6e3, }
 node_name = <<-END
@@ -233,12 +233,12 @@ fn unusual_hcl_syntax_is_parsed_like_consul_does() {
     for line_end in ["\n", "\r\n"] {
         let mut server = fake("");
         let file = server.file("unusual.hcl");
-        fs::write(&file, UNUSUAL.replace('\n', line_end)).unwrap();
+        fs::write(&file, UNUSUAL_HCL.replace('\n', line_end)).unwrap();
         // `consul validate` requires a complete configuration.
         let whole = server.file("whole.hcl");
         let more =
             "data_dir = \"/tmp\"\nbind_addr = \"127.0.0.1\"\nenable_local_script_checks = true\n";
-        fs::write(&whole, more.to_owned() + UNUSUAL).unwrap();
+        fs::write(&whole, more.to_owned() + UNUSUAL_HCL).unwrap();
         let valid = Command::new(&consul).arg("validate").arg(&whole).output();
         assert!(valid.as_ref().unwrap().status.success(), "{valid:?}");
 

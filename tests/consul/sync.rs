@@ -123,12 +123,12 @@ fn services_are_reregistered_when_the_token_changes() {
     let acl = json!({"acl": {"enabled": true, "tokens": tokens}});
     let mut node = Node::with(&consul, &[&format!("-hcl={acl}")]);
     let address = format!("http://{}:8500", node.agent.ip);
-    let token = |words: &[&str]| {
+    let token = |args: &[&str]| {
         let mut command = Command::new(&consul);
-        command.args(["acl", "token"]).args(words);
+        command.args(["acl", "token"]).args(args);
         command.env("CONSUL_HTTP_ADDR", &address);
         let output = command.env("CONSUL_HTTP_TOKEN", MANAGEMENT).output();
-        assert!(output.unwrap().status.success(), "{words:?}");
+        assert!(output.unwrap().status.success(), "{args:?}");
     };
     let create = |id: &str| {
         let (accessor, secret) = (format!("-accessor={id}"), format!("-secret={id}"));

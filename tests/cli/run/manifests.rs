@@ -143,9 +143,9 @@ fn server_advertises_the_interface_it_binds() {
 #[test]
 fn entrypoint_environment_variables_are_taken_into_account() {
     let peer = Server::new("consul-server-1");
-    let mut answers = healthy(&peer);
-    answers["/v1/catalog/datacenters"] = json!(["eu1"]);
-    serve_peer(peer.ip, answers);
+    let mut responses = healthy(&peer);
+    responses["/v1/catalog/datacenters"] = json!(["eu1"]);
+    serve_peer(peer.ip, responses);
     // The entrypoint writes the variable to local.json only when it starts the agent. Consul reads
     // the files in a config directory in lexical order.
     for (variable, later_file, has_named_file) in [("eu1", "us1", true), ("us1", "eu1", false)] {
@@ -175,11 +175,11 @@ fn entrypoint_environment_variables_are_taken_into_account() {
 fn peer_is_queried_at_its_advertised_address() {
     let peer = Server::new("consul-server-1");
     let advertised = SocketAddr::new(new_ip(), 8300);
-    let mut answers = healthy(&peer);
-    answers["/v1/status/leader"] = json!(advertised);
-    answers["/v1/status/peers"] = json!([advertised]);
-    serve_peer(peer.ip, answers.clone());
-    serve_peer(advertised.ip(), answers);
+    let mut responses = healthy(&peer);
+    responses["/v1/status/leader"] = json!(advertised);
+    responses["/v1/status/peers"] = json!([advertised]);
+    serve_peer(peer.ip, responses.clone());
+    serve_peer(advertised.ip(), responses);
     let mut server = fake("exit 7");
     assert_eq!(
         server.run_to_end(

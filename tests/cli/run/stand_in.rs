@@ -4,7 +4,7 @@ use crate::common::fake_agent::{ALONE, agent, fake};
 
 #[test]
 fn user_programs_do_not_inherit_the_stand_in_address() {
-    const USERS: &str = "http://127.0.0.1:1";
+    const USER_ADDRESS: &str = "http://127.0.0.1:1";
     for (wrapper, flag, keeps_variable) in [
         (None, None, false),
         (Some("docker-entrypoint.sh"), None, false),
@@ -20,7 +20,7 @@ fn user_programs_do_not_inherit_the_stand_in_address() {
         (None, Some("-config-file=/missing.hcl"), true),
     ] {
         let mut server = fake(r#"echo "API $CONSUL_HTTP_ADDR""#);
-        server.set("CONSUL_HTTP_ADDR", USERS);
+        server.set("CONSUL_HTTP_ADDR", USER_ADDRESS);
         let mut command = agent(&server);
         command.splice(..0, wrapper.map(str::to_owned));
         command.extend(flag.map(str::to_owned));
@@ -28,7 +28,7 @@ fn user_programs_do_not_inherit_the_stand_in_address() {
         let output = server.output();
         let api = output.lines().find_map(|line| line.strip_prefix("API "));
         assert_eq!(
-            api.unwrap() == USERS,
+            api.unwrap() == USER_ADDRESS,
             keeps_variable,
             "{wrapper:?} {flag:?}"
         );

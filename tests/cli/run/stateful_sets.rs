@@ -11,7 +11,7 @@ use support::server::{Server, new_ip};
 
 /// Returns a server with a fake agent that is one of three voters, while another server holds the
 /// restart lock. Its peers respond at their Pod IPs, but not at their per-Pod Service addresses.
-fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
+fn with_lock_held(leader: bool) -> (Kubernetes, Server) {
     let kubernetes = api();
     let mut server = fake(RUNS);
     // A server with data starts immediately.
@@ -22,15 +22,16 @@ fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
     let services = [server.ip, new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
     let leader = json!(if leader { &services[1] } else { "" });
     let voter = |address| json!({"ID": address, "Node": "", "Address": address, "Leader": false, "Voter": true});
-    let mut answers = healthy(&server);
-    answers["/v1/status/leader"] = leader;
-    answers["/v1/status/peers"] = json!(services);
-    answers["/v1/operator/raft/configuration"] = json!({"Servers": services.each_ref().map(voter)});
+    let mut responses = healthy(&server);
+    responses["/v1/status/leader"] = leader;
+    responses["/v1/status/peers"] = json!(services);
+    responses["/v1/operator/raft/configuration"] =
+        json!({"Servers": services.each_ref().map(voter)});
     pods[1..]
         .iter()
-        .for_each(|pod| serve_peer(*pod, answers.clone()));
+        .for_each(|pod| serve_peer(*pod, responses.clone()));
     let address = SocketAddr::new(server.ip, 8500);
-    serve_agent(address, answers);
+    serve_agent(address, responses);
     server
         .in_kubernetes(&kubernetes)
         .set("CONSUL_HTTP_ADDR", &address.to_string())
@@ -41,7 +42,7 @@ fn behind_the_lock(leader: bool) -> (Kubernetes, Server) {
 
 #[test]
 fn servers_restart_immediately_if_all_service_addresses_changed() {
-    let (kubernetes, server) = behind_the_lock(true);
+    let (kubernetes, server) = with_lock_held(true);
     kubernetes.apply(
         "services/consul-server-0",
         json!({"spec": {"clusterIPs": [new_ip()]}}),
@@ -51,6 +52,6 @@ fn servers_restart_immediately_if_all_service_addresses_changed() {
 
 #[test]
 fn leaderless_server_does_not_wait_for_the_restart_lock() {
-    let (kubernetes, mut server) = behind_the_lock(false);
+    let (kubernetes, mut server) = with_lock_held(false);
     delete(&kubernetes, &mut server);
 }

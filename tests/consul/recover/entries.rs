@@ -16,7 +16,7 @@ use support::whole_state::WholeState;
 
 /// How convene starts an agent.
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum StartMode {
     Run,
     Exec,
     Init,
@@ -26,20 +26,20 @@ struct Cluster {
     servers: [Server; 3],
     options: [String; 2],
     consul: PathBuf,
-    way: Way,
+    start_mode: StartMode,
     state: Option<WholeState>,
 }
 
 impl Cluster {
     /// Writes every kind of data to three servers, then kills two of them.
-    fn without_quorum(consul: &Path, way: Way) -> Self {
+    fn without_quorum(consul: &Path, start_mode: StartMode) -> Self {
         let (servers, options) = three();
         let consul = consul.to_owned();
         let mut this = Self {
             servers,
             options,
             consul,
-            way,
+            start_mode,
             state: None,
         };
         (0..3).for_each(|number| this.start(number));
@@ -57,10 +57,10 @@ impl Cluster {
         let server = &mut self.servers[number];
         let command = server.consul(&self.consul, &["-server"]);
         let [expect, discover] = self.options.each_ref().map(String::as_str);
-        match self.way {
-            Way::Run => server.run(&[expect, discover], &command),
-            Way::Exec => server.run(&[expect, discover, "--exec"], &command),
-            Way::Init => {
+        match self.start_mode {
+            StartMode::Run => server.run(&[expect, discover], &command),
+            StartMode::Exec => server.run(&[expect, discover, "--exec"], &command),
+            StartMode::Init => {
                 assert_eq!(init(server, &[expect, discover], &command), 0);
                 start_agent(server, &command);
             }
@@ -76,7 +76,7 @@ impl Cluster {
 
     /// Starts the lost servers with empty volumes, and asserts that every server has all the data.
     #[track_caller]
-    fn assert_whole(&mut self) {
+    fn assert_no_data_lost(&mut self) {
         until_voters(&self.servers[0], 1);
         for number in 1..3 {
             self.servers[number].wipe();
@@ -110,22 +110,22 @@ impl Cluster {
 #[ignore = "needs consul"]
 fn run_keeps_all_entries_and_restores_the_users_environment() {
     let consul = consul_binary();
-    for way in [Way::Run, Way::Exec] {
-        let mut cluster = Cluster::without_quorum(&consul, way);
+    for start_mode in [StartMode::Run, StartMode::Exec] {
+        let mut cluster = Cluster::without_quorum(&consul, start_mode);
         let notices = cluster.servers[0].count("StartCanDropEntries");
-        assert_eq!(notices, usize::from(matches!(way, Way::Exec)));
+        assert_eq!(notices, usize::from(matches!(start_mode, StartMode::Exec)));
         cluster.servers[0].kill();
         cluster.recover();
         // This environment variable makes Consul's own API client fail before it sends a request.
         cluster.servers[0].set("CONSUL_CAPATH", "/missing");
         cluster.start(0);
-        cluster.assert_whole();
+        cluster.assert_no_data_lost();
         let environments: String = descendants(cluster.servers[0].pid())
             .iter()
             .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/environ")).ok())
             .collect();
-        assert!(environments.contains("CONSUL_CAPATH"), "{way:?}");
-        assert!(!environments.contains("CONSUL_HTTP_ADDR"), "{way:?}");
+        assert!(environments.contains("CONSUL_CAPATH"), "{start_mode:?}");
+        assert!(!environments.contains("CONSUL_HTTP_ADDR"), "{start_mode:?}");
     }
 }
 
@@ -133,7 +133,7 @@ fn run_keeps_all_entries_and_restores_the_users_environment() {
 #[ignore = "needs consul"]
 fn container_restart_after_init_keeps_all_entries() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     // An agent that starts without a leader does not apply its log, so its own snapshot would lack
     // those entries.
     cluster.servers[0].kill();
@@ -148,14 +148,14 @@ fn container_restart_after_init_keeps_all_entries() {
     let first = &mut cluster.servers[0];
     first.kill();
     start_agent(first, &first.consul(&consul, &["-server"]));
-    cluster.assert_whole();
+    cluster.assert_no_data_lost();
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn offline_recovery_after_init_keeps_all_entries() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(&consul));
     // The probe saves the Raft peers only every five minutes. The log has the current ones.
@@ -167,7 +167,7 @@ fn offline_recovery_after_init_keeps_all_entries() {
     fs::write(first.data.join("convene/state.json"), state.to_string()).unwrap();
     cluster.recover();
     cluster.start(0);
-    cluster.assert_whole();
+    cluster.assert_no_data_lost();
     assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
 }
 
@@ -175,7 +175,7 @@ fn offline_recovery_after_init_keeps_all_entries() {
 #[ignore = "needs consul"]
 fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(None);
     cluster.recover();
@@ -189,16 +189,16 @@ fn init_warns_and_archives_the_log_if_recover_has_no_consul_binary() {
     let raft = cluster.servers[0].data.join("raft");
     fs::remove_dir_all(&raft).unwrap();
     fs::rename(archive.join("raft"), raft).unwrap();
-    cluster.way = Way::Run;
+    cluster.start_mode = StartMode::Run;
     cluster.start(0);
-    cluster.assert_whole();
+    cluster.assert_no_data_lost();
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn failed_snapshot_changes_nothing() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     cluster.servers[0].kill();
     cluster.set_consul_on_path(Some(Path::new("/bin/false")));
     let [first, second, third] = &cluster.servers;
@@ -215,7 +215,7 @@ fn failed_snapshot_changes_nothing() {
 #[ignore = "needs consul"]
 fn cancelled_recovery_deletes_its_snapshot() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     cluster.recover();
     let is_marked = |snapshot: &PathBuf| snapshot.join("for-recovery").exists();
     // A snapshot taken by the agent itself would be newer, and could lack entries.
@@ -225,7 +225,7 @@ fn cancelled_recovery_deletes_its_snapshot() {
     (1..3).for_each(|number| cluster.start(number));
     until_voters(&cluster.servers[1], 3);
     // Only `convene run` prevents an agent from dropping entries when it joins a leader.
-    cluster.way = Way::Run;
+    cluster.start_mode = StartMode::Run;
     cluster.start(0);
     cluster.servers[0].until_logged("RecoveryVoid");
     assert!(!cluster.files("raft/snapshots").iter().any(is_marked));
@@ -236,7 +236,7 @@ fn cancelled_recovery_deletes_its_snapshot() {
 #[ignore = "needs consul, root, unshare"]
 fn running_agent_takes_the_snapshot_when_memory_is_low() {
     let consul = consul_binary();
-    let mut cluster = Cluster::without_quorum(&consul, Way::Init);
+    let mut cluster = Cluster::without_quorum(&consul, StartMode::Init);
     let [first, second, third] = &cluster.servers;
     assert_eq!(first.count("StartCanDropEntries"), 1);
     let lost = format!("--lost={},{}", second.ip, third.ip);

@@ -68,12 +68,12 @@ fn running_survivor_takes_a_snapshot_and_its_archived_log_stays_usable() {
     first.assert_has(&state);
 
     first.put("later", "x");
-    restore_archive_by_manual(first, &consul);
+    restore_archive_as_documented(first, &consul);
     first.assert_has(&state);
     assert!(!first.agent().has("later"));
 }
 
-fn restore_archive_by_manual(server: &Server, consul: &Path) {
+fn restore_archive_as_documented(server: &Server, consul: &Path) {
     let block = Markdown::parse(include_str!("../../../docs/recovery.md"))
         .blocks_in("sh example")
         .map(|block| &block.code)

@@ -17,7 +17,7 @@ use support::http::request;
 use support::server::{Server, new_ip};
 
 /// The reasons that an empty server can log while it waits, if there is no cluster marker.
-const WAITS: [&str; 5] = [
+const WAIT_REASONS: [&str; 5] = [
     "PeerUnknown",
     "DiscoveryFailed",
     "NoLeader",
@@ -49,9 +49,9 @@ fn two_empty_servers_vote_for_the_one_with_data() {
     // A server with a new ID is rejected for a minute while its old Raft peer is still listed.
     // convene removes that peer, or waits until Consul has removed it.
     for (server, before) in lost.iter().zip(&before) {
-        let knew_it =
+        let predecessor_logs =
             ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
-        assert!(id(server) == *before || knew_it != [0, 0]);
+        assert!(id(server) == *before || predecessor_logs != [0, 0]);
     }
     // On its second start, each server must have detected that the other is empty too. Otherwise it
     // would have waited for a minute.
@@ -62,7 +62,7 @@ fn two_empty_servers_vote_for_the_one_with_data() {
         let decided = log.iter().position(|line| line["rule"].is_string());
         let waits = log[..decided.unwrap()].iter().filter(|line| {
             let reason = line["reason"].as_str().unwrap_or_default();
-            line["level"] == "WARN" && WAITS.contains(&reason)
+            line["level"] == "WARN" && WAIT_REASONS.contains(&reason)
         });
         for line in waits {
             assert!(line["waited_s"].as_u64().unwrap() < 40, "{log:?}");
@@ -218,11 +218,11 @@ fn peers_are_queried_regardless_of_their_http_api_config() {
         for server in &mut servers {
             // The peers don't know the address of this server's HTTP API, so they can query it only
             // on the server RPC port.
-            let (client, more) = (format!("-client={}", new_ip()), format!("-hcl={setting}"));
+            let (client, hcl) = (format!("-client={}", new_ip()), format!("-hcl={setting}"));
             // A server that could not query its peers would wait out the grace period before it
             // restarts, and the test would time out.
             server.set("CONVENE_GRACE_PERIOD", "600s");
-            start_with(server, &consul, &options, &[&client, &more]);
+            start_with(server, &consul, &options, &[&client, &hcl]);
             // Wait until this server has started, so that the next one finds it running.
             server.until("its start", || {
                 server
@@ -244,17 +244,17 @@ fn client_with_auto_encrypt_reports_joined() {
     let (mut server, mut client) = (Server::new("consul-server-0"), Server::new("client"));
     certificates(&consul, &server.file(""));
     let file = |name: &str| server.file(name).display().to_string();
-    let (authority, cert, key) = (
+    let (ca, cert, key) = (
         file("consul-agent-ca.pem"),
         file("dc1-server-consul-0.pem"),
         file("dc1-server-consul-0-key.pem"),
     );
     let servers = format!(
-        r#"-hcl=tls {{ defaults {{ verify_incoming = true, verify_outgoing = true, ca_file = "{authority}", cert_file = "{cert}",
+        r#"-hcl=tls {{ defaults {{ verify_incoming = true, verify_outgoing = true, ca_file = "{ca}", cert_file = "{cert}",
            key_file = "{key}" }} }} auto_encrypt {{ allow_tls = true }} ports {{ grpc_tls = 8503 }}"#
     );
     let clients = format!(
-        r#"-hcl=tls {{ defaults {{ verify_outgoing = true, ca_file = "{authority}" }} }} auto_encrypt {{ tls = true }}"#
+        r#"-hcl=tls {{ defaults {{ verify_outgoing = true, ca_file = "{ca}" }} }} auto_encrypt {{ tls = true }}"#
     );
     let command = server.consul(&consul, &["-server", &servers]);
     server.run(&ALONE, &command);

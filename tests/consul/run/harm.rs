@@ -26,7 +26,7 @@ pub const CALM: &str = "-hcl=performance { raft_multiplier = 5 }";
 const FEW_CONNECTIONS: &str = "-hcl=limits { http_max_conns_per_client = 10 }";
 
 /// convene connects from the first source address, and falls back to the second.
-const SOURCES: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 85]];
+const SOURCE_IPS: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 85]];
 
 pub fn with_probes(server: &mut Server) {
     let probes = SocketAddr::new(server.ip, PROBE_PORT);
@@ -53,7 +53,7 @@ fn until_check_passes(server: &Server, what: &str) {
 }
 
 /// Waits for a new `AgentUnavailable` warning that mentions `cause`.
-fn until_blind(server: &Server, cause: &str) {
+fn until_agent_unavailable(server: &Server, cause: &str) {
     let before = server.count_naming("AgentUnavailable", cause);
     server.until(cause, || {
         (server.count_naming("AgentUnavailable", cause) > before).then_some(())
@@ -101,15 +101,15 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
     // The number of files deleted, the number replaced with those of another CA, and whether the
     // API requires a client certificate.
     let cases = [(2, 0, false), (0, 1, true), (0, 3, true)];
-    in_parallel(cases, |(deleted, replaced, is_demanded)| {
+    in_parallel(cases, |(deleted, replaced, requires_client_cert)| {
         let mut server = Server::new("consul-server-0");
         let others = tempfile::tempdir().unwrap();
         certificates(&consul, &server.file(""));
         certificates(&consul, others.path());
-        let [key, cert, authority] = FILES.map(|name| server.file(name));
+        let [key, cert, ca] = FILES.map(|name| server.file(name));
         let tls = format!(
-            "-hcl=tls {{ defaults {{ ca_file = {authority:?}, cert_file = {cert:?}, key_file = {key:?}
-             verify_incoming = true, verify_outgoing = true }} https {{ verify_incoming = {is_demanded} }} }}"
+            "-hcl=tls {{ defaults {{ ca_file = {ca:?}, cert_file = {cert:?}, key_file = {key:?}
+             verify_incoming = true, verify_outgoing = true }} https {{ verify_incoming = {requires_client_cert} }} }}"
         );
         with_probes(&mut server);
         let command = server.consul(
@@ -131,7 +131,7 @@ fn server_stays_ready_if_its_certificate_files_become_unusable() {
             (server.count("CertificateUnusable") >= 2).then_some(())
         });
         until_passes(&server, "/ready");
-        if !is_demanded {
+        if !requires_client_cert {
             until_check_passes(&server, "ready");
         }
     });
@@ -146,7 +146,7 @@ fn leader_at_its_connection_limit_still_transfers_leadership_and_leaves() {
         unreachable!()
     };
     make_leader(leaves);
-    without_connections(leaves.ip, &SOURCES[..1], || leaves.stop());
+    without_connections(leaves.ip, &SOURCE_IPS[..1], || leaves.stop());
     assert_eq!(leaves.count("Left"), 1);
     stays.put("accepted", "value");
 }
@@ -160,8 +160,8 @@ fn server_with_unreachable_api_stays_ready_and_waits_for_peers_on_shutdown() {
     form(&mut servers, &consul, &[FEW_CONNECTIONS, CALM]);
     let [leader, away, limited] = &mut servers;
     make_leader(leader);
-    without_connections(limited.ip, &SOURCES, || {
-        until_blind(limited, "8500");
+    without_connections(limited.ip, &SOURCE_IPS, || {
+        until_agent_unavailable(limited, "8500");
         until_passes(limited, "/ready");
         until_passes(limited, "/live");
         until_check_passes(limited, "ready");
@@ -190,17 +190,17 @@ fn rate_limited_client_stays_joined() {
     let pods = Pods::formed(consul.clone(), 1, &[]);
     let limit = "-hcl=limits { rpc_rate = 0.001, rpc_max_burst = 100 }";
     let client = client_of(&pods.servers[0], &consul, &[limit]);
-    let searches = client.count("NoLeader");
+    let discovery_attempts = client.count("NoLeader");
     client.until("the limit", || {
         client.agent().status("/v1/kv/a").filter(|it| *it == 429)
     });
     assert_eq!(probe(&client, "/joined").unwrap().0, 200);
-    until_blind(&client, "429");
+    until_agent_unavailable(&client, "429");
     // Rediscovery would start within 25 s, and it is the only path to a restart.
     sleep(Duration::from_secs(25));
     until_passes(&client, "/joined");
     until_check_passes(&client, "joined");
-    assert_eq!(client.count("NoLeader"), searches);
+    assert_eq!(client.count("NoLeader"), discovery_attempts);
 }
 
 #[test]
@@ -210,9 +210,9 @@ fn client_does_not_rejoin_leaderless_servers() {
     let mut pods = Pods::formed(consul.clone(), 2, &[]);
     let client = client_of(&pods.servers[0], &consul, &[]);
     pods.servers[1].kill();
-    let searches = client.count("NoLeader");
+    let discovery_attempts = client.count("NoLeader");
     client.until("three discovery attempts", || {
-        (client.count("NoLeader") >= searches + 3).then_some(())
+        (client.count("NoLeader") >= discovery_attempts + 3).then_some(())
     });
     // One join is legitimate if a server was too slow to report that it has no leader.
     let joins = client

@@ -84,11 +84,11 @@ impl Setup {
     /// Runs `convene init`, and returns the reasons it logged about the old address.
     fn init(&self, server: &mut Server) -> Vec<Value> {
         assert_eq!(init(server, &self.options(), &self.command(server)), 0);
-        about_old_address(server)
+        old_address_reasons(server)
     }
 }
 
-fn about_old_address(server: &Server) -> Vec<Value> {
+fn old_address_reasons(server: &Server) -> Vec<Value> {
     let reasons = server.log().into_iter().map(|line| line["reason"].clone());
     reasons
         .filter(|reason| reason == "OldAddressLeft" || reason == "OldAddressKept")
@@ -108,8 +108,8 @@ fn copy_of(original: &Server) -> Server {
 fn call(server: &Server, method: &str, path: &str, body: &Value) -> String {
     let api = SocketAddr::new(server.ip, 8500);
     server.until(path, || {
-        let (status, answer) = request(api, method, path, &body.to_string())?;
-        (status == 200).then_some(answer)
+        let (status, response) = request(api, method, path, &body.to_string())?;
+        (status == 200).then_some(response)
     })
 }
 
@@ -163,7 +163,7 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
     setup.run(moving);
     until_accepted(first, moving);
 
-    assert_eq!(about_old_address(moving), ["OldAddressLeft"; 2]);
+    assert_eq!(old_address_reasons(moving), ["OldAddressLeft"; 2]);
     let shown = moving.output() + &moving.json("convene/state.json").to_string();
     assert!(!shown.contains(OLD_KEY) && !shown.contains(NEW_KEY));
 }
@@ -186,9 +186,9 @@ fn two_failed_servers_move_with_init_and_with_exec() {
     });
 
     assert_eq!(setup.init(by_init), ["OldAddressLeft"]);
-    let words = setup.command(by_init);
-    let mut agent = Command::new(&words[0]);
-    agent.args(&words[1..]).arg("-config-file");
+    let args = setup.command(by_init);
+    let mut agent = Command::new(&args[0]);
+    agent.args(&args[1..]).arg("-config-file");
     agent.arg(by_init.data.join("convene/agent.json"));
     by_init.spawn(agent);
     let options = [setup.options(), vec!["--exec"]].concat();
@@ -199,7 +199,7 @@ fn two_failed_servers_move_with_init_and_with_exec() {
         server.put("after", "value");
         server.until_key("before");
     }
-    assert_eq!(about_old_address(by_exec), ["OldAddressLeft"]);
+    assert_eq!(old_address_reasons(by_exec), ["OldAddressLeft"]);
 }
 
 #[test]

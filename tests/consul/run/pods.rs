@@ -261,8 +261,8 @@ fn returning_server_does_not_remove_the_voter_at_its_old_address() {
     pods.start(4);
     let votes_there = |leader: &Server| {
         let configuration = leader.until("the Raft peers", || {
-            let mut answer = leader.get("/v1/operator/raft/configuration");
-            answer["Servers"].take().as_array().cloned()
+            let mut response = leader.get("/v1/operator/raft/configuration");
+            response["Servers"].take().as_array().cloned()
         });
         let address = format!("{old}:8300");
         let mut peers = configuration.iter();

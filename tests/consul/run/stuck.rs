@@ -20,13 +20,13 @@ use tokio::net::TcpStream;
 /// the leader from its server lookup.
 #[tokio::main(flavor = "current_thread")]
 async fn fail_another_member_at(leader: &Server, server: &Server) {
-    let tell = async |news: &[Member]| {
+    let push_pull = async |updates: &[Member]| {
         let stream = TcpStream::connect((server.ip, 8301)).await.unwrap();
-        exchange(stream, &Encryption::default(), news)
+        exchange(stream, &Encryption::default(), updates)
             .await
             .unwrap()
     };
-    let mut members = tell(&[]).await.into_iter();
+    let mut members = push_pull(&[]).await.into_iter();
     let mut other = members.find(|member| member.name == leader.name).unwrap();
     let id = node_id(leader);
     let mut ids = other.meta.windows(id.len());
@@ -34,7 +34,7 @@ async fn fail_another_member_at(leader: &Server, server: &Server) {
     other.meta[at..at + 8].copy_from_slice(b"00000000");
     other.name = "earlier".to_owned();
     other.state = State::Dead;
-    tell(&other.leave()).await;
+    push_pull(&other.leave()).await;
 }
 
 #[test]
@@ -42,8 +42,8 @@ async fn fail_another_member_at(leader: &Server, server: &Server) {
 fn server_that_lost_track_of_the_leader_restarts_in_place() {
     let consul = consul_binary();
     // Long election timeouts keep leadership stable even on a busy machine.
-    let calm = "-hcl=performance { raft_multiplier = 10 }";
-    let pods = Pods::formed(consul, 3, &[calm, STAYS_ALIVE]);
+    let slow_elections = "-hcl=performance { raft_multiplier = 10 }";
+    let pods = Pods::formed(consul, 3, &[slow_elections, STAYS_ALIVE]);
     let [leader, healthy, stuck] = &pods.servers[..] else {
         unreachable!()
     };

@@ -238,10 +238,10 @@ impl Case {
             );
         }
         server.spawn(command);
-        let answer = server.until(self.name, || {
-            Some(server.get("/v1/agent/self")).filter(|answer| !answer.is_null())
+        let response = server.until(self.name, || {
+            Some(server.get("/v1/agent/self")).filter(|response| !response.is_null())
         });
-        let text = answer.to_string().replace(&ip, "IP").replace(dir, "DIR");
+        let text = response.to_string().replace(&ip, "IP").replace(dir, "DIR");
         let mut found = BTreeMap::new();
         flatten("", &serde_json::from_str(&text).unwrap(), &mut found);
         found
@@ -250,10 +250,10 @@ impl Case {
     /// Returns the differences between the agent with and without convene, except those allowed for
     /// this command.
     fn differences(&self, consul: &Path) -> Vec<String> {
-        let (alone, behind) = scope(|scope| {
-            let alone = scope.spawn(|| self.run(consul, false));
-            let behind = self.run(consul, true);
-            (alone.join().unwrap(), behind)
+        let (plain, wrapped) = scope(|scope| {
+            let plain = scope.spawn(|| self.run(consul, false));
+            let wrapped = self.run(consul, true);
+            (plain.join().unwrap(), wrapped)
         });
         let texts = self
             .files
@@ -262,7 +262,7 @@ impl Case {
         let given = texts.chain([self.words.to_owned()]).collect::<String>();
         let may_set = SETTINGS
             .iter()
-            .filter(|(.., yours)| !yours.iter().any(|word| given.contains(word)));
+            .filter(|(.., overrides)| !overrides.iter().any(|word| given.contains(word)));
         let mut may_differ: Vec<String> = may_set
             .flat_map(|(_, names, _)| names.iter().map(|name| format!("/{name}")))
             .collect();
@@ -274,25 +274,25 @@ impl Case {
                 ["/Config/NodeID", "/DebugConfig/NodeID", "/Member/Tags/id"].map(str::to_owned),
             );
         }
-        let joins = [&alone, &behind].map(|found| {
+        let joins = [&plain, &wrapped].map(|found| {
             found["/DebugConfig/RetryJoinLAN"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default()
         });
         assert!(joins[1].starts_with(&joins[0]), "{}: {joins:?}", self.name);
-        let paths: BTreeSet<&String> = alone.keys().chain(behind.keys()).collect();
+        let paths: BTreeSet<&String> = plain.keys().chain(wrapped.keys()).collect();
         let differ = paths
             .into_iter()
-            .filter(|path| alone.get(*path) != behind.get(*path));
+            .filter(|path| plain.get(*path) != wrapped.get(*path));
         differ
             .filter(|path| !may_differ.iter().any(|may| path.starts_with(may)))
             .map(|path| {
                 format!(
                     "{}: {path} is {:?} instead of {:?}",
                     self.name,
-                    behind.get(path),
-                    alone.get(path)
+                    wrapped.get(path),
+                    plain.get(path)
                 )
             })
             .collect()

@@ -35,8 +35,8 @@ fn server_leaves_even_if_its_gossip_message_is_lost() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed("30s");
     // Joining servers still learn about each other over TCP.
-    let silent = r#"-hcl=gossip_lan { gossip_interval = "1h", probe_interval = "1h" }"#;
-    form(&mut servers, &consul, &[silent]);
+    let no_gossip = r#"-hcl=gossip_lan { gossip_interval = "1h", probe_interval = "1h" }"#;
+    form(&mut servers, &consul, &[no_gossip]);
     scale(&kubernetes, 1);
     let [first, last] = &mut servers;
     delete(&kubernetes, last);

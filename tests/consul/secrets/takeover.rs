@@ -23,11 +23,11 @@ fn secrets_created_by_the_script_are_kept() {
             .collect()
     };
     // The fixture's certificate becomes due for renewal a month after it was generated.
-    let is_young = is_valid(&cluster, &NAMES, 335);
+    let is_fresh = is_valid(&cluster, &NAMES, 335);
     let mut before = all(&cluster);
     cluster.start(&consul);
     cluster.round();
-    if !is_young {
+    if !is_fresh {
         before = all(&cluster);
     }
     cluster.round();
@@ -41,11 +41,8 @@ fn secrets_created_by_the_script_are_kept() {
         (!new.is_empty() && new != old).then_some(())
     });
     assert!(is_valid(&cluster, &NAMES, 364) && !is_valid(&cluster, &NAMES, 366));
-    let authority = &objects[TRUSTED]["data"]["ca.pem"];
-    assert_eq!(
-        cluster.kubernetes.get(TRUSTED)["data"]["ca.pem"],
-        *authority
-    );
+    let ca = &objects[TRUSTED]["data"]["ca.pem"];
+    assert_eq!(cluster.kubernetes.get(TRUSTED)["data"]["ca.pem"], *ca);
 }
 
 #[test]
@@ -56,8 +53,9 @@ fn user_provided_secret_causes_no_extra_tokens() {
     let agent = "6b1e3c2a-0000-4000-8000-00000000000b";
     for (settings, tokens) in [("", 5), (&*format!(", agent = {agent:?}"), 6)] {
         let mut cluster = Cluster::new();
-        let own = format!("acl {{ tokens {{ initial_management = {management:?}{settings} }} }}");
-        cluster.write(SERVER, "token.hcl", &own);
+        let user_config =
+            format!("acl {{ tokens {{ initial_management = {management:?}{settings} }} }}");
+        cluster.write(SERVER, "token.hcl", &user_config);
         cluster.start(&consul);
         for _ in 0..3 {
             cluster.round();
@@ -66,7 +64,7 @@ fn user_provided_secret_causes_no_extra_tokens() {
             // Consul itself creates the anonymous token.
             assert_eq!(all.as_array().unwrap().len(), tokens, "{all:#}");
         }
-        assert_eq!(cluster.value(SERVER, "token.hcl"), own);
+        assert_eq!(cluster.value(SERVER, "token.hcl"), user_config);
     }
 }
 
