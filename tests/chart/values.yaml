@@ -1,4 +1,4 @@
-# Each value of the chart, and a field of an object that it must reach.
+# For each chart value, the object and field that it must set.
 cases:
   - values: {podAnnotations: {scrape: true}}
     object: StatefulSet consul-server
@@ -297,7 +297,7 @@ cases:
     field: /spec/template/spec/containers/0/env/2
     expected: {name: CONVENE_GRACE_PERIOD, value: 45s}
 
-# Values that exclude each other, such as the kinds of security.
+# Mutually exclusive values, such as the security modes.
 bases:
   - {}
   - {secure: false, service: {type: NodePort}, fastFailover: {enabled: true}}
@@ -305,7 +305,7 @@ bases:
   - {components: [secure/step-1, node-address, locks], client: {enabled: true}}
   - {components: [no-kubernetes-api, pod-ip], podAntiAffinityPreset: hard, replicaCount: 5}
 
-# Values that people combine. With each of the bases, every two of them are tried together.
+# Values that users combine. Every pair of them is tested with each base.
 combined:
   - {commonLabels: {a: b}, commonAnnotations: {a: b}}
   - {podLabels: {a: c}, podAnnotations: {a: b}}

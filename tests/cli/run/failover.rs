@@ -1,5 +1,5 @@
-//! Tests that the leader's `convene run` marks a silent server as not ready. The decision has its
-//! table of cases beside it.
+//! Tests that the leader's `convene run` marks the Pod of an unresponsive server NotReady. The
+//! decision itself has a table test in its own module.
 
 use crate::common::fake_agent::{fake, run_fake};
 use crate::common::mock_agent::{healthy, serve_agent};
@@ -12,8 +12,8 @@ use support::server::{Server, new_ip};
 
 const SERVER_PORT: u16 = 8300;
 
-/// Returns the first of three ready servers, whose agent runs and sees `leader` as the leader.
-/// The addresses of the other two refuse connections.
+/// Starts the first of three ready servers, whose agent reports server number `leader` as the
+/// leader. The other two refuse connections.
 fn running(kubernetes: &Kubernetes, leader: usize) -> (Server, [IpAddr; 3]) {
     running_with(kubernetes, leader, &[])
 }
@@ -49,8 +49,8 @@ fn running_with(kubernetes: &Kubernetes, leader: usize, flags: &[&str]) -> (Serv
     (server, ips)
 }
 
-/// Makes a port silent until the result is dropped. Linux ignores new
-/// connections while the queue of a listener is full.
+/// Makes a port unresponsive until the result is dropped. Linux drops new connections while a
+/// listener's backlog is full.
 pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
     let address = SocketAddr::new(ip, port);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -62,7 +62,7 @@ pub fn silence(ip: IpAddr, port: u16) -> impl Sized {
     socket.set_reuseaddr(true).unwrap();
     socket.bind(address).unwrap();
     let listener = socket.listen(0).unwrap().into_std().unwrap();
-    // If this fails, a connection of convene has filled the queue.
+    // If this fails, a connection from convene has already filled the backlog.
     let filler = TcpStream::connect_timeout(&address, Duration::from_secs(1));
     (listener, filler)
 }
@@ -91,7 +91,7 @@ fn marks(kubernetes: &Kubernetes) -> usize {
         .count()
 }
 
-/// Returns the reason of each warning in the log that names the last server.
+/// Returns the reason of each logged warning or error that mentions the last server.
 fn warnings(server: &Server) -> Vec<Value> {
     let log = server.log().into_iter();
     log.filter(|line| line["level"] == "WARN" || line["level"] == "ERROR")
@@ -100,10 +100,10 @@ fn warnings(server: &Server) -> Vec<Value> {
         .collect()
 }
 
-/// Each cluster has a silent server. The one that marks it falls silent last, and twice. So the
-/// others have had more than enough time.
+/// Each cluster has an unresponsive server. In the cluster that should mark it, the failure starts
+/// last and happens twice, so the other clusters have had ample time to act.
 #[test]
-fn only_a_leader_with_the_right_marks_a_silent_server() {
+fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     let [allowed, following, not_allowed, forbidden] = [api(), api(), api(), api()];
     for kubernetes in [&allowed, &following, &forbidden] {
         kubernetes.allow(&status_permission());
@@ -121,7 +121,7 @@ fn only_a_leader_with_the_right_marks_a_silent_server() {
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "True", "False"]);
 
-    // The node returns, and another one dies.
+    // The node comes back, and another one fails.
     drop(silent);
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     allowed.apply("pods/consul-server-2", ready);

@@ -1,4 +1,4 @@
-//! Real servers whose disks hang or fill.
+//! Tests real servers whose disks hang or fill up.
 
 use super::harm::{CALM, PROBE_PORT, probe, with_probes};
 use super::moved::STAYS_ALIVE;
@@ -14,15 +14,15 @@ use support::http::request;
 use support::server::{Server, has_ended};
 use support::wait::within;
 
-/// A few writes fill one of these files of the log.
+/// WAL segments so small that a few writes fill one.
 const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
 
 const LOGS_PIPELINES: &str = "-log-level=info";
 
-/// Less space than one of these files needs.
+/// Free bytes that are too few for a new WAL segment.
 const NO_ROOM: u64 = 600_000;
 
-/// Servers with their own disks. The first one leads. Consul has ACLs, and convene has no token.
+/// Servers with a disk each. Server 0 is the leader. ACLs are enabled, and convene has no token.
 struct Cluster {
     disks: Vec<Disk>,
     pods: Pods,
@@ -33,7 +33,7 @@ impl Cluster {
         Self::formed_with(size, ("CONVENE_DISK_TIMEOUT", disk_timeout))
     }
 
-    /// Sets this variable for each server.
+    /// Forms the cluster with this environment variable set on each server.
     fn formed_with(size: usize, (name, value): (&str, &str)) -> Self {
         let consul = consul_binary();
         let acls = format!(
@@ -66,10 +66,10 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until each server serves, accepts a write, and has `key` in its own data.
+    /// Waits until each server is ready, accepts a write, and has `key` in its local state.
     fn until_whole(&self, key: &str) {
         for server in &self.pods.servers {
-            server.until("that it is ready", || {
+            server.until("readiness", || {
                 (probe(server, "/ready")?.0 == 200 && probe(server, "/serving")?.0 == 200)
                     .then_some(())
             });
@@ -78,8 +78,8 @@ impl Cluster {
         }
     }
 
-    /// Fills the disks of these followers while many clients write, and gives them space again.
-    /// Returns whether the leader has stopped sending its log to one of them.
+    /// Fills the disks of these followers under concurrent writes, then frees the space. Returns
+    /// whether replication to one of them is stuck.
     fn fill_under_load(&self, followers: &[usize]) -> bool {
         let servers = &self.pods.servers;
         for follower in followers {
@@ -89,7 +89,7 @@ impl Cluster {
         let api = SocketAddr::new(servers[0].ip, 8500);
         let (path, value) = (format!("/v1/kv/load?token={TOKEN}"), "x".repeat(4_000));
         let write = || request(api, "PUT", &path, &value).is_some_and(|(status, _)| status == 200);
-        // Together, these writes fill two files of the log.
+        // Together, these writes fill two WAL segments.
         scope(|scope| {
             for _ in 0..16 {
                 scope.spawn(|| (0..32).all(|_| write()));
@@ -99,7 +99,7 @@ impl Cluster {
             until_sealed(&servers[*follower], &servers[0]);
         }
         let is_stuck = self.is_replication_stuck(followers);
-        // If the agents restarted together, the leader would lose its majority, and resign.
+        // If the agents restarted together, the leader would lose quorum and step down.
         for follower in followers {
             self.disks[*follower].make_space().unwrap();
             servers[*follower].until_logged("AgentRestarted");
@@ -107,10 +107,11 @@ impl Cluster {
         is_stuck
     }
 
-    /// Whether the leader has failed to end its pipeline to one of these followers, whose logs are
-    /// sealed. That is a race in Raft, which a test can only make likely.
+    /// Whether the leader has failed to abort its replication pipeline to one of these followers,
+    /// whose logs are sealed. This is a race in Raft, which a test can make likely but cannot
+    /// force.
     fn is_replication_stuck(&self, followers: &[usize]) -> bool {
-        // The leader ends a pipeline at the first refusal, or never.
+        // The leader aborts a pipeline either at the first rejection or never.
         sleep(Duration::from_secs(2));
         let log = self.pods.servers[0].output();
         followers.iter().any(|follower| {
@@ -121,7 +122,8 @@ impl Cluster {
         })
     }
 
-    /// The leader may restart once if its replication `is_stuck`. Any other election helps too.
+    /// Asserts the agent restart counts. If replication `is_stuck`, the leader may restart once,
+    /// but need not, since any other election also clears the fault.
     fn assert_restarts(&self, is_stuck: bool, followers: [usize; 2]) {
         let restarts = self.restarts();
         assert!(restarts[0] <= usize::from(is_stuck), "{restarts:?}");
@@ -138,7 +140,7 @@ fn put(server: &Server, key: &str, value: &str) {
     server.put(&format!("{key}?token={TOKEN}"), value);
 }
 
-/// Tries once to write a value, of which three fill a file of the log.
+/// Attempts one large write. Three of them fill a WAL segment.
 fn try_large_write(server: &Server) -> bool {
     let path = format!("/v1/kv/large?token={TOKEN}");
     let api = SocketAddr::new(server.ip, 8500);
@@ -147,7 +149,7 @@ fn try_large_write(server: &Server) -> bool {
 
 fn until_key(server: &Server, key: &str) {
     server.until(key, || {
-        // An agent that has not heard from the leader yet passes a stale read on.
+        // An agent that has had no leader contact yet forwards even a stale read.
         server.leader()?;
         has_key(server, key).then_some(())
     });
@@ -176,7 +178,7 @@ fn until_metric(server: &Server, name: &str, least: u64) {
     });
 }
 
-/// Waits until a server's log has failed to begin its next file.
+/// Waits until a server has failed to create its next WAL segment.
 fn until_sealed(server: &Server, leader: &Server) {
     server.until("a sealed log", || {
         try_large_write(leader);
@@ -186,10 +188,10 @@ fn until_sealed(server: &Server, leader: &Server) {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
+fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
     let cluster = Cluster::formed(3, "10s");
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
-    // A disk that takes a second for each write does not hang.
+    // A disk that takes a second per write is slow, not hung.
     for _ in 0..12 {
         let _frozen = cluster.disks[0].freeze().unwrap();
         sleep(Duration::from_secs(1));
@@ -200,7 +202,8 @@ fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
     let frozen = cluster.disks[0].freeze().unwrap();
     put(follower, "meanwhile", "value");
     until_refused(leader, "/serving", "DiskHangs");
-    // The ports of the killed agent are still open, and a probe repeats its last answer at first.
+    // The killed agent's ports are still open. Probe repeatedly, since the first results are
+    // cached.
     for _ in 0..5 {
         assert_eq!(probe(leader, "/live").unwrap().0, 200);
         sleep(Duration::from_secs(1));
@@ -211,7 +214,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_returns() {
     assert_eq!(cluster.restarts(), [1, 0, 0]);
 }
 
-/// Makes the files of a restore that Raft has `begun`, and is syncing.
+/// Creates the files of a snapshot restore that Raft started at `begun` and is still fsyncing.
 fn imitate_restore(server: &Server, megabytes: u64, begun: SystemTime) {
     let term = server.until("its term", || {
         let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
@@ -230,11 +233,11 @@ fn imitate_restore(server: &Server, megabytes: u64, begun: SystemTime) {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_restore_delays_the_kill_and_a_leftover_does_not() {
+fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
     let before_start = SystemTime::now();
     let cluster = Cluster::formed(3, "5s");
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
-    // If this one counted, the kill would come after the test has given up.
+    // If this leftover were taken into account, the test would time out before the kill.
     imitate_restore(leader, 900, before_start);
     imitate_restore(leader, 25, SystemTime::now());
     let frozen = cluster.disks[0].freeze().unwrap();
@@ -251,10 +254,10 @@ fn a_restore_delays_the_kill_and_a_leftover_does_not() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_leader_whose_disk_is_slow_transfers_leadership() {
+fn leader_with_a_slow_disk_transfers_leadership() {
     let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
-    leader.until("that its disk is slow", || {
+    leader.until("DiskSlow", || {
         let _frozen = cluster.disks[0].freeze().unwrap();
         within(Duration::from_secs(9), Duration::from_millis(50), || {
             leader.logged("DiskSlow")
@@ -269,7 +272,7 @@ fn a_leader_whose_disk_is_slow_transfers_leadership() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_follower_does_not_stop_beside_a_leader_whose_disk_hangs() {
+fn follower_delays_its_restart_while_the_leaders_disk_hangs() {
     let mut cluster = Cluster::formed(3, "0");
     let frozen = cluster.disks[0].freeze().unwrap();
     assert!(!try_large_write(&cluster.pods.servers[0]));
@@ -283,7 +286,7 @@ fn a_follower_does_not_stop_beside_a_leader_whose_disk_hangs() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_follower_whose_disk_hangs_does_not_count() {
+fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
     let mut cluster = Cluster::formed(3, "0");
     let [leader, stopping, hung] = &mut cluster.pods.servers[..] else {
         unreachable!()
@@ -308,10 +311,10 @@ fn a_follower_whose_disk_hangs_does_not_count() {
     assert_eq!(cluster.restarts(), [0, 0, 0]);
 }
 
-/// The logs of all followers also stand still after `consul snapshot restore`.
+/// The logs of all followers also stall after `consul snapshot restore`.
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn servers_whose_disks_hang_together_stay_ready_and_are_not_ended() {
+fn servers_stay_ready_and_running_when_all_disks_hang() {
     let cluster = Cluster::formed(3, "10s");
     let servers = &cluster.pods.servers;
     let followers = [1, 2].map(|number| cluster.disks[number].freeze().unwrap());
@@ -335,15 +338,15 @@ fn servers_whose_disks_hang_together_stay_ready_and_are_not_ended() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_single_server_whose_disk_hangs_runs_until_sigterm() {
+fn single_server_with_a_hung_disk_runs_until_sigterm() {
     let mut cluster = Cluster::formed(1, "2s");
     let server = &mut cluster.pods.servers[0];
     let frozen = cluster.disks[0].freeze().unwrap();
     until_metric(server, "convene_disk_wait_seconds", 8);
     until_key(server, "before");
-    // The steps of a restart write to the volume.
+    // A restart normally writes to the volume, which would block here.
     server.signal(Signal::SIGTERM);
-    server.until("the end of its agent", || {
+    server.until("the agent to exit", || {
         server.leader().is_none().then_some(())
     });
     drop(frozen);
@@ -352,7 +355,7 @@ fn a_single_server_whose_disk_hangs_runs_until_sigterm() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_follower_whose_disk_was_full_gets_all_writes() {
+fn follower_catches_up_after_its_disk_was_full() {
     let cluster = Cluster::formed(3, "20s");
     let (leader, full) = (&cluster.pods.servers[0], &cluster.pods.servers[2]);
     cluster.disks[2].fill(NO_ROOM).unwrap();
@@ -368,7 +371,7 @@ fn a_follower_whose_disk_was_full_gets_all_writes() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_leader_that_starves_a_follower_transfers_leadership() {
+fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
     let cluster = Cluster::formed_with(3, ("CONSUL_HTTP_TOKEN", TOKEN));
     let leader = &cluster.pods.servers[0];
     let is_stuck = cluster.fill_under_load(&[2]);
@@ -380,7 +383,7 @@ fn a_leader_that_starves_a_follower_transfers_leadership() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_leader_that_starves_the_majority_restarts() {
+fn leader_with_stuck_replication_to_all_followers_restarts() {
     let cluster = Cluster::formed(3, "20s");
     let is_stuck = cluster.fill_under_load(&[1, 2]);
     put(&cluster.pods.servers[0], "after", "value");
@@ -390,7 +393,7 @@ fn a_leader_that_starves_the_majority_restarts() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn full_disks_that_get_space_one_after_the_other_all_heal() {
+fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
     let cluster = Cluster::formed(3, "20s");
     let servers = &cluster.pods.servers;
     for (disk, server) in cluster.disks.iter().zip(servers) {
@@ -399,7 +402,7 @@ fn full_disks_that_get_space_one_after_the_other_all_heal() {
     }
     until_sealed(&servers[0], &servers[0]);
     cluster.disks[0].make_space().unwrap();
-    // The others get space only when the first one leads again.
+    // Free the other disks only after the first server is the leader again.
     servers[0].until_logged("AgentRestarted");
     for follower in &servers[1..] {
         until_metric(follower, "convene_log_stalled_seconds", 1);
@@ -413,7 +416,7 @@ fn full_disks_that_get_space_one_after_the_other_all_heal() {
 
 #[test]
 #[ignore = "needs consul, root, loop devices"]
-fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
+fn almost_full_volume_without_failed_writes_causes_no_restart() {
     let mut cluster = Cluster::formed(3, "20s");
     let [survivor, lost @ ..] = &mut cluster.pods.servers[..] else {
         unreachable!()
@@ -422,14 +425,14 @@ fn a_volume_that_was_almost_full_without_harm_costs_no_restart() {
     survivor.until_logged("VolumeNotWritable");
     cluster.disks[0].make_space().unwrap();
     until_metric(survivor, "convene_volume_free_bytes", 64 << 20);
-    // convene must see the log grow, and checks it once a second.
+    // convene samples the log index once a second, and must observe it growing.
     for _ in 0..10 {
         put(survivor, "after", "value");
         sleep(Duration::from_secs(1));
     }
     lost.iter_mut().for_each(Server::kill);
     until_refused(survivor, "/ready", "NoLeader");
-    // A sealed log would be restarted after 15 s.
+    // With a sealed log, the agent would be restarted after 15 s.
     sleep(Duration::from_secs(20));
     survivor.until("the key", || has_key(survivor, "after").then_some(()));
     assert_eq!(survivor.count("AgentRestarted"), 0);
