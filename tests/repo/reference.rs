@@ -133,7 +133,7 @@ fn commands() -> String {
     cli.build();
     let mut described = BTreeMap::new();
     let mut text = format!(
-        "You can set every flag by its variable too. An empty variable is treated as not set.\n{}",
+        "You can also set every flag through its environment variable. An empty variable is treated as not set.\n{}",
         arguments(&cli, &mut described)
     );
     write!(
@@ -270,11 +270,11 @@ fn permissions() -> String {
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
         "The servers' Role in [deploy/server/access.yaml](../../deploy/server/access.yaml). Clients need no Role, unless they have [`sync`](#convene-sync). The component `secure` also reads and writes [its Secrets](../../deploy/components/secure/access.yaml).\n\n{}\n\
-         You can remove the rights for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other right, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
+         You can remove the permissions for Events and for Services, and `patch`, from that file, and outside of OpenShift also `delete`. If you want to remove any other permission, remove the whole Role: convene then [works by DNS](../security.md#rights).\n\n\
          ## Fast failover\n\n\
          The chart's value `fastFailover.enabled` adds [this Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\
-         `--discover=k8s:SELECTOR` needs the right to list Pods, which the Role above lacks. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is enough by itself, without a cluster marker or a restart lock:\n\n{selector}\n\
+         `--discover=k8s:SELECTOR` needs permission to list Pods, which the Role above lacks. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is enough by itself, without a cluster marker or a restart lock:\n\n{selector}\n\
          ## HashiCorp's chart\n\n\
          The Role in [deploy/hashicorp-chart/access.yaml](../../deploy/hashicorp-chart/access.yaml) differs in these rules:\n\n{chart}\n\
          ## convene sync\n\n\
