@@ -12,11 +12,15 @@
 //! convene takes by itself.
 
 use crate::server::peers::{Discovery, Peer, View};
-use crate::server::view::{ClusterView, Replicas, Servers};
+use crate::server::view::{ClusterView, Commits, Position, Replicas, Servers};
 use convene_consul::RaftPeer;
 use convene_consul::quorum::{is_majority, needed};
+use convene_consul::rpc::LogEnd;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
+
+/// The upper bound for a log whose end is unknown.
+const UNBOUNDED: LogEnd = (u64::MAX, u64::MAX);
 
 /// Whether `holds` is true of a majority of `servers`.
 fn most(servers: &Servers, holds: impl Fn(&SocketAddr) -> bool) -> bool {
@@ -81,6 +85,45 @@ impl ClusterView {
         most(&self.voters(), |voter| {
             self.is_led(voter) && self.keeps_up(voter) == Some(true)
         })
+    }
+
+    /// Whether the cluster commits entries. `down` lists the voters that are known not to run.
+    pub fn commits(&self, down: &Servers) -> Commits {
+        let at_least = self.majority_log_end(down, None);
+        let at_most = self
+            .majority_log_end(down, Some(UNBOUNDED))
+            .filter(|end| *end != UNBOUNDED);
+        let stalled = at_most.map_or(Commits::Unknown, Commits::StalledAt);
+        if self.position() == Position::NoLeader {
+            return stalled;
+        }
+        match self.leaders_end() {
+            Some(_) if self.is_leader_blocked && self.leads() => stalled,
+            // Only the leader itself can see whether it is restoring a snapshot.
+            Some(_) if self.is_leader_blocked => Commits::Unknown,
+            Some(end) if at_least >= Some(end) => Commits::Working,
+            Some(end) if at_most < Some(end) => stalled,
+            _ => Commits::Unknown,
+        }
+    }
+
+    /// The last entry that a majority of the voters has, including this server. `assumed` stands in
+    /// for the logs that are unknown.
+    fn majority_log_end(&self, down: &Servers, assumed: Option<LogEnd>) -> Option<LogEnd> {
+        let voters = self.voters();
+        let mut ends: Vec<_> = voters
+            .difference(down)
+            .filter_map(|voter| self.log_end_of(voter).or(assumed))
+            .collect();
+        ends.sort_unstable();
+        ends.into_iter().nth_back(needed(voters.len()) - 1)
+    }
+
+    fn log_end_of(&self, server: &SocketAddr) -> Option<LogEnd> {
+        if self.own.contains(server) {
+            return self.log_end;
+        }
+        self.others.get(server)?.log_end
     }
 
     /// Whether this server can restart now and the cluster keeps its leader. With one or two

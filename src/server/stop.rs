@@ -20,6 +20,7 @@ mod leave;
 mod observer;
 pub mod progress;
 pub mod rules;
+pub mod stall;
 mod steps;
 
 use crate::server::cluster::confirm::keep_votes;
@@ -179,6 +180,7 @@ pub async fn shut_down(
         grace_period,
         is_in_pod: context.config.namespace.is_some(),
         is_expected_back: !cause.is_final() && leave == Leave::Auto,
+        is_permanent: cause.is_final() || leave == Leave::Always,
         has_moved: cause == Cause::AddressChanged,
         external_voters,
     };
@@ -274,6 +276,10 @@ impl Shutdown<'_> {
             Plan::Leave => self.check_agent().await?,
         }
         let end = timeout_at(self.deadline(), self.follow_rules()).await;
+        if self.progress.is_waiting_futile() {
+            self.steps
+                .push("stopped waiting because the cluster cannot commit writes".to_owned());
+        }
         match end.unwrap_or(rules::at_deadline(&self.progress)) {
             End::Leave => self.leave().await,
             End::Restart => self.restart().await,

@@ -78,6 +78,16 @@ pub enum Position {
     Unknown,
 }
 
+/// Whether the cluster commits log entries, counting this server's vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Commits {
+    /// A majority has the leader's whole log. This includes an idle cluster.
+    Working,
+    /// No majority has entries beyond this one, and the leader is ahead, blocked or missing.
+    StalledAt(LogEnd),
+    Unknown,
+}
+
 /// What convene's own synced writes show of this server's disk.
 #[derive(Debug, Clone, Default)]
 pub struct DiskView {

@@ -2,13 +2,15 @@
 
 use super::cause::{Cause, Plan};
 use super::progress::{Leaving, Lock, Observation, Siblings};
+use super::rules::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
 use crate::server::gossip;
 use crate::server::observe::{port, replicas};
 use crate::server::peers::discover;
-use crate::server::view::{ClusterView, Replicas, Servers};
+use crate::server::view::{ClusterView, Commits, Replicas, Servers};
+use crate::volume::Snapshot;
 use convene_consul::Member;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{Error, pod};
@@ -17,13 +19,15 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
 /// Consul's default for `ports.serf_wan`.
 const SERF_WAN_PORT: u16 = 8302;
 /// How long a server may take to store what the leader's log has.
 const KEEP_UP_TIME: Duration = Duration::from_secs(2);
+/// Older snapshots are ignored, because Raft never deletes a partial one that a crash left behind.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&self) -> Observation {
@@ -35,13 +39,44 @@ impl Shutdown<'_> {
             };
         }
         let cluster = self.cluster().await;
-        let (siblings, leaving) = tokio::join!(self.siblings(&cluster), self.leaving(&cluster));
+        let (siblings, leaving, down) = tokio::join!(
+            self.siblings(&cluster),
+            self.leaving(&cluster),
+            self.down_voters(&cluster)
+        );
         Observation {
             cluster,
             siblings,
             leaving,
             is_uninstalled,
+            down,
+            snapshots: self.recent_snapshots(),
         }
+    }
+
+    /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
+    /// that does not have to wait skips them.
+    fn looks_for_stall(&self) -> bool {
+        !self.progress.request.is_permanent && self.begun.elapsed() >= QUICK_TIMEOUT
+    }
+
+    /// Returns the voters that accept no connections, if that could confirm a stall.
+    async fn down_voters(&self, cluster: &ClusterView) -> Servers {
+        let mut silent = &cluster.voters() - &cluster.own;
+        silent.retain(|voter| !cluster.others.contains_key(voter));
+        if !self.looks_for_stall() || !matches!(cluster.commits(&silent), Commits::StalledAt(_)) {
+            return Servers::new();
+        }
+        let probes = silent
+            .iter()
+            .map(async |voter| (!port::accepts(*voter).await).then_some(*voter));
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    fn recent_snapshots(&self) -> Vec<Snapshot> {
+        let oldest = SystemTime::now() - MAX_SNAPSHOT_AGE;
+        let snapshots = self.context.data.snapshots_since(oldest);
+        snapshots.unwrap_or_default()
     }
 
     async fn cluster(&self) -> ClusterView {
@@ -55,10 +90,12 @@ impl Shutdown<'_> {
             .copied()
             .collect();
         let mut cluster = self.local.cluster(&earlier, KEEP_UP_TIME).await;
-        if let Some(leader) = cluster
-            .answer
-            .leader()
-            .filter(|it| cluster.others.contains_key(it))
+        let Some(leader) = cluster.answer.leader() else {
+            return cluster;
+        };
+        // A connection timeout, as to a deleted Service, must not pass for a blocked leader.
+        if cluster.others.contains_key(&leader)
+            || cluster.leads() && self.looks_for_stall() && port::accepts(leader).await
         {
             cluster.is_leader_blocked = port::is_blocked(&self.local.agent, leader).await;
         }

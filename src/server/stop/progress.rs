@@ -3,7 +3,9 @@
 
 use super::cause::Plan;
 use super::rules::{self, WhyRestart};
+use super::stall::StallDetector;
 use crate::server::view::{Answer, ClusterView, Servers};
+use crate::volume::Snapshot;
 use std::time::Duration;
 
 /// What is known of a stop from its beginning.
@@ -15,6 +17,8 @@ pub struct Request {
     pub is_in_pod: bool,
     /// False in a scale-down, and with `--leave=always`.
     pub is_expected_back: bool,
+    /// Whether the server may never return, so that a leave it gives up would be lost for good.
+    pub is_permanent: bool,
     /// Whether the server's own Service has a new address.
     pub has_moved: bool,
     /// The voters outside of this StatefulSet, if the whole StatefulSet stops and they continue the
@@ -32,6 +36,10 @@ pub struct Observation {
     pub leaving: Leaving,
     /// Whether the servers are being uninstalled, so that no wait for the others can succeed.
     pub is_uninstalled: bool,
+    /// The voters that accept no connections. Probed only when it could confirm a stall.
+    pub down: Servers,
+    /// The recent snapshots in this server's data directory.
+    pub snapshots: Vec<Snapshot>,
 }
 
 /// What the other servers of this StatefulSet do.
@@ -88,6 +96,8 @@ pub struct Progress {
     pub last_degraded: Option<Duration>,
     /// When the others last were no majority, if a voter that stored nothing was ever the cause.
     pub last_stall: Option<Duration>,
+    /// Detects that the cluster cannot commit even with this server.
+    pub stall: StallDetector,
     /// Whether the first ordinal was silent in any observation. It may have returned since.
     pub first_was_silent: bool,
     /// Whether another server has led at any time during this stop.
@@ -141,6 +151,8 @@ impl Progress {
         if !cluster.allow_restart() && (self.last_stall.is_some() || !cluster.behind().is_empty()) {
             self.last_stall = Some(now);
         }
+        self.stall
+            .update(cluster, &observed.down, &observed.snapshots, now);
         self.observed = observed;
     }
 

@@ -175,9 +175,17 @@ impl Progress {
         self.now < SERVICE_DELAY + STOP_SKEW && !self.has_at_most(MIN_LEAVE)
     }
 
-    /// Whether the servers are being uninstalled, or have had no leader for long.
+    /// Whether this server stops waiting because the cluster [cannot commit](super::stall) anyway.
+    /// A server that will not return keeps waiting: a lost leave would cost quorum permanently.
+    pub(super) fn is_waiting_futile(&self) -> bool {
+        self.stall.is_stalled() && !self.request.is_permanent
+    }
+
+    /// Whether the servers are being uninstalled, have had no leader for long, or cannot commit.
     fn is_quorum_gone(&self) -> bool {
-        self.observed.is_uninstalled || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
+        self.observed.is_uninstalled
+            || self.since(self.last_leader) >= LEADERLESS_TIMEOUT
+            || self.is_waiting_futile()
     }
 
     /// False also if convene would not see it. A restart may be the fix then, as for a frozen agent
@@ -255,7 +263,7 @@ fn restart(stop: &Progress) -> Step {
         }
         return when_others_work(stop);
     }
-    if stop.lock.is_some() || stop.has_at_most(STOP_RESERVE) {
+    if stop.lock.is_some() || stop.has_at_most(STOP_RESERVE) || stop.is_waiting_futile() {
         return Step::TakeLock;
     }
     // The other servers cannot send requests to a leader at its old address.
@@ -340,6 +348,9 @@ fn leave(stop: &Progress) -> Step {
             return Step::End(End::Stay(WhyStay::Last));
         }
         _ => {}
+    }
+    if stop.is_waiting_futile() {
+        return Step::End(End::GiveUp);
     }
     if let Some(step) = by_first_ordinal(stop) {
         return step;

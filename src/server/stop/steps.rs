@@ -91,9 +91,13 @@ impl Shutdown<'_> {
 
     /// Does the last steps of a server that keeps its vote, and whose turn has come.
     pub(super) async fn step_aside(&mut self) {
-        self.transfer_leadership(NextLeader::RestartsLast).await;
-        if self.progress.request.plan == Plan::Restart && self.cause != Cause::Unknown {
-            self.remove_from_service().await;
+        // A leader that cannot commit cannot transfer leadership either, and writes are down until
+        // it exits.
+        if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.leads()) {
+            self.transfer_leadership(NextLeader::RestartsLast).await;
+            if self.progress.request.plan == Plan::Restart && self.cause != Cause::Unknown {
+                self.remove_from_service().await;
+            }
         }
         let steps = std::mem::take(&mut self.durations);
         self.remember(|state| state.last_restart = steps);

@@ -359,7 +359,7 @@ impl World {
             } else {
                 Leaving::Nobody
             },
-            is_uninstalled: false,
+            ..Observation::default()
         }
     }
 

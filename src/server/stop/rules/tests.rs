@@ -4,7 +4,8 @@ use super::Step::{KeepVote, LetOthersLeave, OfferLeadership, TakeLock, Wait};
 use super::*;
 use crate::server::quorum::tests::{self as views, at, servers};
 use crate::server::stop::progress::{Observation, Request};
-use crate::server::view::ClusterView;
+use crate::server::view::{ClusterView, Report};
+use crate::volume::Snapshot;
 
 /// Changes what a server sees.
 type Change = fn(&mut Observation);
@@ -407,6 +408,193 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
     assert_eq!(end(restart, Lock::Unknown, &[calm]), (Restart, 5));
 }
 
+/// This server leads, and neither follower has its last entry.
+const SICK_LEADER: Change = |it| {
+    it.cluster = views::healthy(3, 2, 2);
+    it.cluster.log_end = Some((1, 12));
+};
+/// Server 0 leads, and neither follower has its last entry.
+const SICK_OTHER_LEADER: Change = |it| report(it, 0).log_end = Some((1, 12));
+/// Server 0 has resigned, but this server still reports it as the leader.
+const RESIGNED: Change = |it| {
+    it.cluster = healthy().cluster;
+    for report in it.cluster.others.values_mut() {
+        report.leader = None;
+    }
+};
+const ELECTION: Change = |it| {
+    RESIGNED(it);
+    it.cluster.answer = Answer::NoLeader;
+};
+const RESTORING: Change = |it| it.snapshots = vec![snapshot(13, true)];
+/// The leader has restored a snapshot, which the followers are still installing.
+const RESTORED: Change = |it| {
+    it.snapshots = vec![snapshot(13, false)];
+    it.cluster.is_leader_blocked = false;
+    it.cluster.log_end = Some((1, 14));
+};
+
+fn report(observation: &mut Observation, server: u8) -> &mut Report {
+    observation.cluster.others.get_mut(&at(server)).unwrap()
+}
+
+fn snapshot(index: u64, is_partial: bool) -> Snapshot {
+    Snapshot {
+        term: 1,
+        index,
+        bytes: 1,
+        is_partial,
+    }
+}
+
+/// A restart with the chart's grace period. Its wait for the other voters times out after 115 s.
+fn rollout() -> Request {
+    Request {
+        plan: Plan::Restart,
+        grace_period: Duration::from_secs(120),
+        ..in_pod()
+    }
+}
+
+#[test]
+fn restart_stops_waiting_when_the_cluster_cannot_commit() {
+    let (idle, sick) = ((0, NOBODY_LEAVES), (0, SICK_LEADER));
+    let down: Change = |it| it.down = servers(&[1]);
+    let appends: Change = |it| it.cluster.log_end = Some((1, 20));
+    let replicates: Change = |it| report(it, 0).log_end = Some((1, 10));
+    let old_snapshot: Change = |it| it.snapshots = vec![snapshot(9, false)];
+    let resigning: Vec<_> = (0..120)
+        .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
+        .chain([idle])
+        .collect();
+    let gives_up = RestartWithoutQuorum;
+    let cases: &[Case] = &[
+        ("leader", &[idle, sick], gives_up, 10),
+        (
+            "only its log grows",
+            &[idle, sick, (5, appends)],
+            gives_up,
+            10,
+        ),
+        (
+            "last commit at 5 s",
+            &[idle, sick, (5, replicates)],
+            gives_up,
+            15,
+        ),
+        (
+            "old snapshot",
+            &[idle, sick, (0, old_snapshot)],
+            gives_up,
+            10,
+        ),
+        ("scale-down pending", &[(0, ONE_LEAVES), sick], gives_up, 10),
+        (
+            "one follower is stalled and one is down",
+            &[idle, sick, (0, ONE_IS_DOWN), (0, down)],
+            gives_up,
+            10,
+        ),
+        (
+            "some queries are lost",
+            &[idle, sick, (4, ONE_IS_DOWN), (12, SICK_LEADER)],
+            gives_up,
+            12,
+        ),
+        ("follower", &[idle, (0, SICK_OTHER_LEADER)], gives_up, 30),
+        ("leaders keep resigning", &resigning, gives_up, 30),
+    ];
+    assert_ends(&rollout(), Lock::Taken, cases);
+    assert_ends(&rollout(), held(), cases);
+    let blocked = [idle, (0, LEADS), (0, BLOCKED)];
+    assert_eq!(end(rollout(), held(), &blocked), (Restart, 10));
+    let at_pod_ip = Request {
+        plan: Plan::Leave,
+        ..rollout()
+    };
+    assert_eq!(end(at_pod_ip, held(), &[sick]), (GiveUp, 10));
+}
+
+#[test]
+fn restart_keeps_waiting_without_evidence_of_a_stall() {
+    let (idle, sick) = ((0, NOBODY_LEAVES), (0, SICK_LEADER));
+    let down: Change = |it| it.down = servers(&[1]);
+    let unknown_log: Change = |it| {
+        it.cluster = views::healthy(3, 2, 2);
+        it.cluster.others.remove(&at(0));
+        report(it, 1).log_end = None;
+    };
+    let unknown_own_log: Change = |it| (it.cluster.log_end, report(it, 1).leader) = (None, None);
+    let trickles: Change = |it| {
+        it.cluster.log_end = Some((1, 999));
+        report(it, 0).log_end.as_mut().unwrap().1 += 1;
+    };
+    let slow: Vec<_> = [idle, sick]
+        .into_iter()
+        .chain((0..15).map(|round| (round * 8, trickles)))
+        .collect();
+    let cases: [(_, &[_]); 9] = [
+        ("idle follower", &[idle, (0, ONE_IS_DOWN), (0, down)]),
+        (
+            "idle leader",
+            &[idle, (0, LEADS), (0, ONE_IS_DOWN), (0, down)],
+        ),
+        ("this server completes the majority", &[idle, (0, ONE_LAGS)]),
+        ("slow replication", &slow),
+        ("one follower may be fine", &[idle, sick, (0, ONE_IS_DOWN)]),
+        ("unknown logs", &[idle, (0, unknown_log)]),
+        (
+            "unknown own log",
+            &[idle, (0, SICK_OTHER_LEADER), (0, unknown_own_log)],
+        ),
+        ("the leader may be restoring", &[idle, (0, BLOCKED)]),
+        (
+            "snapshot install",
+            &[idle, (0, SICK_OTHER_LEADER), (0, RESTORING)],
+        ),
+    ];
+    for (case, changes) in cases {
+        let found = end(rollout(), Lock::Taken, changes);
+        assert_eq!(found, (RestartWithoutQuorum, 115), "{case}");
+    }
+}
+
+#[test]
+fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
+    let installed: Change = |it| {
+        for report in it.cluster.others.values_mut() {
+            report.log_end = Some((1, 14));
+        }
+    };
+    let restore = [
+        (0, NOBODY_LEAVES),
+        (0, LEADS),
+        (0, BLOCKED),
+        (0, RESTORING),
+        (40, RESTORED),
+        (80, installed),
+    ];
+    assert_eq!(end(rollout(), held(), &restore), (Restart, 82));
+    assert_eq!(end(scale_down(), held(), &restore), (Leave, 82));
+}
+
+fn scale_down() -> Request {
+    Request {
+        plan: Plan::Leave,
+        is_expected_back: false,
+        is_permanent: true,
+        ..rollout()
+    }
+}
+
+#[test]
+fn scaled_down_server_outwaits_a_stall_to_leave() {
+    for stall in [SICK_LEADER, SICK_OTHER_LEADER] {
+        let found = end(scale_down(), Lock::Taken, &[(0, stall), (90, HEALS)]);
+        assert_eq!(found, (Leave, 92));
+    }
+}
+
 /// Whether a random stop passes its deadline, if its rules assume `surplus` more seconds.
 fn is_any_stop_late(surplus: u64) -> bool {
     let changes = [
@@ -433,6 +621,7 @@ fn is_any_stop_late(surplus: u64) -> bool {
             grace_period: Duration::from_secs(grace + surplus),
             is_in_pod: random.u8(..4) > 0,
             is_expected_back: random.bool(),
+            is_permanent: random.bool(),
             has_moved: random.bool(),
             external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
         };
