@@ -32,17 +32,14 @@ use crate::server::view::Servers;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
-use cause::{Cause, Plan, find_cause, how_to_leave, leave_override, plan, why_stay};
+use cause::{Cause, FoundCause, Plan, find_cause, how_to_leave, leave_override, plan, why_stay};
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
 use leave::HasLeft;
 use nix::sys::signal::Signal;
 use progress::{Progress, Request};
-use rules::{
-    End, KILL_AFTER, KUBERNETES_TIMEOUT, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIME, WhyRestart,
-    WhyStay,
-};
+use rules::{End, KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIME, WhyRestart, WhyStay};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -139,18 +136,29 @@ pub async fn shut_down(
             ..Outcome::default()
         };
     }
-    let (mut cause, pod) = match trigger {
-        Trigger::AddressChanged => (Cause::AddressChanged, None),
+    let FoundCause {
+        mut cause,
+        pod,
+        is_unauthorized,
+    } = match trigger {
+        Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
         Trigger::Signal(_) | Trigger::PreStop => {
-            let found = find_cause(context, begun + KUBERNETES_TIMEOUT);
+            let found = find_cause(context, begun, args.grace_period);
             let found = timeout(rules::deadline(args.grace_period), found).await;
-            found.unwrap_or((Cause::Unknown, None))
+            found.unwrap_or(FoundCause::without_pod(Cause::Unknown))
         }
     };
     let state = context.state();
     let mut local = Local::new(&context.config, state.advertise);
     local.agent = context.agent_client().await;
-    let external_voters = healthy_external_voters(context, &local, cause, &state).await;
+    // `kubectl delete -k` deletes the ServiceAccount and the Role first. A cluster marker ID on the
+    // volume proves that this server once had its permissions.
+    let lost_access = is_unauthorized || cause == Cause::NoAccess && state.marker_id.is_some();
+    let external_voters = if cause == Cause::TornDown || lost_access {
+        healthy_external_voters(context, &local).await
+    } else {
+        Servers::new()
+    };
     if !external_voters.is_empty() {
         cause = Cause::Replaced;
     }
@@ -221,18 +229,7 @@ pub async fn shut_down(
 
 /// If this whole StatefulSet stops, returns the voters outside of it that continue the cluster.
 /// Empty if there are none, if they see no leader, or if they need no server to leave.
-async fn healthy_external_voters(
-    context: &Context,
-    local: &Local,
-    cause: Cause,
-    state: &State,
-) -> Servers {
-    // `kubectl delete -k` deletes the Role first. This server had its rights when it started, if
-    // its volume knows a cluster marker.
-    let role_was_deleted = cause == Cause::NoAccess && state.marker_id.is_some();
-    if cause != Cause::TornDown && !role_was_deleted {
-        return Servers::new();
-    }
+async fn healthy_external_voters(context: &Context, local: &Local) -> Servers {
     let until = Instant::now() + QUICK_TIMEOUT;
     let voters = timeout_at(until, external_voters(context, &local.agent)).await;
     let voters: Servers = voters

@@ -4,7 +4,7 @@
 //! A server takes the lock before it shuts down, and releases the lock when it is ready again. The
 //! Lease names the server that holds the lock, and this name stays the same when the Pod is
 //! replaced. The lock does not expire. But another server takes over the lock after it has waited
-//! for the same holder for half of its own grace period.
+//! for the same holder for half of its own grace period, or if the holder was scaled down and left.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};

@@ -19,8 +19,12 @@
 //! with a stable address then keeps its vote. `--leave=always` makes the plan Leave, except for a
 //! new address of the Service. With `--leave=never`, no plan is Leave.
 
+use super::rules::{KUBERNETES_TIMEOUT, last_throttle_extension};
 use crate::server::context::Context;
+use crate::server::observe::port;
+use crate::settings::Config;
 use crate::settings::args::Leave;
+use crate::volume::State;
 use clap::ValueEnum;
 use convene_kubernetes::stateful_set::ordinals;
 use convene_kubernetes::{self as kubernetes, pod};
@@ -114,24 +118,70 @@ pub fn how_to_leave(leave_override: Option<Leave>) -> &'static str {
     }
 }
 
-/// Asks Kubernetes why this server stops, and for its Pod. Asks again until `limit` if Kubernetes
-/// does not answer.
-pub async fn find_cause(context: &Context, limit: Instant) -> (Cause, Option<Pod>) {
-    loop {
-        let found = context.kube.get(&context.config.pod_name).await;
-        let cause = match &found {
-            Ok(Some(pod)) if pod::is_terminating(pod) => cause_of_deletion(context).await,
-            Ok(Some(_)) => Cause::ContainerRestarted,
-            // The Pod does not exist any more if it was deleted by force.
-            Ok(None) => Cause::PodDeleted,
-            Err(error) if error.is_forbidden() => Cause::NoAccess,
-            Err(error) if error.is_unauthorized() => Cause::TornDown,
-            Err(_) => Cause::Unknown,
-        };
-        if cause != Cause::Unknown || Instant::now() >= limit {
-            return (cause, found.ok().flatten());
+/// The result of [`find_cause`].
+pub struct FoundCause {
+    pub cause: Cause,
+    pub pod: Option<Pod>,
+    /// Whether the API server rejected this server's token.
+    pub is_unauthorized: bool,
+}
+
+impl FoundCause {
+    pub fn without_pod(cause: Cause) -> Self {
+        Self {
+            cause,
+            pod: None,
+            is_unauthorized: false,
         }
-        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Queries Kubernetes for the cause of the shutdown that started at `begun`. Failures are retried
+/// for [`KUBERNETES_TIMEOUT`], and 429 responses for most of the grace period.
+pub async fn find_cause(context: &Context, begun: Instant, grace_period: Duration) -> FoundCause {
+    let mut failing_since = begun;
+    loop {
+        let (pod, cause) = match context.kube.get(&context.config.pod_name).await {
+            Ok(pod) => {
+                let cause = cause_from_pod(context, pod.as_ref()).await;
+                (pod, cause)
+            }
+            Err(error) if error.is_forbidden() => (None, Ok(Cause::NoAccess)),
+            Err(error) => (None, Err(error)),
+        };
+        if cause.as_ref().is_err_and(kubernetes::Error::is_throttled) {
+            failing_since = Instant::now().min(begun + last_throttle_extension(grace_period));
+        }
+        let is_unauthorized = cause
+            .as_ref()
+            .is_err_and(kubernetes::Error::is_unauthorized);
+        let cause = match cause {
+            Ok(cause) => cause,
+            // A replaced ServiceAccount or a rotated signing key also causes a 401.
+            Err(_)
+                if is_unauthorized && is_service_gone(&context.config, &context.state()).await =>
+            {
+                Cause::TornDown
+            }
+            Err(_) if failing_since.elapsed() >= KUBERNETES_TIMEOUT => Cause::Unknown,
+            Err(_) => {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        return FoundCause {
+            cause,
+            pod,
+            is_unauthorized,
+        };
+    }
+}
+
+/// Whether this server advertises a per-Pod Service that no longer accepts connections.
+pub async fn is_service_gone(config: &Config, state: &State) -> bool {
+    match state.advertise {
+        Some(ip) if state.outlives_pod => !port::accepts((ip, config.server_port).into()).await,
+        _ => false,
     }
 }
 
@@ -152,33 +202,35 @@ pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leav
     (leave != Leave::Auto).then_some(leave)
 }
 
-async fn cause_of_deletion(context: &Context) -> Cause {
-    let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
-        return Cause::PodDeleted;
-    };
-    match context.stateful_set().await {
-        Ok(None) => Cause::TornDown,
-        Ok(Some(found)) if found.metadata.deletion_timestamp.is_some() => Cause::TornDown,
-        Ok(Some(found)) => match ordinals(&found) {
-            (_, 0) => Cause::TornDown,
-            (start, replicas) if !(start..start + replicas).contains(&ordinal.number) => {
-                Cause::ScaledDown
-            }
-            // Kubernetes 1.33 deletes the Pods of a namespace first, and the StatefulSet later.
-            _ if kube
-                .namespace_is_terminating(&context.config.pod_name)
-                .await =>
-            {
-                Cause::TornDown
-            }
-            _ => Cause::PodDeleted,
-        },
-        Err(kubernetes::Error::NamespaceTerminating | kubernetes::Error::Unauthorized(_)) => {
-            Cause::TornDown
-        }
-        Err(error) if error.is_forbidden() => Cause::PodDeleted,
-        Err(_) => Cause::Unknown,
+async fn cause_from_pod(context: &Context, pod: Option<&Pod>) -> Result<Cause, kubernetes::Error> {
+    match pod {
+        Some(pod) if pod::is_terminating(pod) => cause_of_deletion(context).await,
+        Some(_) => Ok(Cause::ContainerRestarted),
+        // A force-deleted Pod disappears from the API before its containers stop.
+        None => Ok(Cause::PodDeleted),
     }
+}
+
+async fn cause_of_deletion(context: &Context) -> Result<Cause, kubernetes::Error> {
+    let (Some(ordinal), Ok(kube)) = (&context.config.ordinal, context.kube.client()) else {
+        return Ok(Cause::PodDeleted);
+    };
+    let stateful_set = match context.stateful_set().await {
+        Ok(Some(found)) if found.metadata.deletion_timestamp.is_none() => found,
+        Ok(_) | Err(kubernetes::Error::NamespaceTerminating) => return Ok(Cause::TornDown),
+        Err(error) if error.is_forbidden() => return Ok(Cause::PodDeleted),
+        Err(error) => return Err(error),
+    };
+    let pod_name = &context.config.pod_name;
+    Ok(match ordinals(&stateful_set) {
+        (_, 0) => Cause::TornDown,
+        (start, replicas) if !(start..start + replicas).contains(&ordinal.number) => {
+            Cause::ScaledDown
+        }
+        // Kubernetes 1.33 deletes the Pods of a namespace first, and the StatefulSet later.
+        _ if kube.namespace_is_terminating(pod_name).await => Cause::TornDown,
+        _ => Cause::PodDeleted,
+    })
 }
 
 impl fmt::Display for Cause {

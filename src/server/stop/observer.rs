@@ -1,6 +1,6 @@
 //! Adds to the view of the cluster what only the rules of a stop need. Nothing here writes.
 
-use super::cause::{Cause, Plan};
+use super::cause::{Cause, Plan, is_service_gone};
 use super::progress::{Leaving, Lock, Observation, Siblings};
 use super::rules::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
@@ -12,7 +12,7 @@ use crate::server::peers::discover;
 use crate::server::view::{ClusterView, Commits, Replicas, Servers};
 use crate::volume::Snapshot;
 use convene_consul::Member;
-use convene_kubernetes::stateful_set::Ordinal;
+use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_kubernetes::{Error, pod};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
@@ -102,21 +102,38 @@ impl Shutdown<'_> {
         cluster
     }
 
-    /// Whether the servers are being uninstalled, so that the others stop too. The API server
-    /// refuses the token of a deleted ServiceAccount only after 10 s. Until then, it is enough that
-    /// both the Role and this server's own Service have gone.
+    /// Whether the servers are being uninstalled: this server has lost both its API access and its
+    /// per-Pod Service. A 403 counts as well as a 401, because the API server keeps accepting the
+    /// token of a deleted ServiceAccount for 10 s.
     async fn is_uninstalled(&self) -> bool {
         let pod = self.context.kube.get::<Pod>(&self.context.config.pod_name);
-        let Ok(Err(error)) = timeout(POLL_INTERVAL, pod).await else {
-            return false;
+        let lost_access = match timeout(POLL_INTERVAL, pod).await {
+            Ok(Err(Error::Unauthorized(_))) => true,
+            Ok(Err(Error::Forbidden(_))) => self.state.marker_id.is_some(),
+            _ => false,
         };
-        let had_both = self.state.marker_id.is_some() && self.state.outlives_pod;
-        match self.local.advertised {
-            Some(service) if had_both && matches!(error, Error::Forbidden(_)) => {
-                !port::accepts(service).await
-            }
-            _ => error.is_unauthorized(),
+        lost_access && is_service_gone(&self.context.config, &self.state).await
+    }
+
+    /// Returns the holder of the restart lock if it will never release it: it was scaled down, and
+    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after leaving,
+    /// because it expects to return.
+    pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
+        let Some(Lock::HeldBy(holder)) = &self.progress.lock else {
+            return None;
+        };
+        let config = &self.context.config;
+        let ordinal = Ordinal::of_pod(holder)?.number;
+        let (start, replicas) = ordinals(&self.context.stateful_set().await.ok()??);
+        if (start..start + replicas).contains(&ordinal) {
+            return None;
         }
+        let peers = self.progress.observed.cluster.peers.as_ref()?;
+        let names = names(self).await;
+        // Node names may add a prefix or suffix to the Pod name.
+        let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
+        let node_name = format!("{prefix}{holder}{suffix}");
+        is_absent(&node_name, peers, &names).then_some(holder)
     }
 
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
@@ -229,6 +246,13 @@ fn first_ordinal(
     });
     let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
     numbered.into_iter().min().map(|(_, peer)| peer)
+}
+
+/// Whether no Raft peer has this node name. False if the name of any peer is unknown.
+fn is_absent(node_name: &str, peers: &Servers, names: &BTreeMap<IpAddr, String>) -> bool {
+    peers
+        .iter()
+        .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))
 }
 
 /// Whether all other Pods are being deleted, or are gone. This one may have a successor already.

@@ -75,6 +75,8 @@ pub enum Lock {
     HeldBy(String),
     /// There is no lock, or no right to take it.
     Skipped,
+    /// The API server responded with 429.
+    Throttled,
     /// The Kubernetes API has failed.
     Unknown,
 }
@@ -166,10 +168,14 @@ impl Progress {
 
     pub fn note_lock(&mut self, lock: Lock, now: Duration) {
         self.now = now;
-        let has_failed = lock == Lock::Unknown;
-        self.lock_fails_since = has_failed.then_some(self.lock_fails_since.unwrap_or(now));
+        let has_failed = matches!(lock, Lock::Unknown | Lock::Throttled);
+        let mut since = self.lock_fails_since.unwrap_or(now);
+        if lock == Lock::Throttled {
+            since = since.max(now.min(rules::last_throttle_extension(self.request.grace_period)));
+        }
+        self.lock_fails_since = has_failed.then_some(since);
         if has_failed {
-            self.lock.get_or_insert(lock);
+            self.lock.get_or_insert(Lock::Unknown);
         } else if self.lock.replace(lock) != self.lock {
             self.lock_since = now;
         }

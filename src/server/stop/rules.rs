@@ -77,6 +77,8 @@ pub const KILL_AFTER: Duration = Duration::from_secs(3);
 const STOP_RESERVE: Duration = Duration::from_secs(5);
 /// How long the Kubernetes API may fail before convene continues without the restart lock.
 pub const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests that are rejected with 429 are retried until this much of the grace period remains.
+const THROTTLE_RESERVE: Duration = Duration::from_secs(20);
 /// How long a server waits for others if its node may be shutting down, or all servers may be
 /// stopping.
 pub const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -225,6 +227,12 @@ pub fn deadline(grace_period: Duration) -> Duration {
     grace_period
         .saturating_sub(KILL_AFTER + REPORT_TIME)
         .max(MIN_STEPS)
+}
+
+/// The latest time at which a 429 response restarts [`KUBERNETES_TIMEOUT`]. A throttling API server
+/// is worth a long wait. An unreachable one is not, because this node may be shutting down.
+pub fn last_throttle_extension(grace_period: Duration) -> Duration {
+    grace_period.saturating_sub(THROTTLE_RESERVE + KUBERNETES_TIMEOUT)
 }
 
 pub fn next_step(stop: &Progress) -> Step {

@@ -74,7 +74,11 @@ impl Shutdown<'_> {
         let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
             return Lock::Skipped;
         };
-        let error = match lock.take(overdue_holder(&self.progress)).await {
+        let stale_holder = match overdue_holder(&self.progress) {
+            Some(holder) => Some(holder),
+            None => self.departed_lock_holder().await,
+        };
+        let error = match lock.take(stale_holder).await {
             Ok(holder) => return holder.map_or(Lock::Taken, Lock::HeldBy),
             Err(error) => error,
         };
@@ -85,6 +89,9 @@ impl Shutdown<'_> {
             || matches!(error, Error::Unauthorized(_) | Error::NamespaceTerminating)
         {
             return Lock::Skipped;
+        }
+        if error.is_throttled() {
+            return Lock::Throttled;
         }
         Lock::Unknown
     }

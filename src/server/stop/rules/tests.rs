@@ -595,6 +595,23 @@ fn scaled_down_server_outwaits_a_stall_to_leave() {
     }
 }
 
+#[test]
+fn throttled_lock_requests_are_retried_until_20_s_remain() {
+    for (grace, lock, second) in [
+        (120, Lock::Throttled, 100),
+        (30, Lock::Throttled, 10),
+        (20, Lock::Throttled, 5),
+        (120, Lock::Unknown, 5),
+    ] {
+        let request = Request {
+            grace_period: Duration::from_secs(grace),
+            ..rollout()
+        };
+        let found = end(request, lock.clone(), &[(0, NOBODY_LEAVES)]);
+        assert_eq!(found, (Restart, second), "{grace} {lock:?}");
+    }
+}
+
 /// Whether a random stop passes its deadline, if its rules assume `surplus` more seconds.
 fn is_any_stop_late(surplus: u64) -> bool {
     let changes = [
@@ -626,7 +643,13 @@ fn is_any_stop_late(surplus: u64) -> bool {
             external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
         };
         let lock = random
-            .choice([Lock::Taken, Lock::Skipped, Lock::Unknown, held()])
+            .choice([
+                Lock::Taken,
+                Lock::Skipped,
+                Lock::Unknown,
+                Lock::Throttled,
+                held(),
+            ])
             .unwrap();
         let schedule = [0, 0, 3, grace, grace]
             .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
