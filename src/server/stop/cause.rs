@@ -255,6 +255,26 @@ impl fmt::Display for Cause {
 mod tests {
     use super::*;
 
+    /// The `cause` and `plan` log fields use `Debug`, and users match on their values.
+    #[test]
+    fn logged_names_are_stable() {
+        let causes = [
+            (Cause::ScaledDown, "ScaledDown"),
+            (Cause::PodDeleted, "PodDeleted"),
+            (Cause::TornDown, "TornDown"),
+            (Cause::Replaced, "Replaced"),
+            (Cause::ContainerRestarted, "ContainerRestarted"),
+            (Cause::AddressChanged, "AddressChanged"),
+            (Cause::Unknown, "Unknown"),
+            (Cause::NoAccess, "NoAccess"),
+        ];
+        for (cause, name) in causes {
+            assert_eq!(format!("{cause:?}"), name);
+        }
+        let modes = [Plan::Stop, Plan::Restart, Plan::Leave];
+        assert_eq!(format!("{modes:?}"), "[Stop, Restart, Leave]");
+    }
+
     #[test]
     fn the_cause_the_flag_and_the_address_decide_the_plan() {
         use Cause::{
