@@ -4,7 +4,7 @@
 //! A server that **leaves** is removed from the Raft peers, so the quorum gets smaller. A server
 //! that **stays** keeps its vote while it is away. Two decisions say which of the two happens:
 //!
-//! 1. [`cause::plan`] chooses a plan by the cause of the stop. Its module has the table.
+//! 1. [`cause::mode`] chooses a mode by the cause of the stop. Its module has the table.
 //! 2. The [`rules`] say when the server may stop. A server that was meant to leave stays after all
 //!    if its leave would harm the cluster.
 //!
@@ -13,15 +13,17 @@
 //!
 //! Clients need neither decision: see `by_itself`.
 
-mod by_itself;
 pub mod cause;
 pub mod leadership;
 mod leave;
+pub mod observation;
 mod observer;
 pub mod progress;
 pub mod rules;
+mod self_leave;
 pub mod stall;
 mod steps;
+pub mod timing;
 
 use crate::server::cluster::confirm::keep_votes;
 use crate::server::cluster::record::remember;
@@ -32,17 +34,21 @@ use crate::server::view::Servers;
 use crate::settings::Role;
 use crate::settings::args::{Leave, ShutdownArgs};
 use crate::volume::State;
-use cause::{Cause, FoundCause, Plan, find_cause, how_to_leave, leave_override, plan, why_stay};
+use cause::{
+    Cause, FoundCause, ShutdownMode, choose_mode, find_cause, force_leave_hint, leave_override,
+    stay_explanation,
+};
 use convene_consul::RaftServer;
 use convene_kubernetes::events::EventType;
 use convene_report::{Failure, Reason};
-use leave::HasLeft;
+use leave::LeaveStatus;
 use nix::sys::signal::Signal;
-use progress::{Progress, Request};
-use rules::{End, KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIME, WhyRestart, WhyStay};
+use progress::{KeepVoteReason, ShutdownParams, ShutdownProgress};
+use rules::{StayReason, Verdict};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
+use timing::{KILL_AFTER, LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -103,11 +109,11 @@ struct Shutdown<'a> {
     local: Local,
     state: State,
     begun: Instant,
-    progress: Progress,
+    progress: ShutdownProgress,
     /// The Raft peer that this server watches, since it may not read its StatefulSet.
     first_ordinal: OnceCell<Option<SocketAddr>>,
     costs_quorum: bool,
-    left: HasLeft,
+    left: LeaveStatus,
     /// What each step did. The last Event reports these texts.
     steps: Vec<String>,
     /// How long each step took, in seconds, for the metrics.
@@ -128,8 +134,8 @@ pub async fn shut_down(
         || signal.is_some_and(|signal| context.config.leaves_on(signal))
     {
         let signal = signal.unwrap_or(Signal::SIGTERM);
-        let until = begun + args.grace_period.saturating_sub(REPORT_TIME);
-        by_itself::leave_before_signal(context, signal, until).await;
+        let until = begun + args.grace_period.saturating_sub(REPORT_TIMEOUT);
+        self_leave::leave_before_signal(context, signal, until).await;
         return Outcome {
             signal,
             kill_after: until - Instant::now(),
@@ -144,7 +150,7 @@ pub async fn shut_down(
         Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
         Trigger::Signal(_) | Trigger::PreStop => {
             let found = find_cause(context, begun, args.grace_period);
-            let found = timeout(rules::deadline(args.grace_period), found).await;
+            let found = timeout(timing::deadline(args.grace_period), found).await;
             found.unwrap_or(FoundCause::without_pod(Cause::Unknown))
         }
     };
@@ -168,14 +174,14 @@ pub async fn shut_down(
         .map_or(args.grace_period, Duration::from_secs);
     // Only the Event about an invalid annotation can take time.
     let annotated = timeout_at(
-        begun + rules::deadline(grace_period),
+        begun + timing::deadline(grace_period),
         leave_override(context, pod.as_ref()),
     )
     .await
     .unwrap_or(None);
     let leave = annotated.unwrap_or(args.leave);
-    let plan = plan(cause, leave, state.outlives_pod);
-    info!(?cause, ?plan, "shutting down: {cause}");
+    let mode = choose_mode(cause, leave, state.outlives_pod);
+    info!(?cause, plan = ?mode, "shutting down: {cause}");
     if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
         info!(
             reason = %Reason::KubernetesForbidden,
@@ -183,13 +189,13 @@ pub async fn shut_down(
              hook. It acts as if the Pod were being deleted"
         );
     }
-    let request = Request {
-        plan,
+    let params = ShutdownParams {
+        mode,
         grace_period,
         is_in_pod: context.config.namespace.is_some(),
         is_expected_back: !cause.is_final() && leave == Leave::Auto,
         is_permanent: cause.is_final() || leave == Leave::Always,
-        has_moved: cause == Cause::AddressChanged,
+        address_changed: cause == Cause::AddressChanged,
         external_voters,
     };
     let mut shutdown = Shutdown {
@@ -198,31 +204,32 @@ pub async fn shut_down(
         local,
         state,
         begun,
-        progress: Progress::new(request, begun.elapsed()),
+        progress: ShutdownProgress::new(params, begun.elapsed()),
         first_ordinal: OnceCell::new(),
         costs_quorum: false,
-        left: HasLeft::No,
+        left: LeaveStatus::StillVoter,
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };
-    let result = shutdown.carry_out(plan).await;
-    if plan == Plan::Leave {
-        shutdown.record_stop().await;
+    let result = shutdown.execute(mode).await;
+    if mode == ShutdownMode::Leave {
+        shutdown.record_leave().await;
     }
     let reason = shutdown.report(trigger, &result).await;
     // A person who types `convene leave` expects a leave.
-    if trigger == Trigger::PreStop && (plan != Plan::Leave || reason == Reason::Restarting) {
-        let fix = how_to_leave(annotated);
+    if trigger == Trigger::PreStop && (mode != ShutdownMode::Leave || reason == Reason::Restarting)
+    {
+        let fix = force_leave_hint(annotated);
         info!(
             fix,
             "this server stays in the cluster, since {}",
-            why_stay(cause, leave, plan)
+            stay_explanation(cause, leave, mode)
         );
     }
-    let is_broken_off = shutdown.left == HasLeft::BrokenOff;
+    let is_interrupted = shutdown.left == LeaveStatus::Interrupted;
     Outcome {
         result: result.map(drop),
-        complete_before: is_broken_off.then(|| begun + grace_period.saturating_sub(LEAVE_RESERVE)),
+        complete_before: is_interrupted.then(|| begun + grace_period.saturating_sub(LEAVE_RESERVE)),
         ..Outcome::default()
     }
 }
@@ -254,41 +261,41 @@ fn not_left(why: &str) -> Failure {
 }
 
 impl Shutdown<'_> {
-    async fn carry_out(&mut self, plan: Plan) -> Result<Reason, Failure> {
-        match plan {
-            Plan::Stop => {
+    async fn execute(&mut self, mode: ShutdownMode) -> Result<Reason, Failure> {
+        match mode {
+            ShutdownMode::Stop => {
                 // The other servers may keep running, for example if only this node shuts down.
                 self.transfer_leadership_quickly().await;
                 return Ok(Reason::Stopping);
             }
             // Autopilot must not remove this server while it is away. In a new cluster, convene may
             // have lacked the token to turn that cleanup off so far.
-            Plan::Restart => {
+            ShutdownMode::Restart => {
                 let _ = timeout(
                     POLL_INTERVAL * 2,
                     keep_votes(self.context, &self.local.agent),
                 )
                 .await;
             }
-            Plan::Leave => self.check_agent().await?,
+            ShutdownMode::Leave => self.check_agent().await?,
         }
-        let end = timeout_at(self.deadline(), self.follow_rules()).await;
+        let verdict = timeout_at(self.deadline(), self.run_rules()).await;
         if self.progress.is_waiting_futile() {
             self.steps
                 .push("stopped waiting because the cluster cannot commit writes".to_owned());
         }
-        match end.unwrap_or(rules::at_deadline(&self.progress)) {
-            End::Leave => self.leave().await,
-            End::Restart => self.restart().await,
-            End::RestartWithoutQuorum => {
+        match verdict.unwrap_or(rules::verdict_at_deadline(&self.progress)) {
+            Verdict::Leave => self.leave().await,
+            Verdict::Restart => self.restart().await,
+            Verdict::RestartWithoutQuorum => {
                 self.costs_quorum = true;
                 self.steps
                     .push("no majority is known to work without this server".to_owned());
                 self.restart().await
             }
-            End::NoCluster => Ok(Reason::Restarting),
-            End::Stay(why) => Ok(self.stay(why).await),
-            End::GiveUp => Err(not_left(&format!(
+            Verdict::NoCluster => Ok(Reason::Restarting),
+            Verdict::Stay(why) => Ok(self.stay(why).await),
+            Verdict::GiveUp => Err(not_left(&format!(
                 "the others would have no quorum: {}",
                 self.voters()
             ))),
@@ -296,14 +303,16 @@ impl Shutdown<'_> {
     }
 
     async fn restart(&mut self) -> Result<Reason, Failure> {
-        let waits_since = self.begun + self.progress.lock_ended.unwrap_or_default();
+        let waits_since = self.begun + self.progress.lock.finished_at().unwrap_or_default();
         if waits_since.elapsed() >= POLL_INTERVAL * 2 {
             self.step("voters", &self.voters(), waits_since);
         }
-        let _ = timeout_at(self.deadline(), self.step_aside()).await;
-        match self.progress.keeps_vote {
-            Some(WhyRestart::LockHeld) => return Err(not_left("another one is still restarting")),
-            Some(WhyRestart::FirstOrdinal) => {
+        let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
+        match self.progress.keep_vote_reason {
+            Some(KeepVoteReason::LockHeld) => {
+                return Err(not_left("another one is still restarting"));
+            }
+            Some(KeepVoteReason::FirstOrdinal) => {
                 let why = "this server has the first ordinal, which no scale-down removes, so it \
                            keeps its vote";
                 self.steps.push(why.to_owned());
@@ -313,9 +322,9 @@ impl Shutdown<'_> {
         Ok(Reason::Restarting)
     }
 
-    async fn stay(&mut self, why: WhyStay) -> Reason {
+    async fn stay(&mut self, why: StayReason) -> Reason {
         // Of five servers, three may go on.
-        if why == WhyStay::FirstStops {
+        if why == StayReason::FirstOrdinalDown {
             self.transfer_leadership_quickly().await;
         }
         self.steps.push(why.to_string());
@@ -323,7 +332,7 @@ impl Shutdown<'_> {
     }
 
     fn deadline(&self) -> Instant {
-        self.begun + rules::deadline(self.progress.request.grace_period)
+        self.begun + timing::deadline(self.progress.params.grace_period)
     }
 
     /// Describes the voters of the last view.
@@ -373,7 +382,7 @@ impl Shutdown<'_> {
             info!(%reason, took_ms, "{message}");
             EventType::Normal
         };
-        let limit = self.deadline().max(Instant::now()) + REPORT_TIME;
+        let limit = self.deadline().max(Instant::now()) + REPORT_TIMEOUT;
         let _ = timeout_at(limit, self.context.events.publish(type_, reason, &message)).await;
         reason
     }

@@ -19,7 +19,7 @@
 //! with a stable address then keeps its vote. `--leave=always` makes the plan Leave, except for a
 //! new address of the Service. With `--leave=never`, no plan is Leave.
 
-use super::rules::{KUBERNETES_TIMEOUT, last_throttle_extension};
+use super::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
 use crate::server::context::Context;
 use crate::server::observe::port;
 use crate::settings::Config;
@@ -67,7 +67,7 @@ impl Cause {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Plan {
+pub enum ShutdownMode {
     /// Keep the vote, and stop without waiting for the other servers. Transfer leadership only if
     /// that is quick.
     Stop,
@@ -80,28 +80,28 @@ pub enum Plan {
 
 /// `leave` is the user's setting. `outlives_pod` means that the server keeps its address when its
 /// Pod is replaced.
-pub fn plan(cause: Cause, leave: Leave, outlives_pod: bool) -> Plan {
+pub fn choose_mode(cause: Cause, leave: Leave, outlives_pod: bool) -> ShutdownMode {
     match (leave, cause) {
-        (_, Cause::AddressChanged) => Plan::Restart,
-        (Leave::Always, _) => Plan::Leave,
-        (_, Cause::TornDown | Cause::ContainerRestarted) => Plan::Stop,
-        (Leave::Never, Cause::Replaced) => Plan::Stop,
+        (_, Cause::AddressChanged) => ShutdownMode::Restart,
+        (Leave::Always, _) => ShutdownMode::Leave,
+        (_, Cause::TornDown | Cause::ContainerRestarted) => ShutdownMode::Stop,
+        (Leave::Never, Cause::Replaced) => ShutdownMode::Stop,
         // A restart is safe without the Kubernetes API too: convene asks the other servers whether
         // they have a quorum.
-        (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => Plan::Restart,
-        (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => Plan::Leave,
+        (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => ShutdownMode::Restart,
+        (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => ShutdownMode::Leave,
         // A server that returns at another address should leave, or its old address remains as a
         // dead voter. If all servers stop, they stay anyway, and gossip tells Raft their new
         // addresses later.
-        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => Plan::Restart,
-        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => Plan::Leave,
+        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => ShutdownMode::Restart,
+        (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => ShutdownMode::Leave,
     }
 }
 
 /// Says why a server does not leave, to a person who has typed `convene leave`.
-pub fn why_stay(cause: Cause, leave: Leave, plan: Plan) -> &'static str {
+pub fn stay_explanation(cause: Cause, leave: Leave, mode: ShutdownMode) -> &'static str {
     match (leave, cause) {
-        _ if plan == Plan::Leave => "it has the first ordinal, and is expected to return",
+        _ if mode == ShutdownMode::Leave => "it has the first ordinal, and is expected to return",
         (Leave::Never, _) => "--leave or the annotation convene.dev/leave says never",
         (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
         (_, Cause::TornDown) => "all servers stop, and keep their votes for their return",
@@ -111,7 +111,7 @@ pub fn why_stay(cause: Cause, leave: Leave, plan: Plan) -> &'static str {
 }
 
 /// Says what makes a server leave in any case. The Pod's annotation overrides the flag.
-pub fn how_to_leave(leave_override: Option<Leave>) -> &'static str {
+pub fn force_leave_hint(leave_override: Option<Leave>) -> &'static str {
     match leave_override {
         Some(_) => "remove the annotation convene.dev/leave, and run convene leave --leave=always",
         None => "convene leave --leave=always",
@@ -271,7 +271,11 @@ mod tests {
         for (cause, name) in causes {
             assert_eq!(format!("{cause:?}"), name);
         }
-        let modes = [Plan::Stop, Plan::Restart, Plan::Leave];
+        let modes = [
+            ShutdownMode::Stop,
+            ShutdownMode::Restart,
+            ShutdownMode::Leave,
+        ];
         assert_eq!(format!("{modes:?}"), "[Stop, Restart, Leave]");
     }
 
@@ -281,23 +285,23 @@ mod tests {
             ContainerRestarted, NoAccess, PodDeleted, Replaced, ScaledDown, TornDown, Unknown,
         };
         for (cause, leave, outlives_pod, expected) in [
-            (ScaledDown, Leave::Auto, true, Plan::Leave),
-            (ScaledDown, Leave::Never, true, Plan::Restart),
-            (PodDeleted, Leave::Auto, true, Plan::Restart),
-            (PodDeleted, Leave::Auto, false, Plan::Leave),
-            (PodDeleted, Leave::Never, false, Plan::Restart),
-            (PodDeleted, Leave::Always, true, Plan::Leave),
-            (NoAccess, Leave::Auto, true, Plan::Restart),
-            (NoAccess, Leave::Auto, false, Plan::Leave),
-            (TornDown, Leave::Auto, true, Plan::Stop),
-            (TornDown, Leave::Never, true, Plan::Stop),
-            (Replaced, Leave::Auto, true, Plan::Leave),
-            (Replaced, Leave::Never, true, Plan::Stop),
-            (ContainerRestarted, Leave::Auto, false, Plan::Stop),
-            (Unknown, Leave::Auto, false, Plan::Restart),
+            (ScaledDown, Leave::Auto, true, ShutdownMode::Leave),
+            (ScaledDown, Leave::Never, true, ShutdownMode::Restart),
+            (PodDeleted, Leave::Auto, true, ShutdownMode::Restart),
+            (PodDeleted, Leave::Auto, false, ShutdownMode::Leave),
+            (PodDeleted, Leave::Never, false, ShutdownMode::Restart),
+            (PodDeleted, Leave::Always, true, ShutdownMode::Leave),
+            (NoAccess, Leave::Auto, true, ShutdownMode::Restart),
+            (NoAccess, Leave::Auto, false, ShutdownMode::Leave),
+            (TornDown, Leave::Auto, true, ShutdownMode::Stop),
+            (TornDown, Leave::Never, true, ShutdownMode::Stop),
+            (Replaced, Leave::Auto, true, ShutdownMode::Leave),
+            (Replaced, Leave::Never, true, ShutdownMode::Stop),
+            (ContainerRestarted, Leave::Auto, false, ShutdownMode::Stop),
+            (Unknown, Leave::Auto, false, ShutdownMode::Restart),
         ] {
             assert_eq!(
-                plan(cause, leave, outlives_pod),
+                choose_mode(cause, leave, outlives_pod),
                 expected,
                 "{cause:?} {leave:?} {outlives_pod}"
             );

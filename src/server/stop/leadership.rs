@@ -1,6 +1,7 @@
 //! Transfers leadership before the leader's agent stops, so that the cluster is not without a
 //! leader until an election.
 
+pub use super::rules::NextLeader;
 use crate::server::observe::{Local, port};
 use crate::server::view::Servers;
 use convene_consul::rpc::DataEnd;
@@ -18,47 +19,32 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an agent may still name itself as the leader after it has given up leadership.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(300);
 /// After this time, all healthy servers have applied a write. The leader tells them within 50 ms.
-const COMMIT_PAUSE: Duration = Duration::from_millis(100);
+const APPLY_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a connection to the Service of a server that has returned can hang. With iptables,
 /// kube-proxy updates two tables one after the other. A connection between the two updates leads
 /// nowhere, and Consul gives it up after 10 s. If that server leads, all requests wait for it.
-const RETURN_TIME: Duration = Duration::from_secs(12);
+const SERVICE_SETTLE_TIME: Duration = Duration::from_secs(12);
 /// How long the Kubernetes API may take to say when a server has returned.
 const POD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What is known of the other servers.
 #[derive(Debug, Default)]
-pub struct Followers {
+pub struct FollowerHealth {
     /// The voters that see the leader.
     pub healthy: Servers,
     /// The voters that still receive or apply the log. As the leader, they would accept no write.
     pub behind: Servers,
     /// Connections to the Services of these servers can still hang.
-    pub just_returned: Servers,
-}
-
-/// Which server takes over leadership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NextLeader {
-    /// The server whose next restart is furthest away. A rollout restarts the Pods from the highest
-    /// ordinal down. So prefer the highest ordinal above the leader's, which has already restarted.
-    /// Otherwise prefer the first ordinal, which restarts last. A rollout then moves leadership
-    /// once, or twice if the highest ordinal leads.
-    RestartsLast,
-    /// The server with the lowest ordinal, which a scale-down keeps.
-    FirstOrdinal,
-    /// As `FirstOrdinal`, but only a server whose ordinal is below the leader's. So servers that
-    /// stop together never give leadership back to each other.
-    LowerOrdinal,
+    pub just_restarted: Servers,
 }
 
 /// Returns the servers that can take over leadership, the best one first. Servers that have just
 /// returned come later, and those that are behind come last.
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
-    followers: &Followers,
+    followers: &FollowerHealth,
     choice: NextLeader,
 ) -> Vec<&'a RaftServer> {
     let own = servers.iter().find(|server| server.leader).map(rank);
@@ -79,7 +65,7 @@ pub fn next_leaders<'a>(
     next_leaders.sort_by_key(|server| {
         (
             is_in(&followers.behind, server),
-            is_in(&followers.just_returned, server),
+            is_in(&followers.just_restarted, server),
         )
     });
     next_leaders
@@ -108,7 +94,7 @@ async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Serve
             .any(|(own, leaders)| own < leaders)
     };
     // A server hears of the latest writes a moment later than the leader.
-    sleep(COMMIT_PAUSE).await;
+    sleep(APPLY_DELAY).await;
     let answers = servers.iter().map(async |server| {
         port::data_end(agent, *server)
             .await
@@ -120,14 +106,14 @@ async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Serve
 
 /// Returns the servers whose Pods have started a container within [`RETURN_TIME`], as far as the
 /// Kubernetes API says.
-async fn just_returned(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers {
+async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers {
     let others = servers.iter().filter(|server| !server.leader);
     let answers = others.map(async |server| {
         let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
         let started = pod::last_start(&found.ok()?.ok()??)?;
         // The clock of another node may be ahead.
         let runs_for = started.elapsed().unwrap_or_default();
-        server.socket().filter(|_| runs_for < RETURN_TIME)
+        server.socket().filter(|_| runs_for < SERVICE_SETTLE_TIME)
     });
     join_all(answers).await.into_iter().flatten().collect()
 }
@@ -151,14 +137,14 @@ pub async fn transfer(
     let servers = agent.raft_configuration().await?;
     let view = local.cluster(&Servers::new(), Duration::ZERO).await;
     let healthy = &view.led() - avoid;
-    let (applying, just_returned) = tokio::join!(
+    let (applying, just_restarted) = tokio::join!(
         still_applying(agent, leader, &healthy),
-        just_returned(kube, &servers)
+        just_restarted(kube, &servers)
     );
-    let followers = Followers {
+    let followers = FollowerHealth {
         healthy,
         behind: &view.behind() | &applying,
-        just_returned,
+        just_restarted,
     };
     let begun = Instant::now();
     let mut last_error = None;
@@ -209,19 +195,19 @@ mod tests {
         numbers.iter().map(address).collect()
     }
 
-    fn healthy(numbers: &[u8]) -> Followers {
-        Followers {
+    fn healthy(numbers: &[u8]) -> FollowerHealth {
+        FollowerHealth {
             healthy: at(numbers),
-            ..Followers::default()
+            ..FollowerHealth::default()
         }
     }
 
     /// Of six servers, 1 does not vote, and 4 sees no leader.
-    fn order(leader: u8, behind: &[u8], just_returned: &[u8], choice: NextLeader) -> Vec<u8> {
+    fn order(leader: u8, behind: &[u8], just_restarted: &[u8], choice: NextLeader) -> Vec<u8> {
         let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
-        let followers = Followers {
+        let followers = FollowerHealth {
             behind: at(behind),
-            just_returned: at(just_returned),
+            just_restarted: at(just_restarted),
             ..healthy(&[0, 1, 2, 3, 10])
         };
         next_leaders(&servers, &followers, choice)

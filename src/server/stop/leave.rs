@@ -1,7 +1,8 @@
 //! Makes the agent leave, waits until the cluster has removed this server, and records that.
 
 use super::leadership::{NextLeader, transfer};
-use super::rules::{QUICK_TIMEOUT, REMOVED_AFTER, REPORT_TIME, WhyStay, lock_deadline};
+use super::rules::StayReason;
+use super::timing::{QUICK_TIMEOUT, REMOVAL_TIME, REPORT_TIMEOUT};
 use super::{POLL_INTERVAL, Shutdown, not_left};
 use crate::server::cluster::confirm::has_committed_peers;
 use crate::server::cluster::record::record;
@@ -21,20 +22,20 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
 /// How often to ask the leader again to remove this server.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether a server has left the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HasLeft {
+pub(super) enum LeaveStatus {
     /// It has left, and its own log says so.
-    Yes,
+    Left,
     /// It still votes, and may have the latest data.
-    No,
+    StillVoter,
     /// It has asked to leave, and nobody knows whether the others have removed it.
     Unknown,
     /// Its agent has exited in the middle of the leave, and the others still list it. Consul does
     /// that on any signal if a signal began the leave, also on SIGPIPE (hashicorp/consul#4708).
-    BrokenOff,
+    Interrupted,
 }
 
 impl Shutdown<'_> {
@@ -50,7 +51,7 @@ impl Shutdown<'_> {
     /// Gives up leadership, and leaves. This gets all the time that is left: if the agent stopped
     /// before its removal, the others could lack a quorum.
     pub(super) async fn leave(&mut self) -> Result<Reason, Failure> {
-        if let Some(since) = self.progress.others_first {
+        if let Some(since) = self.progress.yielding_since {
             self.step(
                 "others",
                 "let other servers leave first",
@@ -60,7 +61,7 @@ impl Shutdown<'_> {
         self.transfer_leadership(NextLeader::FirstOrdinal).await;
         let described = describe(
             &self.local.agent,
-            self.begun + lock_deadline(&self.progress),
+            self.begun + self.progress.lock_deadline(),
         )
         .await;
         let known = described.as_ref().ok();
@@ -79,29 +80,31 @@ impl Shutdown<'_> {
         let until = self.begun
             + self
                 .progress
-                .request
+                .params
                 .grace_period
-                .saturating_sub(REPORT_TIME);
+                .saturating_sub(REPORT_TIMEOUT);
         let id = known.map(|it| it.config.node_id.as_str());
-        let mut left = HasLeft::Unknown;
+        let mut left = LeaveStatus::Unknown;
         tokio::select! {
-            Err(failure) = self.ask_to_leave(known.is_some(), until - begun) => return Err(failure),
+            Err(failure) = self.request_leave(known.is_some(), until - begun) => return Err(failure),
             _ = timeout_at(until, self.wait_until_removed(&mut left, id, until)) => {}
         }
         self.left = left;
         match left {
-            HasLeft::Yes => {
+            LeaveStatus::Left => {
                 self.step("leave", "left the cluster", begun);
                 Ok(Reason::Left)
             }
-            HasLeft::No => Ok(self.stay(WhyStay::Last).await),
-            HasLeft::Unknown => Err(not_left("its removal was not confirmed in time")),
-            HasLeft::BrokenOff => Err(not_left("its agent has exited in the middle of the leave")),
+            LeaveStatus::StillVoter => Ok(self.stay(StayReason::Last).await),
+            LeaveStatus::Unknown => Err(not_left("its removal was not confirmed in time")),
+            LeaveStatus::Interrupted => {
+                Err(not_left("its agent has exited in the middle of the leave"))
+            }
         }
     }
 
     /// Asks the agent to leave: by Consul's API, or else by a signal.
-    async fn ask_to_leave(&self, has_answered: bool, limit: Duration) -> Result<(), Failure> {
+    async fn request_leave(&self, api_responded: bool, limit: Duration) -> Result<(), Failure> {
         match self.local.agent.leave(limit).await {
             Err(
                 error @ Error::Status {
@@ -109,7 +112,7 @@ impl Shutdown<'_> {
                     ..
                 },
             ) => self.leave_by_signal(&error),
-            Err(error) if !has_answered => self.leave_by_signal(&error),
+            Err(error) if !api_responded => self.leave_by_signal(&error),
             // An agent that has left may exit before it answers.
             _ => Ok(()),
         }
@@ -143,10 +146,10 @@ impl Shutdown<'_> {
     /// exited. `left` always has what is known so far. This server's own log must have the removal
     /// too, so that its data stays usable. The agent's own answer would take several seconds
     /// longer.
-    async fn wait_until_removed(&self, left: &mut HasLeft, id: Option<&str>, until: Instant) {
+    async fn wait_until_removed(&self, left: &mut LeaveStatus, id: Option<&str>, until: Instant) {
         let others = self.progress.observed.cluster.led();
         let lacks_this = |peers: &Servers| !peers.is_empty() && peers.is_disjoint(&self.local.own);
-        let mut next_request = (Instant::now() + REMOVED_AFTER).min(until - QUICK_TIMEOUT);
+        let mut next_request = (Instant::now() + REMOVAL_TIME).min(until - QUICK_TIMEOUT);
         let mut has_requested = false;
         loop {
             let reports = port::reports(&self.local.agent, &others, Duration::MAX).await;
@@ -157,12 +160,12 @@ impl Shutdown<'_> {
             // election, so it is repeated.
             if let Some(id) = id.filter(|_| is_listed && Instant::now() >= next_request) {
                 self.request_removal(&others, id).await;
-                next_request += REQUEST_INTERVAL;
+                next_request += REMOVAL_RETRY_INTERVAL;
                 has_requested = true;
             }
             match &self.local.raft_peers().await {
                 Ok(peers) if is_removed && lacks_this(peers) => {
-                    *left = HasLeft::Yes;
+                    *left = LeaveStatus::Left;
                     // If the agent stopped before gossip knows, the catalog would keep a failed
                     // node. The leader removes a server by itself only after gossip has told it.
                     if self
@@ -175,15 +178,15 @@ impl Shutdown<'_> {
                 }
                 // Nobody can remove the last server. The others must learn from it that they left.
                 Ok(peers) if peers.len() == 1 && !lacks_this(peers) => {
-                    *left = HasLeft::No;
+                    *left = LeaveStatus::StillVoter;
                     if reports.is_empty() {
                         return;
                     }
                 }
-                Ok(_) => *left = HasLeft::Unknown,
+                Ok(_) => *left = LeaveStatus::Unknown,
                 Err(error) if error.is_refused() => {
-                    if is_listed && *left == HasLeft::Unknown {
-                        *left = HasLeft::BrokenOff;
+                    if is_listed && *left == LeaveStatus::Unknown {
+                        *left = LeaveStatus::Interrupted;
                     }
                     return;
                 }
@@ -219,9 +222,9 @@ impl Shutdown<'_> {
 
     /// Records a leave that is known to be complete. Releases the restart lock if this server does
     /// not return.
-    pub(super) async fn record_stop(&self) {
+    pub(super) async fn record_leave(&self) {
         let returns = !self.cause.is_final();
-        if self.left == HasLeft::Yes
+        if self.left == LeaveStatus::Left
             && let Err(error) = record(self.context, |ledger| ledger.left(returns)).await
         {
             return info!(error = chain(&error), "could not record the leave");

@@ -1,8 +1,8 @@
 //! Adds to the view of the cluster what only the rules of a stop need. Nothing here writes.
 
-use super::cause::{Cause, Plan, is_service_gone};
-use super::progress::{Leaving, Lock, Observation, Siblings};
-use super::rules::QUICK_TIMEOUT;
+use super::cause::{Cause, ShutdownMode, is_service_gone};
+use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
@@ -25,29 +25,29 @@ use tokio::time::timeout;
 /// Consul's default for `ports.serf_wan`.
 const SERF_WAN_PORT: u16 = 8302;
 /// How long a server may take to store what the leader's log has.
-const KEEP_UP_TIME: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Older snapshots are ignored, because Raft never deletes a partial one that a crash left behind.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&self) -> Observation {
-        let (request, is_uninstalled) = (&self.progress.request, self.is_uninstalled().await);
-        if is_uninstalled && request.plan == Plan::Restart {
+        let (params, is_uninstalled) = (&self.progress.params, self.is_uninstalled().await);
+        if is_uninstalled && params.mode == ShutdownMode::Restart {
             return Observation {
                 is_uninstalled,
                 ..Observation::default()
             };
         }
         let cluster = self.cluster().await;
-        let (siblings, leaving, down) = tokio::join!(
+        let (siblings, pending_leave, down) = tokio::join!(
             self.siblings(&cluster),
-            self.leaving(&cluster),
+            self.pending_leave(&cluster),
             self.down_voters(&cluster)
         );
         Observation {
             cluster,
             siblings,
-            leaving,
+            pending_leave,
             is_uninstalled,
             down,
             snapshots: self.recent_snapshots(),
@@ -57,7 +57,7 @@ impl Shutdown<'_> {
     /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
     /// that does not have to wait skips them.
     fn looks_for_stall(&self) -> bool {
-        !self.progress.request.is_permanent && self.begun.elapsed() >= QUICK_TIMEOUT
+        !self.progress.params.is_permanent && self.begun.elapsed() >= QUICK_TIMEOUT
     }
 
     /// Returns the voters that accept no connections, if that could confirm a stall.
@@ -89,7 +89,7 @@ impl Shutdown<'_> {
             .keys()
             .copied()
             .collect();
-        let mut cluster = self.local.cluster(&earlier, KEEP_UP_TIME).await;
+        let mut cluster = self.local.cluster(&earlier, CATCH_UP_TIMEOUT).await;
         let Some(leader) = cluster.answer.leader() else {
             return cluster;
         };
@@ -116,12 +116,10 @@ impl Shutdown<'_> {
     }
 
     /// Returns the holder of the restart lock if it will never release it: it was scaled down, and
-    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after leaving,
+    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after pending_leave,
     /// because it expects to return.
     pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
-        let Some(Lock::HeldBy(holder)) = &self.progress.lock else {
-            return None;
-        };
+        let holder = self.progress.lock.holder()?;
         let config = &self.context.config;
         let ordinal = Ordinal::of_pod(holder)?.number;
         let (start, replicas) = ordinals(&self.context.stateful_set().await.ok()??);
@@ -129,7 +127,7 @@ impl Shutdown<'_> {
             return None;
         }
         let peers = self.progress.observed.cluster.peers.as_ref()?;
-        let names = names(self).await;
+        let names = server_names(self).await;
         // Node names may add a prefix or suffix to the Pod name.
         let (prefix, suffix) = config.node_name.split_once(&config.pod_name)?;
         let node_name = format!("{prefix}{holder}{suffix}");
@@ -138,88 +136,100 @@ impl Shutdown<'_> {
 
     async fn siblings(&self, cluster: &ClusterView) -> Siblings {
         let Context { config, kube, .. } = self.context;
-        let request = &self.progress.request;
-        if request.has_moved && !cluster.allow_restart() {
+        let params = &self.progress.params;
+        if params.address_changed && !cluster.allow_restart() {
             let found = discover(config, kube, &self.context.own_addresses()).await;
             if found.in_cluster().count() > cluster.led().len() {
-                return Siblings::HaveMoved;
+                return Siblings::AddressesChanged;
             }
         }
-        if request.plan != Plan::Leave || !request.is_expected_back {
-            return Siblings::MayRun;
+        if params.mode != ShutdownMode::Leave || !params.is_expected_back {
+            return Siblings::MayKeepRunning;
         }
         if !self.first_ordinal.initialized() {
             // The Pods matter only before the lock, and a slow API must not use up the leave's
             // time.
-            if !matches!(self.progress.lock, None | Some(Lock::Skipped)) {
-                return Siblings::MayRun;
+            if !matches!(
+                self.progress.lock.result(),
+                None | Some(LockResult::Skipped)
+            ) {
+                return Siblings::MayKeepRunning;
             }
             match replicas(self.context).await {
-                Ok(replicas) if do_others_stop(&replicas, &config.pod_name) => {
-                    return Siblings::AllStop;
+                Ok(replicas) if are_others_terminating(&replicas, &config.pod_name) => {
+                    return Siblings::AllTerminating;
                 }
-                Err(Error::Missing { .. }) => return Siblings::AllStop,
+                Err(Error::Missing { .. }) => return Siblings::AllTerminating,
                 Err(error) if error.is_forbidden() || error.is_unauthorized() => {}
-                _ => return Siblings::MayRun,
+                _ => return Siblings::MayKeepRunning,
             }
         }
         let Some(peers) = &cluster.peers else {
-            return Siblings::MayRun;
+            return Siblings::MayKeepRunning;
         };
         match *self
             .first_ordinal
             .get_or_init(|| find_first_ordinal(self, peers))
             .await
         {
-            None => Siblings::MayRun,
-            Some(first) if cluster.own.contains(&first) => Siblings::FirstIsThis,
-            Some(first) if port::runs(&self.local.agent, first).await => Siblings::FirstAnswers,
-            Some(_) => Siblings::FirstIsSilent,
+            None => Siblings::MayKeepRunning,
+            Some(first) if cluster.own.contains(&first) => Siblings::ThisIsFirst,
+            Some(first) if port::runs(&self.local.agent, first).await => Siblings::FirstRunning,
+            Some(_) => Siblings::FirstDown,
         }
     }
 
-    async fn leaving(&self, cluster: &ClusterView) -> Leaving {
-        if self.progress.request.plan == Plan::Leave {
+    async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
+        if self.progress.params.mode == ShutdownMode::Leave {
             let (led, wan) = (cluster.led(), self.local.agent.wan_members().await);
             return match wan {
-                Ok(wan) if !wan.is_empty() => leaving(&led, &wan),
+                Ok(wan) if !wan.is_empty() => pending_leave(&led, &wan),
                 // Without a token, the API lists nobody.
-                _ => leaving_by_gossip(&led, &wan_by_gossip(self.context, &led).await),
+                _ => pending_leave_from_gossip(
+                    &led,
+                    &wan_members_from_gossip(self.context, &led).await,
+                ),
             };
         }
         // A restart waits for a scale-down only before the lock, and only if Kubernetes answers.
-        if self.progress.lock.is_some() || self.cause == Cause::Unknown {
-            return Leaving::Nobody;
+        if self.progress.lock.is_requested() || self.cause == Cause::Unknown {
+            return PendingLeave::Absent;
         }
         match scaled_away(self.context, &self.local.agent)
             .await
             .as_deref()
         {
-            Some([]) => Leaving::Nobody,
-            Some(_) => Leaving::Somebody,
-            None => Leaving::Unknown,
+            Some([]) => PendingLeave::Absent,
+            Some(_) => PendingLeave::InProgress,
+            None => PendingLeave::Unknown,
         }
     }
 }
 
-async fn find_first_ordinal(stop: &Shutdown<'_>, peers: &Servers) -> Option<SocketAddr> {
-    let config = &stop.context.config;
+async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &Servers) -> Option<SocketAddr> {
+    let config = &shutdown.context.config;
     let ordinal = config.ordinal.as_ref()?;
-    let names = names(stop).await;
-    let own = stop.local.own.iter().find_map(|own| names.get(&own.ip()));
+    let names = server_names(shutdown).await;
+    let own = shutdown
+        .local
+        .own
+        .iter()
+        .find_map(|own| names.get(&own.ip()));
     first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
 }
 
 /// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
 /// servers at one address, the one that is alive counts.
-async fn names(stop: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
-    let mut servers = stop.local.agent.servers().await.unwrap_or_default();
+async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
+    let mut servers = shutdown.local.agent.servers().await.unwrap_or_default();
     // Without a token, the API lists nobody.
     if servers.is_empty()
-        && let Some(ip) = stop.state.advertise
+        && let Some(ip) = shutdown.state.advertise
     {
-        let own = SocketAddr::new(ip, stop.context.config.serf_port);
-        servers = gossip::members(stop.context, own).await.unwrap_or_default();
+        let own = SocketAddr::new(ip, shutdown.context.config.serf_port);
+        servers = gossip::members(shutdown.context, own)
+            .await
+            .unwrap_or_default();
     }
     servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
     servers
@@ -256,7 +266,7 @@ fn is_absent(node_name: &str, peers: &Servers, names: &BTreeMap<IpAddr, String>)
 }
 
 /// Whether all other Pods are being deleted, or are gone. This one may have a successor already.
-fn do_others_stop(replicas: &Replicas, own: &str) -> bool {
+fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
     replicas.count != 1
         && replicas
             .pods
@@ -265,7 +275,7 @@ fn do_others_stop(replicas: &Replicas, own: &str) -> bool {
 }
 
 /// Finds out from the members of the WAN whether one of these servers leaves.
-fn leaving(servers: &Servers, members: &[Member]) -> Leaving {
+fn pending_leave(servers: &Servers, members: &[Member]) -> PendingLeave {
     let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
         let mut members = members.iter();
         members.any(|member| status(member) && member.ip() == Some(server.ip()))
@@ -275,17 +285,17 @@ fn leaving(servers: &Servers, members: &[Member]) -> Leaving {
         .filter(|server| !has(server, Member::is_alive))
         .peekable();
     if not_alive.peek().is_none() {
-        Leaving::Nobody
+        PendingLeave::Absent
     } else if not_alive.any(|server| has(server, Member::has_left)) {
-        Leaving::Somebody
+        PendingLeave::InProgress
     } else {
-        Leaving::Unknown
+        PendingLeave::Unknown
     }
 }
 
 /// Asks each of these servers for its own entry in the WAN's gossip. That entry shows a leave half
 /// a second earlier than the other servers' gossip.
-async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
+async fn wan_members_from_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
         return Vec::new();
@@ -300,10 +310,10 @@ async fn wan_by_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
 }
 
 /// Gossip shows a leave up to a second later than the API. So it cannot show that nobody leaves.
-fn leaving_by_gossip(servers: &Servers, members: &[Member]) -> Leaving {
-    match leaving(servers, members) {
-        Leaving::Nobody => Leaving::Unknown,
-        leaving => leaving,
+fn pending_leave_from_gossip(servers: &Servers, members: &[Member]) -> PendingLeave {
+    match pending_leave(servers, members) {
+        PendingLeave::Absent => PendingLeave::Unknown,
+        found => found,
     }
 }
 
@@ -319,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_server_stays_only_if_gossip_lists_it_as_alive() {
-        use Leaving::{Nobody, Somebody, Unknown};
+        use PendingLeave::{Absent, InProgress, Unknown};
         const ALIVE: u8 = 1;
         const LEAVING: u8 = 2;
         const FAILED: u8 = 4;
@@ -328,17 +338,17 @@ mod tests {
             serde_json::from_value(member).unwrap()
         };
         for (members, expected) in [
-            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], Nobody),
-            (&[(1, ALIVE), (2, LEAVING)], Somebody),
+            (&[(1, ALIVE), (2, ALIVE), (3, LEAVING)][..], Absent),
+            (&[(1, ALIVE), (2, LEAVING)], InProgress),
             // Another server had this address before.
-            (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Nobody),
+            (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Absent),
             (&[(1, ALIVE), (2, FAILED)], Unknown),
             (&[(1, ALIVE)], Unknown),
             // Without a WAN or a token, the list is empty.
             (&[], Unknown),
         ] {
             let listed: Vec<Member> = members.iter().map(member).collect();
-            let found = leaving(&[at(1), at(2)].into(), &listed);
+            let found = pending_leave(&[at(1), at(2)].into(), &listed);
             assert_eq!(found, expected, "{members:?}");
         }
     }
@@ -355,16 +365,22 @@ mod tests {
             vsn: Vec::new().into(),
         };
         for (members, expected) in [
-            (&[(1, State::Left)][..], Leaving::Somebody),
-            (&[(1, State::Alive), (2, State::Left)], Leaving::Unknown),
-            (&[(1, State::Left), (1, State::Alive)], Leaving::Unknown),
-            (&[(1, State::Dead)], Leaving::Unknown),
+            (&[(1, State::Left)][..], PendingLeave::InProgress),
+            (
+                &[(1, State::Alive), (2, State::Left)],
+                PendingLeave::Unknown,
+            ),
+            (
+                &[(1, State::Left), (1, State::Alive)],
+                PendingLeave::Unknown,
+            ),
+            (&[(1, State::Dead)], PendingLeave::Unknown),
         ] {
             let listed: Vec<_> = members
                 .iter()
                 .filter_map(|it| member(it).listed())
                 .collect();
-            let found = leaving_by_gossip(&[at(1)].into(), &listed);
+            let found = pending_leave_from_gossip(&[at(1)].into(), &listed);
             assert_eq!(found, expected, "{members:?}");
         }
     }

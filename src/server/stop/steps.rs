@@ -1,9 +1,10 @@
 //! The loop of a restart or a leave: observe, ask the [rules](super::rules), and do the step.
 
-use super::cause::{Cause, Plan};
+use super::cause::{Cause, ShutdownMode};
 use super::leadership::{NextLeader, transfer};
-use super::progress::Lock;
-use super::rules::{End, QUICK_TIMEOUT, Step, lock_deadline, next_step, overdue_holder};
+use super::observation::LockResult;
+use super::rules::{ShutdownStep, Verdict, next_step};
+use super::timing::QUICK_TIMEOUT;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::remove_scaled_away;
 use crate::server::cluster::restart_lock;
@@ -20,23 +21,26 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
     /// Follows the rules until they say how this server stops.
-    pub(super) async fn follow_rules(&mut self) -> End {
+    pub(super) async fn run_rules(&mut self) -> Verdict {
         loop {
             let observed = self.observe().await;
-            self.progress.note(observed, self.begun.elapsed());
+            self.progress.record(observed, self.begun.elapsed());
             match next_step(&self.progress) {
-                Step::Wait => sleep(POLL_INTERVAL).await,
-                Step::OfferLeadership(choice) => {
+                ShutdownStep::Wait => sleep(POLL_INTERVAL).await,
+                ShutdownStep::TransferLeadership(choice) => {
                     let is_accepted = self.transfer_leadership(choice).await;
-                    self.progress.note_offer(is_accepted, self.begun.elapsed());
+                    self.progress
+                        .record_transfer(is_accepted, self.begun.elapsed());
                 }
-                Step::TakeLock => self.take_lock().await,
-                Step::LetOthersLeave => {
-                    self.progress.others_first.get_or_insert(self.progress.now);
+                ShutdownStep::TakeLock => self.take_lock().await,
+                ShutdownStep::YieldToOtherLeaves => {
+                    self.progress
+                        .yielding_since
+                        .get_or_insert(self.progress.now);
                     sleep(POLL_INTERVAL).await;
                 }
-                Step::KeepVote(why) => self.progress.keeps_vote = Some(why),
-                Step::End(end) => return end,
+                ShutdownStep::KeepVote(why) => self.progress.keep_vote_reason = Some(why),
+                ShutdownStep::Finish(end) => return end,
             }
         }
     }
@@ -45,41 +49,45 @@ impl Shutdown<'_> {
     /// [`crate::server::cluster::confirm`].
     async fn take_lock(&mut self) {
         // Servers that were scaled down and do not run would count for the quorum.
-        if self.progress.lock.is_none() && self.cause.is_final() {
+        if !self.progress.lock.is_requested() && self.cause.is_final() {
             remove_scaled_away(self.context, &self.local.agent).await;
         }
         // A write can be slower than a short grace period.
-        let limit = lock_deadline(&self.progress).max(self.begun.elapsed() + QUICK_TIMEOUT);
+        let limit = self
+            .progress
+            .lock_deadline()
+            .max(self.begun.elapsed() + QUICK_TIMEOUT);
         let lock = timeout_at(self.begun + limit, self.request_lock())
             .await
-            .unwrap_or(Lock::Unknown);
-        if let Lock::HeldBy(server) = &lock
-            && self.progress.lock.as_ref() != Some(&lock)
+            .unwrap_or(LockResult::Unknown);
+        if let LockResult::HeldBy(server) = &lock
+            && self.progress.lock.result() != Some(&lock)
         {
             info!(reason = %Reason::RestartLockHeld, server, "waiting until another server has restarted");
         }
-        self.progress.note_lock(lock.clone(), self.begun.elapsed());
+        self.progress
+            .record_lock(lock.clone(), self.begun.elapsed());
         match lock {
-            Lock::Taken => {
+            LockResult::Taken => {
                 self.step("lock", "restart lock taken", self.begun);
                 self.remember(|state| state.restarting = true);
             }
-            Lock::Skipped => {}
-            _ if self.progress.lock_ended.is_none() => sleep(POLL_INTERVAL).await,
+            LockResult::Skipped => {}
+            _ if self.progress.lock.finished_at().is_none() => sleep(POLL_INTERVAL).await,
             _ => self.step("lock", "continued without the restart lock", self.begun),
         }
     }
 
-    async fn request_lock(&self) -> Lock {
+    async fn request_lock(&self) -> LockResult {
         let Some(lock) = restart_lock(self.context).filter(|_| self.cause != Cause::Unknown) else {
-            return Lock::Skipped;
+            return LockResult::Skipped;
         };
-        let stale_holder = match overdue_holder(&self.progress) {
+        let stale_holder = match self.progress.overdue_holder() {
             Some(holder) => Some(holder),
             None => self.departed_lock_holder().await,
         };
         let error = match lock.take(stale_holder).await {
-            Ok(holder) => return holder.map_or(Lock::Taken, Lock::HeldBy),
+            Ok(holder) => return holder.map_or(LockResult::Taken, LockResult::HeldBy),
             Err(error) => error,
         };
         if self.context.may_log() {
@@ -88,21 +96,21 @@ impl Shutdown<'_> {
         if error.is_forbidden()
             || matches!(error, Error::Unauthorized(_) | Error::NamespaceTerminating)
         {
-            return Lock::Skipped;
+            return LockResult::Skipped;
         }
         if error.is_throttled() {
-            return Lock::Throttled;
+            return LockResult::Throttled;
         }
-        Lock::Unknown
+        LockResult::Unknown
     }
 
     /// Does the last steps of a server that keeps its vote, and whose turn has come.
-    pub(super) async fn step_aside(&mut self) {
+    pub(super) async fn prepare_restart(&mut self) {
         // A leader that cannot commit cannot transfer leadership either, and writes are down until
         // it exits.
         if !(self.progress.is_waiting_futile() && self.progress.observed.cluster.leads()) {
             self.transfer_leadership(NextLeader::RestartsLast).await;
-            if self.progress.request.plan == Plan::Restart && self.cause != Cause::Unknown {
+            if self.progress.params.mode == ShutdownMode::Restart && self.cause != Cause::Unknown {
                 self.remove_from_service().await;
             }
         }
@@ -139,7 +147,7 @@ impl Shutdown<'_> {
     /// Removes this Pod from its Service, so that connections of other servers are refused
     /// at once, and do not hang.
     async fn remove_from_service(&mut self) {
-        let has_service = self.state.outlives_pod && self.progress.request.is_in_pod;
+        let has_service = self.state.outlives_pod && self.progress.params.is_in_pod;
         let Some(address) = self.local.advertised.filter(|_| has_service) else {
             return;
         };

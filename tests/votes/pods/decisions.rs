@@ -10,10 +10,10 @@ use convene::server::peers::{Discovery, Peer, Status, View};
 use convene::server::start::decide::{
     Decision, Identity, Rule, Start, StartFacts, decide, inherited_node_id,
 };
-use convene::server::stop::cause::Plan;
-use convene::server::stop::leadership::NextLeader;
-use convene::server::stop::progress::{Leaving, Lock, Observation, Progress, Request, Siblings};
-use convene::server::stop::rules::{End, Step, WhyStay, next_step, overdue_holder};
+use convene::server::stop::cause::ShutdownMode;
+use convene::server::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
+use convene::server::stop::progress::{ShutdownParams, ShutdownProgress};
+use convene::server::stop::rules::{NextLeader, ShutdownStep, StayReason, Verdict, next_step};
 use convene::server::view::Report;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
@@ -172,20 +172,20 @@ impl World {
         if self.rules == Rules::Plain || !pod.answers() || pod.raft.peers().len() < 2 {
             return self.kill(server);
         }
-        let request = Request {
-            plan: if self.rules.is_chart() {
-                Plan::Restart
+        let request = ShutdownParams {
+            mode: if self.rules.is_chart() {
+                ShutdownMode::Restart
             } else {
-                Plan::Leave
+                ShutdownMode::Leave
             },
             grace_period: Duration::from_secs(GRACE_PERIOD),
             is_in_pod: true,
             is_expected_back: true,
-            ..Request::default()
+            ..ShutdownParams::default()
         };
         self.pods[server].stop = Some(Stop {
             begun: self.now,
-            stage: Stage::Deciding(Progress::new(request, Duration::ZERO).into()),
+            stage: Stage::Deciding(ShutdownProgress::new(request, Duration::ZERO).into()),
         });
         self.continue_stop(server);
     }
@@ -199,7 +199,7 @@ impl World {
         let next = match stage {
             _ if waited >= GRACE_PERIOD => None,
             _ if self.pods[server].is_paused => Some(stage),
-            Stage::Deciding(facts) => self.follow_rules(server, facts, waited),
+            Stage::Deciding(facts) => self.run_rules(server, facts, waited),
             Stage::Ending => None,
             Stage::Leaving(since) => self.leave(server, since),
         };
@@ -210,59 +210,60 @@ impl World {
     }
 
     /// Returns `None` if the agent stops.
-    fn follow_rules(
+    fn run_rules(
         &mut self,
         server: usize,
-        mut facts: Box<Progress>,
+        mut facts: Box<ShutdownProgress>,
         waited: u64,
     ) -> Option<Stage> {
         let now = Duration::from_secs(waited);
         loop {
-            facts.note(self.observe(server), now);
+            facts.record(self.observe(server), now);
             match next_step(&facts) {
-                Step::Wait => return Some(Stage::Deciding(facts)),
-                Step::OfferLeadership(choice) => {
+                ShutdownStep::Wait => return Some(Stage::Deciding(facts)),
+                ShutdownStep::TransferLeadership(choice) => {
                     match choice {
                         NextLeader::LowerOrdinal => self.transfer_with_token(server, 0..server),
                         _ => self.transfer_with_token(server, (0..self.pods.len()).rev()),
                     }
-                    facts.note_offer(!self.leads(server), now);
+                    facts.record_transfer(!self.leads(server), now);
                 }
-                Step::TakeLock => {
-                    let lock = self.take_lock(server, overdue_holder(&facts));
-                    facts.note_lock(lock, now);
-                    if facts.lock_ended.is_none() {
+                ShutdownStep::TakeLock => {
+                    let lock = self.take_lock(server, facts.overdue_holder());
+                    facts.record_lock(lock, now);
+                    if facts.lock.finished_at().is_none() {
                         return Some(Stage::Deciding(facts));
                     }
                 }
-                Step::KeepVote(why) => facts.keeps_vote = Some(why),
-                Step::LetOthersLeave => {
-                    facts.others_first.get_or_insert(now);
+                ShutdownStep::KeepVote(why) => facts.keep_vote_reason = Some(why),
+                ShutdownStep::YieldToOtherLeaves => {
+                    facts.yielding_since.get_or_insert(now);
                     return Some(Stage::Deciding(facts));
                 }
-                Step::End(End::Leave) => {
+                ShutdownStep::Finish(Verdict::Leave) => {
                     self.pods[server].is_lost = true;
                     return self.leave(server, self.now);
                 }
-                Step::End(End::Restart | End::RestartWithoutQuorum) => {
-                    let has_turn =
-                        facts.lock == Some(Lock::Taken) && facts.observed.cluster.allow_restart();
+                ShutdownStep::Finish(Verdict::Restart | Verdict::RestartWithoutQuorum) => {
+                    let has_turn = facts.lock.is_taken() && facts.observed.cluster.allow_restart();
                     self.has_stop_cost_quorum |= has_turn && !self.has_quorum_without(server);
                     self.transfer_with_token(server, (0..self.pods.len()).rev());
                     return has_turn.then_some(Stage::Ending);
                 }
-                Step::End(End::Stay(WhyStay::FirstStops)) => {
+                ShutdownStep::Finish(Verdict::Stay(StayReason::FirstOrdinalDown)) => {
                     self.transfer_with_token(server, 0..self.pods.len());
                     return None;
                 }
-                Step::End(End::Stay(_) | End::GiveUp | End::NoCluster) => return None,
+                ShutdownStep::Finish(Verdict::Stay(_) | Verdict::GiveUp | Verdict::NoCluster) => {
+                    return None;
+                }
             }
         }
     }
 
-    fn take_lock(&mut self, server: usize, overdue: Option<&str>) -> Lock {
+    fn take_lock(&mut self, server: usize, overdue: Option<&str>) -> LockResult {
         if !self.rules.is_chart() {
-            return Lock::Skipped;
+            return LockResult::Skipped;
         }
         // A server releases the lock once it is ready again.
         let holder = self
@@ -271,10 +272,10 @@ impl World {
         if let Some(holder) = holder.filter(|_| self.rules != Rules::ChartWithoutLock)
             && (self.is_ending(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
         {
-            return Lock::HeldBy(name(holder));
+            return LockResult::HeldBy(name(holder));
         }
         self.lock = Some(server);
-        Lock::Taken
+        LockResult::Taken
     }
 
     fn is_ending(&self, server: usize) -> bool {
@@ -352,12 +353,12 @@ impl World {
         Observation {
             cluster,
             siblings: self.siblings(server),
-            leaving: if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
-                Leaving::Somebody
+            pending_leave: if stops.any(|stop| matches!(stop.stage, Stage::Leaving(_))) {
+                PendingLeave::InProgress
             } else if self.has_acls {
-                Leaving::Unknown
+                PendingLeave::Unknown
             } else {
-                Leaving::Nobody
+                PendingLeave::Absent
             },
             ..Observation::default()
         }
@@ -368,10 +369,10 @@ impl World {
         let first = peers.min_by_key(|peer| self.owners[peer.id]).unwrap();
         let mut pods = self.pods.iter();
         match pods.position(|pod| pod.address == first.address && pod.agent().is_some()) {
-            _ if self.rules == Rules::AlwaysLeaves => Siblings::MayRun,
-            Some(at) if at == server => Siblings::FirstIsThis,
-            Some(_) => Siblings::FirstAnswers,
-            None => Siblings::FirstIsSilent,
+            _ if self.rules == Rules::AlwaysLeaves => Siblings::MayKeepRunning,
+            Some(at) if at == server => Siblings::ThisIsFirst,
+            Some(_) => Siblings::FirstRunning,
+            None => Siblings::FirstDown,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The Pods and their events. An [`Event`] whose preconditions do not hold is a no-op.
 
 use crate::raft::{Cluster, Node, Peer, Raft};
-use convene::server::stop::progress::Progress;
+use convene::server::stop::progress::ShutdownProgress;
 use std::collections::BTreeSet;
 
 /// Seconds from a Pod's deletion until Kubernetes kills it.
@@ -84,7 +84,7 @@ pub struct Stop {
 
 #[derive(Debug, Clone)]
 pub enum Stage {
-    Deciding(Box<Progress>),
+    Deciding(Box<ShutdownProgress>),
     /// Its turn has come, and it leaves its Service.
     Ending,
     /// The agent started leaving the WAN pool at this time.

@@ -1,9 +1,11 @@
-use super::End::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
-use super::Siblings::{AllStop, FirstAnswers, FirstIsSilent, FirstIsThis};
-use super::Step::{KeepVote, LetOthersLeave, OfferLeadership, TakeLock, Wait};
+use super::ShutdownStep::{KeepVote, TakeLock, TransferLeadership, Wait, YieldToOtherLeaves};
+use super::Siblings::{AllTerminating, FirstDown, FirstRunning, ThisIsFirst};
+use super::Verdict::{GiveUp, Leave, NoCluster, Restart, RestartWithoutQuorum, Stay};
 use super::*;
 use crate::server::quorum::tests::{self as views, at, servers};
-use crate::server::stop::progress::{Observation, Request};
+use crate::server::stop::observation::{LockResult, Observation};
+use crate::server::stop::progress::ShutdownParams;
+use crate::server::stop::timing::deadline;
 use crate::server::view::{ClusterView, Report};
 use crate::volume::Snapshot;
 
@@ -21,47 +23,54 @@ fn healthy() -> Observation {
 /// The server that holds the restart lock, and never releases it.
 const STUCK: &str = "consul-0";
 
-fn held() -> Lock {
-    Lock::HeldBy(STUCK.to_owned())
+fn held() -> LockResult {
+    LockResult::HeldBy(STUCK.to_owned())
 }
 
-fn in_pod() -> Request {
-    Request {
+fn in_pod() -> ShutdownParams {
+    ShutdownParams {
         grace_period: Duration::from_secs(30),
         is_in_pod: true,
         is_expected_back: true,
-        plan: Plan::Leave,
-        ..Request::default()
+        mode: ShutdownMode::Leave,
+        ..ShutdownParams::default()
     }
 }
 
 /// Observes once a second, and does the steps. Each change counts from its second on. Returns the
 /// last step and its second.
-fn end(request: Request, lock: Lock, changes: &[(u64, Change)]) -> (End, u64) {
-    let (mut stop, mut observed) = (Progress::new(request, Duration::ZERO), healthy());
+fn end(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (Verdict, u64) {
+    let (mut stop, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
         for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
             change(&mut observed);
         }
-        stop.note(observed.clone(), now);
+        stop.record(observed.clone(), now);
         loop {
             match next_step(&stop) {
                 Wait => break,
-                LetOthersLeave => {
-                    stop.others_first.get_or_insert(now);
+                YieldToOtherLeaves => {
+                    stop.yielding_since.get_or_insert(now);
                     break;
                 }
-                OfferLeadership(_) => stop.note_offer(false, stop.now),
+                TransferLeadership(_) => stop.record_transfer(false, stop.now),
                 TakeLock => {
-                    let is_free = overdue_holder(&stop) == Some(STUCK);
-                    stop.note_lock(if is_free { Lock::Taken } else { lock.clone() }, now);
-                    if stop.lock_ended.is_none() {
+                    let is_free = stop.overdue_holder() == Some(STUCK);
+                    stop.record_lock(
+                        if is_free {
+                            LockResult::Taken
+                        } else {
+                            lock.clone()
+                        },
+                        now,
+                    );
+                    if stop.lock.finished_at().is_none() {
                         break;
                     }
                 }
-                KeepVote(why) => stop.keeps_vote = Some(why),
-                Step::End(last) => return (last, second),
+                KeepVote(why) => stop.keep_vote_reason = Some(why),
+                ShutdownStep::Finish(last) => return (last, second),
             }
         }
     }
@@ -69,12 +78,12 @@ fn end(request: Request, lock: Lock, changes: &[(u64, Change)]) -> (End, u64) {
 }
 
 /// A name, what changes in which second, and the step and second in which the stop must end.
-type Case<'a> = (&'a str, &'a [(u64, Change)], End, u64);
+type Case<'a> = (&'a str, &'a [(u64, Change)], Verdict, u64);
 
 #[track_caller]
-fn assert_ends(request: &Request, lock: Lock, cases: &[Case]) {
+fn assert_ends(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
     for (case, changes, step, second) in cases {
-        let found = end(request.clone(), lock.clone(), changes);
+        let found = end(params.clone(), lock.clone(), changes);
         assert_eq!(found, (*step, *second), "{case}");
     }
 }
@@ -83,7 +92,7 @@ const LEADS: Change = |it| it.cluster.answer = Answer::Leader(at(2));
 const ONE_IS_DOWN: Change = |it| it.cluster.others.retain(|server, _| *server != at(1));
 const NO_LEADER: Change =
     |it| (it.cluster.answer, it.cluster.others) = (Answer::NoLeader, [].into());
-const BLIND: Change = |it| it.cluster = ClusterView::default();
+const UNOBSERVABLE: Change = |it| it.cluster = ClusterView::default();
 const FROZEN: Change = |it| {
     it.cluster = ClusterView {
         answer: Answer::Silent,
@@ -92,14 +101,14 @@ const FROZEN: Change = |it| {
 };
 const BLOCKED: Change = |it| it.cluster.is_leader_blocked = true;
 const ONE_LAGS: Change = |it| it.cluster.others.get_mut(&at(1)).unwrap().log_end = Some((1, 8));
-const HEALS: Change = |it| it.cluster = healthy().cluster;
+const RECOVERS: Change = |it| it.cluster = healthy().cluster;
 const JOINS: Change = |it| it.cluster.non_voters = servers(&[9]);
 const VOTES: Change = |it| it.cluster.non_voters.clear();
-const IS_FIRST: Change = |it| it.siblings = FirstIsThis;
-const FIRST_ANSWERS: Change = |it| it.siblings = FirstAnswers;
-const FIRST_IS_SILENT: Change = |it| it.siblings = FirstIsSilent;
-const ONE_LEAVES: Change = |it| it.leaving = Leaving::Somebody;
-const NOBODY_LEAVES: Change = |it| it.leaving = Leaving::Nobody;
+const IS_FIRST: Change = |it| it.siblings = ThisIsFirst;
+const FIRST_RUNNING: Change = |it| it.siblings = FirstRunning;
+const FIRST_DOWN: Change = |it| it.siblings = FirstDown;
+const PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::InProgress;
+const NO_PENDING_LEAVE: Change = |it| it.pending_leave = PendingLeave::Absent;
 const FIVE_VOTE: Change = |it| it.cluster = views::healthy(5, 2, 0);
 const TWO_VOTE: Change = |it| it.cluster.peers = Some(servers(&[0, 2]));
 
@@ -111,13 +120,13 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
         it.cluster.non_voters = servers(&[9]);
     };
     let returns: Change = |it| *it = healthy();
-    let all_stop: Change = |it| it.siblings = AllStop;
+    let all_stop: Change = |it| it.siblings = AllTerminating;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[], Leave, 2),
         ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
         ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
-        ("one has lagged", &[(0, ONE_LAGS), (5, HEALS)], Leave, 7),
+        ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
         ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
         ("frozen", &[(0, FROZEN)], GiveUp, 10),
         (
@@ -135,24 +144,29 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
             22,
         ),
         ("successors never vote", &[(0, last)], GiveUp, 25),
-        ("all stop", &[(1, all_stop)], Stay(WhyStay::AllStop), 2),
+        (
+            "all stop",
+            &[(1, all_stop)],
+            Stay(StayReason::AllTerminating),
+            2,
+        ),
     ];
-    assert_ends(&in_pod(), Lock::Taken, cases);
+    assert_ends(&in_pod(), LockResult::Taken, cases);
     let held = end(in_pod(), held(), &[]);
     assert_eq!(held, (Restart, 15));
 }
 
 #[test]
 fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
-    let (restarts, stays) = (Restart, Stay(WhyStay::FirstStops));
-    let (first, answers) = ((0, IS_FIRST), (0, FIRST_ANSWERS));
+    let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
+    let (first, answers) = ((0, IS_FIRST), (0, FIRST_RUNNING));
     let cases: &[(_, &[_], _, _)] = &[
         ("the first ordinal", &[first], restarts, 2),
         ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
         (
             "leadership comes to the first ordinal",
             &[first, (1, LEADS)],
-            Stay(WhyStay::LeaderStops),
+            Stay(StayReason::LeaderTerminating),
             2,
         ),
         (
@@ -169,63 +183,71 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
         ),
         (
             "the first ordinal, while another leaves",
-            &[first, (0, ONE_LEAVES), (6, NOBODY_LEAVES)],
+            &[first, (0, PENDING_LEAVE), (6, NO_PENDING_LEAVE)],
             restarts,
             6,
         ),
         ("a scale-down", &[answers], Leave, 5),
         ("one never votes", &[answers, (0, JOINS)], Leave, 15),
         ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
-        ("all stop", &[answers, (4, FIRST_IS_SILENT)], stays, 4),
+        ("all stop", &[answers, (4, FIRST_DOWN)], stays, 4),
         (
             "the first ordinal has returned",
-            &[(0, FIRST_IS_SILENT), (1, FIRST_ANSWERS)],
+            &[(0, FIRST_DOWN), (1, FIRST_RUNNING)],
             stays,
             2,
         ),
         (
             "all stop, when the third one votes",
-            &[answers, (0, JOINS), (8, VOTES), (9, FIRST_IS_SILENT)],
+            &[answers, (0, JOINS), (8, VOTES), (9, FIRST_DOWN)],
             stays,
             9,
         ),
     ];
-    assert_ends(&in_pod(), Lock::Skipped, cases);
+    assert_ends(&in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
 fn a_short_grace_period_leaves_time_for_the_leave() {
-    let short = Request {
+    let short = ShutdownParams {
         grace_period: Duration::from_secs(15),
         ..in_pod()
     };
-    assert_eq!(end(short, Lock::Skipped, &[(0, FIRST_ANSWERS)]), (Leave, 5));
-    let shorter = Request {
+    assert_eq!(
+        end(short, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
+        (Leave, 5)
+    );
+    let shorter = ShutdownParams {
         grace_period: Duration::from_secs(10),
         ..in_pod()
     };
     let cases: &[(_, &[_], _, _)] = &[
-        ("a scale-down", &[(0, FIRST_ANSWERS)], Leave, 3),
+        ("a scale-down", &[(0, FIRST_RUNNING)], Leave, 3),
         ("the first ordinal", &[(0, IS_FIRST)], Restart, 0),
         (
             "all stop",
-            &[(0, FIRST_ANSWERS), (3, FIRST_IS_SILENT)],
-            Stay(WhyStay::FirstStops),
+            &[(0, FIRST_RUNNING), (3, FIRST_DOWN)],
+            Stay(StayReason::FirstOrdinalDown),
             3,
         ),
-        ("leadership moves", &[(0, NO_LEADER), (1, HEALS)], Leave, 1),
+        (
+            "leadership moves",
+            &[(0, NO_LEADER), (1, RECOVERS)],
+            Leave,
+            1,
+        ),
     ];
-    assert_ends(&shorter, Lock::Skipped, cases);
+    assert_ends(&shorter, LockResult::Skipped, cases);
 }
 
 #[test]
 fn a_server_that_must_leave_ignores_who_else_stops() {
-    let must_leave = Request {
+    let must_leave = ShutdownParams {
         is_expected_back: false,
         ..in_pod()
     };
-    let all_stop: Change = |it| it.siblings = AllStop;
-    for change in [IS_FIRST, FIRST_IS_SILENT, all_stop] {
+    let all_stop: Change = |it| it.siblings = AllTerminating;
+    for change in [IS_FIRST, FIRST_DOWN, all_stop] {
         let found = end(must_leave.clone(), held(), &[(0, change)]);
         assert_eq!(found, (Leave, 15));
     }
@@ -233,7 +255,7 @@ fn a_server_that_must_leave_ignores_who_else_stops() {
 
 #[test]
 fn a_leader_without_the_lock_leaves_last() {
-    let (leads, stays) = ((0, LEADS), Stay(WhyStay::Last));
+    let (leads, stays) = ((0, LEADS), Stay(StayReason::Last));
     let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
     let alone: Change = |it| it.cluster.others.clear();
     let follows: Change = |it| it.cluster.answer = Answer::Leader(at(0));
@@ -244,7 +266,7 @@ fn a_leader_without_the_lock_leaves_last() {
             Leave,
             2,
         ),
-        ("nobody leaves", &[leads, (0, NOBODY_LEAVES)], Leave, 5),
+        ("nobody leaves", &[leads, (0, NO_PENDING_LEAVE)], Leave, 5),
         ("gossip does not tell", &[leads], Leave, 11),
         (
             "all others leave",
@@ -254,19 +276,19 @@ fn a_leader_without_the_lock_leaves_last() {
         ),
         ("they keep running", &[leads, (8, last)], stays, 11),
     ];
-    assert_ends(&in_pod(), Lock::Skipped, cases);
+    assert_ends(&in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
 fn leadership_is_offered_once_each_time_that_it_comes() {
-    let mut stop = Progress::new(in_pod(), Duration::ZERO);
+    let mut stop = ShutdownProgress::new(in_pod(), Duration::ZERO);
     for (leader, expected) in [
-        (2, OfferLeadership(NextLeader::LowerOrdinal)),
+        (2, TransferLeadership(NextLeader::LowerOrdinal)),
         (2, Wait),
         (0, Wait),
-        (2, OfferLeadership(NextLeader::LowerOrdinal)),
+        (2, TransferLeadership(NextLeader::LowerOrdinal)),
     ] {
-        stop.note(
+        stop.record(
             Observation {
                 cluster: views::healthy(3, 2, leader),
                 ..healthy()
@@ -275,26 +297,26 @@ fn leadership_is_offered_once_each_time_that_it_comes() {
         );
         assert_eq!(next_step(&stop), expected);
         if expected != Wait {
-            stop.note_offer(false, stop.now);
+            stop.record_transfer(false, stop.now);
         }
     }
 }
 
 #[test]
 fn a_server_leaves_for_external_voters_only_if_they_go_on() {
-    let replaced = Request {
+    let replaced = ShutdownParams {
         is_expected_back: false,
         external_voters: servers(&[0, 1]),
         ..in_pod()
     };
-    let stays = Stay(WhyStay::ExternalVotersStop);
+    let stays = Stay(StayReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
         ("they go on", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTE)], stays, 3),
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
-    assert_ends(&replaced, Lock::Taken, cases);
-    let hurried = Request {
+    assert_ends(&replaced, LockResult::Taken, cases);
+    let hurried = ShutdownParams {
         grace_period: Duration::from_secs(10),
         ..replaced
     };
@@ -302,32 +324,37 @@ fn a_server_leaves_for_external_voters_only_if_they_go_on() {
         ("they go on", &[], Leave, 2),
         ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
     ];
-    assert_ends(&hurried, Lock::Taken, cases);
+    assert_ends(&hurried, LockResult::Taken, cases);
 }
 
 #[test]
 fn a_restart_waits_for_the_lock_and_for_the_others() {
-    let restart = Request {
-        plan: Plan::Restart,
+    let restart = ShutdownParams {
+        mode: ShutdownMode::Restart,
         ..in_pod()
     };
-    let calm = (0, NOBODY_LEAVES);
+    let calm = (0, NO_PENDING_LEAVE);
     let ended: Change = |it| it.cluster.answer = Answer::Refused;
-    let moved: Change = |it| it.siblings = Siblings::HaveMoved;
+    let moved: Change = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[calm], Restart, 0),
         ("the agent has ended", &[(0, ended)], NoCluster, 0),
         (
             "a scale-down",
-            &[(0, ONE_LEAVES), (8, NOBODY_LEAVES)],
+            &[(0, PENDING_LEAVE), (8, NO_PENDING_LEAVE)],
             Restart,
             8,
         ),
-        ("a scale-down that hangs", &[(0, ONE_LEAVES)], Restart, 15),
+        (
+            "a scale-down that hangs",
+            &[(0, PENDING_LEAVE)],
+            Restart,
+            15,
+        ),
         ("Kubernetes does not tell", &[], Restart, 5),
         (
             "one returns",
-            &[calm, (0, ONE_IS_DOWN), (7, HEALS)],
+            &[calm, (0, ONE_IS_DOWN), (7, RECOVERS)],
             Restart,
             7,
         ),
@@ -339,19 +366,31 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
         ),
         (
             "the leader's disk hangs",
-            &[calm, (0, BLOCKED), (20, HEALS)],
+            &[calm, (0, BLOCKED), (20, RECOVERS)],
             Restart,
             22,
         ),
         (
             "a follower's disk works for a moment",
-            &[calm, (0, ONE_LAGS), (5, HEALS), (6, ONE_LAGS), (10, HEALS)],
+            &[
+                calm,
+                (0, ONE_LAGS),
+                (5, RECOVERS),
+                (6, ONE_LAGS),
+                (10, RECOVERS),
+            ],
             Restart,
             12,
         ),
         (
             "the leader's disk works for a moment, and an election follows",
-            &[calm, (0, BLOCKED), (5, HEALS), (6, NO_LEADER), (12, HEALS)],
+            &[
+                calm,
+                (0, BLOCKED),
+                (5, RECOVERS),
+                (6, NO_LEADER),
+                (12, RECOVERS),
+            ],
             Restart,
             14,
         ),
@@ -369,14 +408,20 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
         ),
         (
             "no way to ask",
-            &[calm, (0, BLIND)],
+            &[calm, (0, UNOBSERVABLE)],
             RestartWithoutQuorum,
             10,
         ),
         ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 10),
         (
             "frozen for a moment, while one is away",
-            &[calm, (0, FROZEN), (9, HEALS), (9, ONE_IS_DOWN), (20, HEALS)],
+            &[
+                calm,
+                (0, FROZEN),
+                (9, RECOVERS),
+                (9, ONE_IS_DOWN),
+                (20, RECOVERS),
+            ],
             Restart,
             20,
         ),
@@ -387,7 +432,7 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             2,
         ),
     ];
-    assert_ends(&restart, Lock::Taken, cases);
+    assert_ends(&restart, LockResult::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
         ("the lock is taken over", &[calm], Restart, 15),
         (
@@ -399,13 +444,13 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
         ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 15),
         (
             "no way to ask",
-            &[calm, (0, BLIND)],
+            &[calm, (0, UNOBSERVABLE)],
             RestartWithoutQuorum,
             15,
         ),
     ];
     assert_ends(&restart, held(), cases);
-    assert_eq!(end(restart, Lock::Unknown, &[calm]), (Restart, 5));
+    assert_eq!(end(restart, LockResult::Unknown, &[calm]), (Restart, 5));
 }
 
 /// This server leads, and neither follower has its last entry.
@@ -448,9 +493,9 @@ fn snapshot(index: u64, is_partial: bool) -> Snapshot {
 }
 
 /// A restart with the chart's grace period. Its wait for the other voters times out after 115 s.
-fn rollout() -> Request {
-    Request {
-        plan: Plan::Restart,
+fn rollout() -> ShutdownParams {
+    ShutdownParams {
+        mode: ShutdownMode::Restart,
         grace_period: Duration::from_secs(120),
         ..in_pod()
     }
@@ -458,7 +503,7 @@ fn rollout() -> Request {
 
 #[test]
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
-    let (idle, sick) = ((0, NOBODY_LEAVES), (0, SICK_LEADER));
+    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
     let down: Change = |it| it.down = servers(&[1]);
     let appends: Change = |it| it.cluster.log_end = Some((1, 20));
     let replicates: Change = |it| report(it, 0).log_end = Some((1, 10));
@@ -488,7 +533,12 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
             gives_up,
             10,
         ),
-        ("scale-down pending", &[(0, ONE_LEAVES), sick], gives_up, 10),
+        (
+            "scale-down pending",
+            &[(0, PENDING_LEAVE), sick],
+            gives_up,
+            10,
+        ),
         (
             "one follower is stalled and one is down",
             &[idle, sick, (0, ONE_IS_DOWN), (0, down)],
@@ -504,12 +554,12 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
         ("follower", &[idle, (0, SICK_OTHER_LEADER)], gives_up, 30),
         ("leaders keep resigning", &resigning, gives_up, 30),
     ];
-    assert_ends(&rollout(), Lock::Taken, cases);
+    assert_ends(&rollout(), LockResult::Taken, cases);
     assert_ends(&rollout(), held(), cases);
     let blocked = [idle, (0, LEADS), (0, BLOCKED)];
     assert_eq!(end(rollout(), held(), &blocked), (Restart, 10));
-    let at_pod_ip = Request {
-        plan: Plan::Leave,
+    let at_pod_ip = ShutdownParams {
+        mode: ShutdownMode::Leave,
         ..rollout()
     };
     assert_eq!(end(at_pod_ip, held(), &[sick]), (GiveUp, 10));
@@ -517,7 +567,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
 
 #[test]
 fn restart_keeps_waiting_without_evidence_of_a_stall() {
-    let (idle, sick) = ((0, NOBODY_LEAVES), (0, SICK_LEADER));
+    let (idle, sick) = ((0, NO_PENDING_LEAVE), (0, SICK_LEADER));
     let down: Change = |it| it.down = servers(&[1]);
     let unknown_log: Change = |it| {
         it.cluster = views::healthy(3, 2, 2);
@@ -554,7 +604,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         ),
     ];
     for (case, changes) in cases {
-        let found = end(rollout(), Lock::Taken, changes);
+        let found = end(rollout(), LockResult::Taken, changes);
         assert_eq!(found, (RestartWithoutQuorum, 115), "{case}");
     }
 }
@@ -567,7 +617,7 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
         }
     };
     let restore = [
-        (0, NOBODY_LEAVES),
+        (0, NO_PENDING_LEAVE),
         (0, LEADS),
         (0, BLOCKED),
         (0, RESTORING),
@@ -578,9 +628,9 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
     assert_eq!(end(scale_down(), held(), &restore), (Leave, 82));
 }
 
-fn scale_down() -> Request {
-    Request {
-        plan: Plan::Leave,
+fn scale_down() -> ShutdownParams {
+    ShutdownParams {
+        mode: ShutdownMode::Leave,
         is_expected_back: false,
         is_permanent: true,
         ..rollout()
@@ -590,7 +640,11 @@ fn scale_down() -> Request {
 #[test]
 fn scaled_down_server_outwaits_a_stall_to_leave() {
     for stall in [SICK_LEADER, SICK_OTHER_LEADER] {
-        let found = end(scale_down(), Lock::Taken, &[(0, stall), (90, HEALS)]);
+        let found = end(
+            scale_down(),
+            LockResult::Taken,
+            &[(0, stall), (90, RECOVERS)],
+        );
         assert_eq!(found, (Leave, 92));
     }
 }
@@ -598,16 +652,16 @@ fn scaled_down_server_outwaits_a_stall_to_leave() {
 #[test]
 fn throttled_lock_requests_are_retried_until_20_s_remain() {
     for (grace, lock, second) in [
-        (120, Lock::Throttled, 100),
-        (30, Lock::Throttled, 10),
-        (20, Lock::Throttled, 5),
-        (120, Lock::Unknown, 5),
+        (120, LockResult::Throttled, 100),
+        (30, LockResult::Throttled, 10),
+        (20, LockResult::Throttled, 5),
+        (120, LockResult::Unknown, 5),
     ] {
-        let request = Request {
+        let params = ShutdownParams {
             grace_period: Duration::from_secs(grace),
             ..rollout()
         };
-        let found = end(request, lock.clone(), &[(0, NOBODY_LEAVES)]);
+        let found = end(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
         assert_eq!(found, (Restart, second), "{grace} {lock:?}");
     }
 }
@@ -618,42 +672,44 @@ fn is_any_stop_late(surplus: u64) -> bool {
         LEADS,
         ONE_IS_DOWN,
         NO_LEADER,
-        BLIND,
+        UNOBSERVABLE,
         FROZEN,
         BLOCKED,
-        HEALS,
+        RECOVERS,
         JOINS,
         IS_FIRST,
-        FIRST_ANSWERS,
-        FIRST_IS_SILENT,
-        ONE_LEAVES,
-        NOBODY_LEAVES,
+        FIRST_RUNNING,
+        FIRST_DOWN,
+        PENDING_LEAVE,
+        NO_PENDING_LEAVE,
         FIVE_VOTE,
         TWO_VOTE,
     ];
     let mut random = fastrand::Rng::with_seed(1);
     (5..=120).flat_map(|grace| [grace; 16]).any(|grace| {
-        let request = Request {
-            plan: random.choice([Plan::Restart, Plan::Leave]).unwrap(),
+        let params = ShutdownParams {
+            mode: random
+                .choice([ShutdownMode::Restart, ShutdownMode::Leave])
+                .unwrap(),
             grace_period: Duration::from_secs(grace + surplus),
             is_in_pod: random.u8(..4) > 0,
             is_expected_back: random.bool(),
             is_permanent: random.bool(),
-            has_moved: random.bool(),
+            address_changed: random.bool(),
             external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
         };
         let lock = random
             .choice([
-                Lock::Taken,
-                Lock::Skipped,
-                Lock::Unknown,
-                Lock::Throttled,
+                LockResult::Taken,
+                LockResult::Skipped,
+                LockResult::Unknown,
+                LockResult::Throttled,
                 held(),
             ])
             .unwrap();
         let schedule = [0, 0, 3, grace, grace]
             .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
-        let (_, second) = end(request, lock, &schedule);
+        let (_, second) = end(params, lock, &schedule);
         let grace = Duration::from_secs(grace);
         assert!(deadline(grace) + KILL_AFTER < grace);
         Duration::from_secs(second) > deadline(grace)
@@ -668,16 +724,16 @@ fn a_stop_ends_within_each_grace_period() {
 
 #[test]
 fn a_failure_of_kubernetes_does_not_delay_the_takeover_of_the_lock() {
-    let mut stop = Progress::new(in_pod(), Duration::ZERO);
+    let mut stop = ShutdownProgress::new(in_pod(), Duration::ZERO);
     for (second, lock) in [
         (0, held()),
-        (7, Lock::Unknown),
+        (7, LockResult::Unknown),
         (8, held()),
-        (15, Lock::Unknown),
+        (15, LockResult::Unknown),
     ] {
-        stop.note(healthy(), Duration::from_secs(second));
-        stop.note_lock(lock, stop.now);
+        stop.record(healthy(), Duration::from_secs(second));
+        stop.record_lock(lock, stop.now);
     }
-    assert_eq!(overdue_holder(&stop), Some(STUCK));
-    assert_eq!(next_step(&stop), KeepVote(WhyRestart::LockHeld));
+    assert_eq!(stop.overdue_holder(), Some(STUCK));
+    assert_eq!(next_step(&stop), KeepVote(KeepVoteReason::LockHeld));
 }

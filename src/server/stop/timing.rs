@@ -1,0 +1,43 @@
+//! The timeouts of a shutdown, and how they divide up the grace period.
+//!
+//! No wait uses the last 5 s of the grace period, and every step is cancelled at the [`deadline`].
+//! That reserves 3 s for stopping the agent. Only a leave in progress may use that time.
+
+use std::time::Duration;
+
+/// How long an agent that does not leave may take to exit before it is killed. An agent can hang
+/// while replicating to an unresponsive peer, and keeps sending heartbeats meanwhile. Killing it
+/// does not harm its data.
+pub const KILL_AFTER: Duration = Duration::from_secs(3);
+/// The end of the grace period that is reserved for the final steps and for stopping the agent.
+pub const STOP_RESERVE: Duration = Duration::from_secs(5);
+/// The part of the grace period that is reserved for leaving the cluster.
+pub const LEAVE_RESERVE: Duration = Duration::from_secs(10);
+/// How long the Kubernetes API may fail before the shutdown continues without it.
+pub const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests that are rejected with 429 are retried until this much of the grace period remains.
+const THROTTLE_RESERVE: Duration = Duration::from_secs(20);
+/// How long to wait for peers when the node may be shutting down, or all servers may be stopping.
+pub const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for peers while there is no leader, in which case quorum is already lost.
+pub const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for publishing the final Event.
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the leader may take to remove a leaving server. It does so as soon as gossip reports
+/// the leave: after 0.5 s, or after 5.4 s if the agent leaves the WAN pool first.
+pub const REMOVAL_TIME: Duration = Duration::from_secs(6);
+/// The steps get this much time even if the grace period is too short for them.
+const MIN_DEADLINE: Duration = Duration::from_secs(1);
+
+/// The time after which every step except a leave in progress is cancelled.
+pub fn deadline(grace_period: Duration) -> Duration {
+    grace_period
+        .saturating_sub(KILL_AFTER + REPORT_TIMEOUT)
+        .max(MIN_DEADLINE)
+}
+
+/// The latest time at which a 429 response restarts [`KUBERNETES_TIMEOUT`]. A throttling API server
+/// is worth a long wait. An unreachable one is not, because this node may be shutting down.
+pub fn last_throttle_extension(grace_period: Duration) -> Duration {
+    grace_period.saturating_sub(THROTTLE_RESERVE + KUBERNETES_TIMEOUT)
+}
