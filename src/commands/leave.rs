@@ -1,5 +1,5 @@
-//! `convene leave`, for a preStop hook. It does what `run` does on SIGTERM, but does not stop the
-//! agent: Kubernetes does that afterwards.
+//! `convene leave`, for a preStop hook. It runs the same shutdown as `run` does on SIGTERM, but
+//! leaves stopping the agent to the kubelet.
 
 use super::started;
 use crate::cli::LeaveArgs;
@@ -10,10 +10,10 @@ use std::process::ExitCode;
 use tokio::time::Instant;
 
 pub(super) async fn leave(args: &LeaveArgs) -> Result<ExitCode, Failure> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let (config, _) = started(&args.data_dir)?;
     let context = Context::new(config).await?;
-    let outcome = shut_down(&context, &args.shutdown, begun, Trigger::PreStop).await;
+    let outcome = shut_down(&context, &args.shutdown, start_time, Trigger::PreStop).await;
     outcome.result?;
     Ok(ExitCode::SUCCESS)
 }

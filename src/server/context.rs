@@ -1,7 +1,7 @@
-//! One agent with its settings, its data directory, and its Pod in Kubernetes.
+//! The state shared by startup, monitor and shutdown: the agent's config, its data directory, and
+//! access to its Kubernetes objects.
 //!
-//! If the Kubernetes API does not answer at the start, convene queries it again when it needs the
-//! answer.
+//! Kubernetes objects are read on demand, so an API outage at startup is not permanent.
 
 use crate::server::kubernetes::{KubeApi, if_allowed};
 use crate::settings::{Advertise, Config, Role};
@@ -29,22 +29,21 @@ pub struct Context {
     pub data: DataDir,
     pub kube: KubeApi,
     pub events: Events,
-    /// What the agent's start waits for now. The start sets it, and the probes show it.
+    /// What currently blocks the agent's start. Set during startup, and reported by the probes.
     pub obstacle: watch::Sender<Option<Failure>>,
-    /// The PersistentVolumeClaim with the agent's data. `None` for any other volume, such as an
-    /// emptyDir: its data is meant to end with the Pod.
+    /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
+    /// data is meant to be deleted with the Pod.
     claim: OnceCell<Option<OwnerReference>>,
-    /// Whether the Pod is known to have the label by which its own Service selects it.
+    /// Whether the Pod is known to have the label that its per-Pod Service selects.
     in_service: AtomicBool,
     /// Whether this process started the agent with an address that outlives the Pod.
     has_stable_address: AtomicBool,
-    /// For messages about calls that convene repeats.
+    /// Rate-limits the log messages about retried calls.
     log: Mutex<Limit>,
 }
 
 impl Context {
-    /// Opens the agent's data directory, and finds out whether there is access to the Kubernetes
-    /// API.
+    /// Opens the agent's data directory, and creates a Kubernetes client if credentials exist.
     pub async fn new(mut config: Config) -> Result<Self, Failure> {
         let created = if config.create_data_dir {
             create(&config.data_dir, config.has_wrapper)
@@ -57,8 +56,8 @@ impl Context {
                 let fix = "mount a volume there, or set --create-data-dir";
                 Failure::new(Reason::DataDirUnusable, format!("{}; {fix}", chain(&error)))
             })?;
-        // Only a StatefulSet's Pods keep their names. So any other server keeps its node name from
-        // the state file.
+        // Only StatefulSet Pods keep their names. Any other server reuses the node name from its
+        // state file.
         if config.ordinal.is_none()
             && config.namespace.is_some()
             && config.node_name == config.pod_name
@@ -71,7 +70,7 @@ impl Context {
             Some(namespace) => Kube::new(Some(namespace), true).await.ok(),
             None => None,
         };
-        // Clients have no rights in the Kubernetes API, so they write no Events.
+        // Clients have no RBAC permissions, so they publish no Events.
         let server = kube.as_ref().filter(|_| config.role == Role::Server);
         let events = server
             .map(|kube| Events::new(kube, &config.pod_name))
@@ -91,8 +90,8 @@ impl Context {
         Ok(this)
     }
 
-    /// Returns what the volume says about this agent. If the state file was damaged or deleted
-    /// since the start, the running agent's command still has its address.
+    /// Returns the contents of the state file. If it was corrupted or deleted after startup, the
+    /// address is recovered from the running agent's command line.
     pub fn state(&self) -> State {
         let state = self.data.state().ok().flatten().unwrap_or_default();
         if state.node_name.is_some() {
@@ -126,21 +125,20 @@ impl Context {
         self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
     }
 
-    /// This server's own addresses, including the one that it advertised at its last start.
+    /// This server's addresses, including the one it advertised at its last start.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let mut own = self.config.own_addresses();
         own.extend(self.state().advertise);
         own
     }
 
-    /// Returns the PersistentVolumeClaim that has this server's data. `None` if there is none, or
-    /// if convene cannot read it.
+    /// Returns the PVC that holds this server's data. `None` if there is none or it is unreadable.
     pub async fn claim(&self) -> Option<&OwnerReference> {
         self.try_claim().await.ok()?
     }
 
-    /// Fails if this server's claim is unknown, since the Kubernetes API does not answer, or since
-    /// convene has no right to ask. Then the next call tries again: the right may come later.
+    /// Like [`Self::claim`], but fails if the Kubernetes API is unavailable or denies the request.
+    /// Failures are not cached, because the permission may be granted later.
     pub async fn try_claim(&self) -> Result<Option<&OwnerReference>, Error> {
         self.claim
             .get_or_try_init(|| self.find_claim())
@@ -171,8 +169,8 @@ impl Context {
         Ok(None)
     }
 
-    /// Adds this Pod to its own Service, since an earlier shutdown may have removed it. Does
-    /// nothing after a success.
+    /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.
+    /// Does nothing once it has succeeded.
     pub async fn add_to_service(&self) {
         if self.in_service.load(Relaxed) {
             return;
@@ -180,13 +178,13 @@ impl Context {
         match if_allowed(self.set_reachable(true).await) {
             Ok(_) => self.in_service.store(true, Relaxed),
             Err(error) if self.may_log() => {
-                info!(%error, "could not set this Pod's label {}; trying again", pod::REACHABLE);
+                info!(%error, "could not set this Pod's label {}; retrying", pod::REACHABLE);
             }
             Err(_) => {}
         }
     }
 
-    /// Sets the label by which this server's own Service selects the Pod.
+    /// Sets the label that the per-Pod Service selects.
     pub async fn set_reachable(&self, is_reachable: bool) -> Result<(), Error> {
         self.in_service.store(false, Relaxed);
         let change = json!({"metadata": {"labels": {pod::REACHABLE: is_reachable.to_string()}}});
@@ -196,30 +194,30 @@ impl Context {
             .await
     }
 
-    /// Whether to log that a call still fails: once in 10 s, whatever convene tries.
+    /// Whether a failed retry may be logged now. All callers share a limit of one message per 10 s.
     pub fn may_log(&self) -> bool {
         self.log.lock().is_ok_and(|mut limit| limit.allows())
     }
 
-    /// The Kubernetes API and the StatefulSet's name. The names of the cluster marker and the
-    /// restart lock begin with it.
+    /// Returns the Kubernetes client and the StatefulSet's name, which prefixes the names of the
+    /// cluster marker and the restart lock.
     pub fn stateful_set_api(&self) -> Result<(&Kube, &str), Error> {
         let Some(ordinal) = &self.config.ordinal else {
             return Err(Error::NoAccess(
-                "this is no Pod of a StatefulSet".to_owned(),
+                "this Pod does not belong to a StatefulSet".to_owned(),
             ));
         };
         Ok((self.kube.client()?, &ordinal.stateful_set))
     }
 
-    /// Reads this server's StatefulSet. For any other Pod, that is forbidden.
+    /// Reads this server's StatefulSet. Fails as forbidden if the Pod does not belong to one.
     pub async fn stateful_set(&self) -> Result<Option<StatefulSet>, Error> {
         let (kube, name) = self.stateful_set_api()?;
         kube.get(name).await
     }
 
-    /// How to reach Consul's APIs. If the user configured no token, uses that of HashiCorp's Helm
-    /// chart.
+    /// Returns the client for Consul's APIs. If the user configured no token, it uses the bootstrap
+    /// token of HashiCorp's Helm chart.
     pub async fn agent_client(&self) -> AgentClient {
         let mut agent_client = self.config.agent_client.clone();
         if let Some(name) = self.config.chart_secret()

@@ -1,15 +1,15 @@
-//! The only code of a server that counts majorities:
+//! All majority calculations of a server:
 //!
-//! | in | for | question |
+//! | type | used by | decides |
 //! |---|---|---|
-//! | [`ClusterView`] | the monitor and the stop | Do the others work without this server? |
-//! | [`Discovery`] | the start, which has no agent to ask | Do the others have a leader, or can they elect one? |
-//! | [`Replicas`] | fast failover | Do most Pods answer? |
+//! | [`ClusterView`] | the monitor and the shutdown | Do the other voters have a quorum without this server? |
+//! | [`Discovery`] | the startup, before the agent runs | Do the other servers have a leader, or can they elect one? |
+//! | [`Replicas`] | fast failover | Is a majority of the Pods reachable? |
 //!
-//! Raft's heartbeats do not touch the disk, so a server that names a leader may store nothing. A
-//! voter **keeps up** if its log has reached the entry at which the leader's log ended. If that is
-//! unknown, the voter counts for a stop, which happens anyway. It never counts for an action that
-//! convene takes by itself.
+//! Raft heartbeats do not touch the disk, so a server can report a leader while it persists
+//! nothing. A voter is **caught up** if its log has reached what was the leader's last entry at the
+//! time of the query. A voter whose log is unknown counts as caught up for a shutdown, which
+//! happens anyway, but never for an auto-repair action.
 
 use crate::server::peers::{Discovery, Peer, View};
 use crate::server::view::{ClusterView, Commits, Position, Replicas, Servers};
@@ -23,67 +23,67 @@ use std::net::SocketAddr;
 const UNBOUNDED: LogEnd = (u64::MAX, u64::MAX);
 
 /// Whether `holds` is true of a majority of `servers`.
-fn most(servers: &Servers, holds: impl Fn(&SocketAddr) -> bool) -> bool {
+fn majority_of(servers: &Servers, holds: impl Fn(&SocketAddr) -> bool) -> bool {
     is_majority(servers.iter().filter(|it| holds(it)).count(), servers.len())
 }
 
-/// Whether the voters that stay need fewer votes for a quorum after some others have left.
+/// Whether the quorum size shrinks when the `leaving` voters leave and the `staying` ones remain.
 pub fn leave_lowers_quorum(leaving: usize, staying: usize) -> bool {
     staying > 0 && needed(leaving + staying) > needed(staying)
 }
 
 impl ClusterView {
-    /// The voters, with this server. Empty while the peers are unknown, so nothing is a majority.
+    /// The voters, including this server. Empty if the peers are unknown, so nothing is a majority.
     pub fn voters(&self) -> Servers {
         &self.peers.clone().unwrap_or_default() - &self.non_voters
     }
 
-    /// Whether another server has just joined, and does not vote yet.
+    /// Whether a server has joined but is not a voter yet.
     pub fn has_joining(&self) -> bool {
         !self.non_voters.is_empty()
     }
 
-    /// The other voters that name a leader.
+    /// The other voters that report a leader.
     pub fn led(&self) -> Servers {
         let mut voters = self.voters();
-        voters.retain(|voter| self.is_led(voter));
+        voters.retain(|voter| self.reports_leader(voter));
         voters
     }
 
-    fn is_led(&self, server: &SocketAddr) -> bool {
+    fn reports_leader(&self, server: &SocketAddr) -> bool {
         self.others
             .get(server)
             .is_some_and(|it| it.leader.is_some())
     }
 
-    /// The voters in [`Self::led`] that are known not to keep up.
+    /// The voters in [`Self::led`] that are known to lag behind the leader.
     pub fn behind(&self) -> Servers {
         let mut voters = self.led();
-        voters.retain(|voter| self.keeps_up(voter) == Some(false));
+        voters.retain(|voter| self.is_caught_up(voter) == Some(false));
         voters
     }
 
-    fn keeps_up(&self, server: &SocketAddr) -> Option<bool> {
+    fn is_caught_up(&self, server: &SocketAddr) -> Option<bool> {
         let is_blocked = self.is_leader_blocked && self.answer.leader() == Some(*server);
         Some(!is_blocked && self.others.get(server)?.log_end? >= self.leaders_end()?)
     }
 
-    /// The other voters that count for a stop.
+    /// The other voters that report a leader and are not known to lag. A shutdown relies on these.
     pub fn storing(&self) -> Servers {
         &self.led() - &self.behind()
     }
 
-    /// Whether `servers` are a majority of the voters without this server.
+    /// Whether `servers` include a majority of the voters, not counting this server.
     pub fn are_majority(&self, servers: &Servers) -> bool {
-        most(&self.voters(), |voter| {
+        majority_of(&self.voters(), |voter| {
             servers.contains(voter) && !self.own.contains(voter)
         })
     }
 
-    /// Whether a majority is known to keep up without this server.
+    /// Whether a majority is known to be caught up, not counting this server.
     pub fn majority_keeps_up(&self) -> bool {
-        most(&self.voters(), |voter| {
-            self.is_led(voter) && self.keeps_up(voter) == Some(true)
+        majority_of(&self.voters(), |voter| {
+            self.reports_leader(voter) && self.is_caught_up(voter) == Some(true)
         })
     }
 
@@ -126,61 +126,64 @@ impl ClusterView {
         self.others.get(server)?.log_end
     }
 
-    /// Whether this server can restart now and the cluster keeps its leader. With one or two
-    /// voters, every restart costs the quorum. So only a server that votes soon is worth a wait.
+    /// Whether this server can restart now without costing quorum. With one or two voters every
+    /// restart costs it, so waiting helps only if another server is about to become a voter.
     pub fn allow_restart(&self) -> bool {
         self.are_majority(&self.storing())
             || matches!(self.voters().len(), 1 | 2) && !self.has_joining()
     }
 
-    /// Whether the cluster has a majority without this server and one more.
+    /// Whether the cluster keeps a majority without this server and one other voter.
     pub fn can_spare_two(&self) -> bool {
         let voters = self.voters().len();
         is_majority(voters.saturating_sub(2), voters)
     }
 
-    /// Whether the others are a majority of the voters that remain after this server has left.
+    /// Whether the healthy voters are a majority of those that remain after this server leaves.
     pub fn keep_quorum_after_leave(&self) -> bool {
         let is_peer = self.peers.iter().any(|peers| !peers.is_disjoint(&self.own));
         is_peer && is_majority(self.storing().len(), self.voters().len().saturating_sub(1))
     }
 
-    /// Whether the `external` voters can continue the cluster by themselves: all of them still
-    /// vote, and most of them see a leader.
+    /// Whether the `external` voters can run the cluster on their own: all of them are still
+    /// voters, and most of them report a leader.
     pub fn go_on(&self, external: &Servers) -> bool {
-        external.is_subset(&self.voters()) && most(external, |voter| self.is_led(voter))
+        external.is_subset(&self.voters())
+            && majority_of(external, |voter| self.reports_leader(voter))
     }
 
-    /// Whether another server and its followers are a majority of `peers`. A follower names a dead
-    /// leader for some seconds, so only a fresh contact counts. Followers without a vote count too:
-    /// a leader without a majority of the voters resigns before this server would miss it.
+    /// Whether another leader and its followers are a majority of `peers`.
+    ///
+    /// A follower keeps reporting a dead leader for several seconds, so only recent contact counts.
+    /// Non-voters count too, because a leader without a majority of the voters steps down before
+    /// this server's election timeout.
     pub fn has_other_leader(&self, peers: &Servers) -> bool {
-        let named: Vec<_> = self
+        let reported: Vec<_> = self
             .others
             .values()
             .filter(|other| other.has_fresh_contact)
             .filter_map(|other| other.leader)
             .filter(|leader| !self.own.contains(leader))
             .collect();
-        named.iter().any(|leader| {
-            let followers = named.iter().filter(|other| *other == leader).count();
+        reported.iter().any(|leader| {
+            let followers = reported.iter().filter(|other| *other == leader).count();
             is_majority(followers + 1, peers.len())
         })
     }
 }
 
 impl Discovery {
-    /// Whether a majority of the leader's voters sees that leader, with a view that `agrees`.
+    /// Whether a majority of the leader's voters reports that leader and satisfies `agrees`.
     pub fn most_follow_leader(&self, agrees: impl Fn(&View) -> bool) -> bool {
         self.leader().is_some_and(|(_, leaders_view, leader)| {
-            most(&leaders_view.possible_voters(), |voter| {
+            majority_of(&leaders_view.possible_voters(), |voter| {
                 self.views_at(voter)
                     .any(|view| view.leader == Some(leader) && agrees(view))
             })
         })
     }
 
-    /// Whether this server and the others that `counts` accepts are a majority of so many
+    /// Whether this server and the peers that satisfy `counts` are a majority in a cluster of size
     /// `servers`.
     pub fn completes_majority(&self, servers: usize, counts: impl Fn(&Peer) -> bool) -> bool {
         is_majority(
@@ -189,7 +192,7 @@ impl Discovery {
         )
     }
 
-    /// Whether this server and those that run with their data are a majority of the voters.
+    /// Whether this server and the peers that are running with data are a majority of the voters.
     pub fn can_elect(&self, raft_peers: &[RaftPeer], node_id: Option<&str>) -> bool {
         let voters = raft_peers.iter().filter(|peer| peer.voter);
         let running = voters
@@ -202,14 +205,14 @@ impl Discovery {
 }
 
 impl View {
-    /// Whether the servers that have these views are enough to elect a leader of this cluster.
+    /// Whether `voters` are enough to elect a leader in this Raft configuration.
     pub fn can_be_led_by(&self, voters: &[&Self]) -> bool {
         is_majority(voters.len(), self.possible_voters().len())
     }
 }
 
 impl Replicas {
-    /// Whether `holds` is true of a majority of the Pods that the StatefulSet should have.
+    /// Whether `holds` is true of a majority of the StatefulSet's desired replicas.
     pub fn most(&self, holds: impl Fn(&Pod) -> bool) -> bool {
         is_majority(self.pods.iter().filter(|it| holds(it)).count(), self.count)
     }

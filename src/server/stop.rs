@@ -1,17 +1,19 @@
-//! Shuts a server down: finds out why it stops, does the steps before its agent stops, and writes
-//! one Event about these steps.
+//! Shuts down a server: determines the cause, runs the steps that precede stopping the agent, and
+//! reports them in one Event.
 //!
-//! A server that **leaves** is removed from the Raft peers, so the quorum gets smaller. A server
-//! that **stays** keeps its vote while it is away. Two decisions say which of the two happens:
+//! A server that **leaves** is removed from the Raft configuration, which shrinks the quorum. A
+//! server that **stays** keeps its vote while it is down. Two decisions determine which happens:
 //!
-//! 1. [`cause::mode`] chooses a mode by the cause of the stop. Its module has the table.
-//! 2. The [`rules`] say when the server may stop. A server that was meant to leave stays after all
-//!    if its leave would harm the cluster.
+//! 1. [`cause::choose_mode`] selects a mode from the cause of the shutdown.
+//! 2. The [`rules`] decide when the server may stop, and cancel a leave that would harm the
+//!    cluster.
 //!
-//! The agent stops in any case. Before a restart or a leave, the server takes the **restart lock**,
-//! a Lease that lets one server go at a time. Without Kubernetes' rights, there is no lock.
+//! The agent is stopped either way. Before a restart or a leave, the server takes the **restart
+//! lock**, a Lease that lets one server go down at a time. Without RBAC permissions there is no
+//! lock.
 //!
-//! Clients need neither decision: see `by_itself`.
+//! Dependencies point one way: [`observation`], then [`progress`], then [`rules`], then the actions
+//! in `steps`, `leave` and [`leadership`]. Clients bypass all of this: see `self_leave`.
 
 pub mod cause;
 pub mod leadership;
@@ -55,19 +57,19 @@ use tracing::{info, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What has begun a shutdown.
+/// What started a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trigger {
-    /// `convene run` has received this signal.
+    /// `convene run` received this signal.
     Signal(Signal),
-    /// `convene run` has found that the server's own Service has another address.
+    /// `convene run` detected that the per-Pod Service has a new address.
     AddressChanged,
-    /// `convene leave` runs as a preStop hook. kubelet stops the agent afterwards.
+    /// `convene leave` runs as a preStop hook. The kubelet stops the agent afterwards.
     PreStop,
 }
 
 impl Trigger {
-    /// The signal with which convene would stop the agent. `None` if kubelet stops it.
+    /// The signal that convene would stop the agent with. `None` if the kubelet stops it.
     fn signal(self) -> Option<Signal> {
         match self {
             Self::Signal(signal) => Some(signal),
@@ -77,24 +79,24 @@ impl Trigger {
     }
 }
 
-/// The result of the steps before the agent stops, and how to stop the agent.
+/// The result of [`shut_down`], and how the caller should stop the agent.
 #[derive(Debug)]
 pub struct Outcome {
     /// The signal that stops the agent.
     pub signal: Signal,
-    /// How long the agent may take to stop after the signal.
+    /// How long the agent may take to exit after the signal.
     pub kill_after: Duration,
-    /// An error if the server had to leave the cluster, but could not.
+    /// An error if the server should have left the cluster but could not.
     pub result: Result<(), Failure>,
-    /// Set if the agent exited in the middle of its leave. A new agent can complete the leave if it
-    /// answers before this time.
+    /// Set if the agent exited in the middle of its leave. A restarted agent can complete the leave
+    /// if its API is up before this time.
     pub complete_before: Option<Instant>,
 }
 
 impl Default for Outcome {
     fn default() -> Self {
         Self {
-            // SIGINT could make the agent leave.
+            // SIGINT would make the agent leave.
             signal: Signal::SIGTERM,
             kill_after: KILL_AFTER,
             result: Ok(()),
@@ -108,33 +110,32 @@ struct Shutdown<'a> {
     cause: Cause,
     local: Local,
     state: State,
-    begun: Instant,
+    started: Instant,
     progress: ShutdownProgress,
-    /// The Raft peer that this server watches, since it may not read its StatefulSet.
+    /// The Raft peer with the first ordinal. Looked up only if the StatefulSet is not readable.
     first_ordinal: OnceCell<Option<SocketAddr>>,
     costs_quorum: bool,
-    left: LeaveStatus,
-    /// What each step did. The last Event reports these texts.
+    leave_status: LeaveStatus,
+    /// A summary of each step, for the final Event.
     steps: Vec<String>,
     /// How long each step took, in seconds, for the metrics.
     durations: BTreeMap<String, f64>,
 }
 
-/// Does all steps before the agent stops. Then the caller sends the agent a signal, or kubelet
-/// does.
+/// Runs all steps that precede stopping the agent. The caller or the kubelet signals it afterwards.
 pub async fn shut_down(
     context: &Context,
     args: &ShutdownArgs,
-    begun: Instant,
+    started: Instant,
     trigger: Trigger,
 ) -> Outcome {
     let signal = trigger.signal();
-    // These agents leave the cluster by themselves, so they need none of the steps below.
+    // These agents leave the cluster on their own, so they need none of the steps below.
     if context.config.role == Role::Client
         || signal.is_some_and(|signal| context.config.leaves_on(signal))
     {
         let signal = signal.unwrap_or(Signal::SIGTERM);
-        let until = begun + args.grace_period.saturating_sub(REPORT_TIMEOUT);
+        let until = started + args.grace_period.saturating_sub(REPORT_TIMEOUT);
         self_leave::leave_before_signal(context, signal, until).await;
         return Outcome {
             signal,
@@ -149,7 +150,7 @@ pub async fn shut_down(
     } = match trigger {
         Trigger::AddressChanged => FoundCause::without_pod(Cause::AddressChanged),
         Trigger::Signal(_) | Trigger::PreStop => {
-            let found = find_cause(context, begun, args.grace_period);
+            let found = find_cause(context, started, args.grace_period);
             let found = timeout(timing::deadline(args.grace_period), found).await;
             found.unwrap_or(FoundCause::without_pod(Cause::Unknown))
         }
@@ -172,21 +173,21 @@ pub async fn shut_down(
         .as_ref()
         .and_then(|pod| pod.metadata.deletion_grace_period_seconds?.try_into().ok())
         .map_or(args.grace_period, Duration::from_secs);
-    // Only the Event about an invalid annotation can take time.
-    let annotated = timeout_at(
-        begun + timing::deadline(grace_period),
+    // This can block only on publishing the Event about an invalid annotation.
+    let leave_annotation = timeout_at(
+        started + timing::deadline(grace_period),
         leave_override(context, pod.as_ref()),
     )
     .await
     .unwrap_or(None);
-    let leave = annotated.unwrap_or(args.leave);
+    let leave = leave_annotation.unwrap_or(args.leave);
     let mode = choose_mode(cause, leave, state.outlives_pod);
     info!(?cause, plan = ?mode, "shutting down: {cause}");
     if trigger == Trigger::PreStop && cause == Cause::NoAccess && leave == Leave::Auto {
         info!(
             reason = %Reason::KubernetesForbidden,
-            "convene may not read this Pod, so it cannot tell a command by hand from the preStop \
-             hook. It acts as if the Pod were being deleted"
+            "no permission to read this Pod, so convene cannot tell a manual run from the preStop \
+             hook, and assumes that the Pod is being deleted"
         );
     }
     let params = ShutdownParams {
@@ -203,11 +204,11 @@ pub async fn shut_down(
         cause,
         local,
         state,
-        begun,
-        progress: ShutdownProgress::new(params, begun.elapsed()),
+        started,
+        progress: ShutdownProgress::new(params, started.elapsed()),
         first_ordinal: OnceCell::new(),
         costs_quorum: false,
-        left: LeaveStatus::StillVoter,
+        leave_status: LeaveStatus::StillVoter,
         steps: Vec::new(),
         durations: BTreeMap::new(),
     };
@@ -216,26 +217,27 @@ pub async fn shut_down(
         shutdown.record_leave().await;
     }
     let reason = shutdown.report(trigger, &result).await;
-    // A person who types `convene leave` expects a leave.
+    // An operator who runs `convene leave` by hand expects a leave, so explain why there was none.
     if trigger == Trigger::PreStop && (mode != ShutdownMode::Leave || reason == Reason::Restarting)
     {
-        let fix = force_leave_hint(annotated);
+        let fix = force_leave_hint(leave_annotation);
         info!(
             fix,
-            "this server stays in the cluster, since {}",
+            "this server stays in the cluster, because {}",
             stay_explanation(cause, leave, mode)
         );
     }
-    let is_interrupted = shutdown.left == LeaveStatus::Interrupted;
+    let is_interrupted = shutdown.leave_status == LeaveStatus::Interrupted;
     Outcome {
         result: result.map(drop),
-        complete_before: is_interrupted.then(|| begun + grace_period.saturating_sub(LEAVE_RESERVE)),
+        complete_before: is_interrupted
+            .then(|| started + grace_period.saturating_sub(LEAVE_RESERVE)),
         ..Outcome::default()
     }
 }
 
-/// If this whole StatefulSet stops, returns the voters outside of it that continue the cluster.
-/// Empty if there are none, if they see no leader, or if they need no server to leave.
+/// Returns the voters outside this StatefulSet that keep the cluster running without it. Empty if
+/// there are none, if they report no leader, or if they do not need this server to leave.
 async fn healthy_external_voters(context: &Context, local: &Local) -> Servers {
     let until = Instant::now() + QUICK_TIMEOUT;
     let voters = timeout_at(until, external_voters(context, &local.agent)).await;
@@ -256,7 +258,7 @@ async fn healthy_external_voters(context: &Context, local: &Local) -> Servers {
 fn not_left(why: &str) -> Failure {
     Failure::new(
         Reason::NotLeft,
-        format!("this server did not leave the cluster, since {why}"),
+        format!("this server did not leave the cluster, because {why}"),
     )
 }
 
@@ -264,12 +266,13 @@ impl Shutdown<'_> {
     async fn execute(&mut self, mode: ShutdownMode) -> Result<Reason, Failure> {
         match mode {
             ShutdownMode::Stop => {
-                // The other servers may keep running, for example if only this node shuts down.
+                // The other servers may keep running, for example if only this node is shutting
+                // down.
                 self.transfer_leadership_quickly().await;
                 return Ok(Reason::Stopping);
             }
-            // Autopilot must not remove this server while it is away. In a new cluster, convene may
-            // have lacked the token to turn that cleanup off so far.
+            // Autopilot must not remove this server while it is down. In a new cluster, convene may
+            // not have had the token to disable dead server cleanup until now.
             ShutdownMode::Restart => {
                 let _ = timeout(
                     POLL_INTERVAL * 2,
@@ -290,27 +293,27 @@ impl Shutdown<'_> {
             Verdict::RestartWithoutQuorum => {
                 self.costs_quorum = true;
                 self.steps
-                    .push("no majority is known to work without this server".to_owned());
+                    .push("could not confirm a quorum without this server".to_owned());
                 self.restart().await
             }
             Verdict::NoCluster => Ok(Reason::Restarting),
             Verdict::Stay(why) => Ok(self.stay(why).await),
             Verdict::GiveUp => Err(not_left(&format!(
-                "the others would have no quorum: {}",
-                self.voters()
+                "the remaining voters would have no quorum: {}",
+                self.voter_summary()
             ))),
         }
     }
 
     async fn restart(&mut self) -> Result<Reason, Failure> {
-        let waits_since = self.begun + self.progress.lock.finished_at().unwrap_or_default();
-        if waits_since.elapsed() >= POLL_INTERVAL * 2 {
-            self.step("voters", &self.voters(), waits_since);
+        let waiting_since = self.started + self.progress.lock.finished_at().unwrap_or_default();
+        if waiting_since.elapsed() >= POLL_INTERVAL * 2 {
+            self.record_step("voters", &self.voter_summary(), waiting_since);
         }
         let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
         match self.progress.keep_vote_reason {
             Some(KeepVoteReason::LockHeld) => {
-                return Err(not_left("another one is still restarting"));
+                return Err(not_left("another server holds the lock"));
             }
             Some(KeepVoteReason::FirstOrdinal) => {
                 let why = "this server has the first ordinal, which no scale-down removes, so it \
@@ -323,7 +326,7 @@ impl Shutdown<'_> {
     }
 
     async fn stay(&mut self, why: StayReason) -> Reason {
-        // Of five servers, three may go on.
+        // In a cluster of five, the other three servers may keep running.
         if why == StayReason::FirstOrdinalDown {
             self.transfer_leadership_quickly().await;
         }
@@ -332,36 +335,36 @@ impl Shutdown<'_> {
     }
 
     fn deadline(&self) -> Instant {
-        self.begun + timing::deadline(self.progress.params.grace_period)
+        self.started + timing::deadline(self.progress.params.grace_period)
     }
 
-    /// Describes the voters of the last view.
-    fn voters(&self) -> String {
+    /// Summarizes the voters in the latest observation, for messages.
+    fn voter_summary(&self) -> String {
         let cluster = &self.progress.observed.cluster;
         if cluster.peers.is_none() {
-            return "neither the agent's API nor its server port has answered".to_owned();
+            return "neither the agent's API nor its RPC port responded".to_owned();
         }
         format!(
-            "{} other servers kept up with a leader, and the cluster has {} voters",
+            "{} other servers were caught up with a leader, and the cluster has {} voters",
             cluster.storing().len(),
             cluster.voters().len()
         )
     }
 
-    /// Remembers what a step did and how long it took, for the last Event and the metrics.
-    fn step(&mut self, name: &str, text: &str, begun: Instant) {
-        let seconds = begun.elapsed().as_secs_f64();
+    /// Records a step's summary for the final Event, and its duration for the metrics.
+    fn record_step(&mut self, name: &str, text: &str, started: Instant) {
+        let seconds = started.elapsed().as_secs_f64();
         self.durations.insert(name.to_owned(), seconds);
         self.steps.push(format!("{text} ({seconds:.1} s)"));
     }
 
-    /// Writes one Event and one log line about all steps, and returns their reason.
+    /// Reports all steps in one Event and one log line, and returns the reason used.
     async fn report(&mut self, trigger: Trigger, result: &Result<Reason, Failure>) -> Reason {
         let reason = result.clone().unwrap_or_else(|failure| {
             self.steps.push(failure.message);
             failure.reason
         });
-        // The container may restart, but a person may just as well have typed `convene leave`.
+        // This may be a container restart, or just an operator running `convene leave`.
         let may_keep_running =
             trigger == Trigger::PreStop && self.cause == Cause::ContainerRestarted;
         if may_keep_running && self.steps.is_empty() {
@@ -374,7 +377,7 @@ impl Shutdown<'_> {
             self.steps.join("; ")
         };
         let message = format!("{}: {steps}", self.cause);
-        let took_ms = self.begun.elapsed().as_millis() as u64;
+        let took_ms = self.started.elapsed().as_millis() as u64;
         let type_ = if result.is_err() || self.costs_quorum {
             warn!(%reason, took_ms, "{message}");
             EventType::Warning
@@ -387,11 +390,11 @@ impl Shutdown<'_> {
         reason
     }
 
-    fn remember(&self, change: impl FnOnce(&mut State)) {
-        let remembered = remember(self.context, |volume| {
+    fn update_state(&self, change: impl FnOnce(&mut State)) {
+        let written = remember(self.context, |volume| {
             change(volume.state.get_or_insert_default());
         });
-        if let Err(failure) = remembered.map_err(Failure::from) {
+        if let Err(failure) = written.map_err(Failure::from) {
             warn!(reason = %Reason::VolumeNotWritable, %failure, "could not write the state file");
         }
     }

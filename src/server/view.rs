@@ -1,7 +1,7 @@
-//! What is known of this server, its disk and the other servers, as plain data. [`super::observe`]
-//! fills it, and [`super::quorum`] counts in it.
+//! Observations of this server, its disk and its peers, as plain data. [`super::observe`] collects
+//! them, and [`super::quorum`] computes majorities from them.
 //!
-//! `None` means unknown, unless a comment says otherwise. Unknown is no evidence.
+//! `None` means unknown unless documented otherwise, and is never evidence of a fault.
 
 use convene_consul::rpc::LogEnd;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -10,60 +10,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Servers, by the addresses of their server ports.
+/// A set of servers, identified by their RPC addresses.
 pub type Servers = BTreeSet<SocketAddr>;
 
-/// What this agent has answered to the question who leads.
+/// The result of querying the local agent for the leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Answer {
     Leader(SocketAddr),
     NoLeader,
-    /// A client reaches no server that it could ask.
+    /// The agent is a client, and cannot reach any server.
     NoServer,
-    /// Nothing listens: the agent starts, or has ended.
+    /// The connection was refused: the agent is starting or has exited.
     Refused,
-    /// No answer came in time.
+    /// The request timed out.
     Silent,
-    /// The agent works, but has refused the call for one of its limits.
+    /// The agent is running, but rejected the request because of a rate or connection limit.
     Limited,
-    /// convene could not ask, for example without a certificate.
+    /// convene could not send the request, for example because it lacks a certificate.
     #[default]
     Unknown,
 }
 
-/// What a server has told at its server port.
+/// The Raft status that a server reported on its RPC port.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// `None` if the server knows no leader.
+    /// `None` if the server reports no leader.
     pub leader: Option<SocketAddr>,
     pub peers: Option<Servers>,
     pub log_end: Option<LogEnd>,
-    /// Whether the server has heard a leader, or has voted, within a second.
+    /// Whether the server was contacted by a leader, or granted a vote, within the last second.
     pub has_fresh_contact: bool,
 }
 
-/// The cluster, as this server sees it.
+/// The cluster as observed from this server.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
-    /// The addresses by which Raft may know this server.
+    /// The addresses under which this server may appear in the Raft configuration.
     pub own: Servers,
     pub answer: Answer,
     pub log_end: Option<LogEnd>,
-    /// This server's Raft peers, with itself. Empty if it was never part of a cluster.
+    /// The Raft peers, including this server. Empty if it never joined a cluster.
     pub peers: Option<Servers>,
-    /// The peers that are known to have no vote. Only a token with `operator:read` shows them.
+    /// The peers that are known to be non-voters. With ACLs, this needs `operator:read`.
     pub non_voters: Servers,
-    /// The other servers that have answered. The leader was asked before its followers.
+    /// The other servers that responded. The leader is queried before its followers.
     pub others: BTreeMap<SocketAddr, Report>,
-    /// Whether the leader is known to take no writes, as while it waits for its disk.
+    /// Whether the leader is known not to process writes, for example while it waits for its disk.
     pub is_leader_blocked: bool,
 }
 
-/// This server's StatefulSet and its Pods, as the Kubernetes API has returned them.
+/// This server's StatefulSet and its Pods, as returned by the Kubernetes API.
 #[derive(Debug, Clone, Default)]
 pub struct Replicas {
     pub stateful_set: StatefulSet,
-    /// How many Pods there should be.
+    /// The desired number of replicas.
     pub count: usize,
     pub pods: Vec<Pod>,
 }
@@ -153,8 +153,8 @@ impl ClusterView {
             Some(leader) if self.log_end.is_some() && self.log_end < leader.log_end => {
                 Position::Behind
             }
-            // A server that cannot store resigns as soon as it is elected, but the others still
-            // name it.
+            // A server that cannot persist entries steps down as soon as it is elected, but its
+            // followers still report it as the leader.
             Some(leader) if leader.leader != self.answer.leader() => Position::NoLeader,
             Some(leader) if self.log_end.and(leader.log_end).is_some() => Position::Level,
             _ => Position::Unknown,

@@ -2,22 +2,23 @@
 //! time.
 //!
 //! A server takes the lock before it shuts down, and releases the lock when it is ready again. The
-//! Lease names the server that holds the lock, and this name stays the same when the Pod is
-//! replaced. The lock does not expire. But another server takes over the lock after it has waited
-//! for the same holder for half of its own grace period, or if the holder was scaled down and left.
+//! holder identity is the Pod name, so it survives the Pod's replacement. The lock does not expire.
+//! Instead, another server takes it over after waiting for the same holder for half of its own
+//! grace period, or immediately if the holder was scaled down and has left.
 
 use crate::{Error, Kube};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+/// A handle through which one server takes and releases the restart lock.
 pub struct RestartLock {
     kube: Kube,
     name: String,
     server: String,
 }
 
-/// Whether `server` is allowed to take the lock from `holder`. `overdue` is the holder for which
-/// `server` has already waited long enough.
+/// Whether `server` is allowed to take the lock from `holder`. `overdue` is a holder that may be
+/// preempted.
 pub fn may_take(holder: Option<&str>, server: &str, overdue: Option<&str>) -> bool {
     holder.is_none_or(|holder| holder.is_empty() || holder == server || overdue == Some(holder))
 }
@@ -31,8 +32,8 @@ impl RestartLock {
         }
     }
 
-    /// Takes the lock, even from the server `overdue`, which has held it for too long. If another
-    /// server holds it, returns its name.
+    /// Takes the lock, preempting the holder `overdue` if necessary. Returns `None` on success, and
+    /// the holder's name if another server has the lock.
     pub async fn take(&self, overdue: Option<&str>) -> Result<Option<String>, Error> {
         loop {
             let mut lease = self
@@ -44,28 +45,32 @@ impl RestartLock {
             if !may_take(holder, &self.server, overdue) {
                 return Ok(holder.map(str::to_owned));
             }
-            // Write the Lease even if this server already holds the lock, so that an earlier
-            // request to release it fails.
-            if self.hand_to(&mut lease, Some(self.server.clone())).await? {
+            // Write the Lease even if this server already holds the lock, so that a delayed release
+            // from earlier fails with a conflict.
+            if self
+                .set_holder(&mut lease, Some(self.server.clone()))
+                .await?
+            {
                 return Ok(None);
             }
         }
     }
 
+    /// Releases the lock if this server holds it.
     pub async fn release(&self) -> Result<(), Error> {
         while let Some(mut lease) = self.kube.get::<Lease>(&self.name).await? {
-            if holder(&lease) != Some(&self.server) || self.hand_to(&mut lease, None).await? {
+            if holder(&lease) != Some(&self.server) || self.set_holder(&mut lease, None).await? {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn hand_to(&self, lease: &mut Lease, holder: Option<String>) -> Result<bool, Error> {
+    /// Writes the new holder. Returns false if the Lease was modified concurrently.
+    async fn set_holder(&self, lease: &mut Lease, holder: Option<String>) -> Result<bool, Error> {
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = holder;
-        // Without a change, Kubernetes keeps the resource version, and another server that writes
-        // now would not notice this.
+        // A no-op update keeps the resourceVersion, so a concurrent writer would get no conflict.
         spec.lease_transitions = Some(spec.lease_transitions.unwrap_or_default().wrapping_add(1));
         self.kube.write(lease).await
     }
@@ -92,14 +97,14 @@ mod tests {
     use super::may_take;
 
     #[test]
-    fn who_may_take_the_lock() {
+    fn lock_is_available_if_free_own_or_overdue() {
         for (holder, overdue, may) in [
             (None, None, true),
             (Some(""), None, true),
             (Some("consul-server-1"), None, true),
             (Some("consul-server-2"), None, false),
             (Some("consul-server-2"), Some("consul-server-2"), true),
-            // Another server has taken the lock from the overdue one first.
+            // Another server preempted the overdue holder first.
             (Some("consul-server-0"), Some("consul-server-2"), false),
         ] {
             assert_eq!(

@@ -9,7 +9,7 @@ pub fn servers(numbers: &[u8]) -> Servers {
     numbers.iter().copied().map(at).collect()
 }
 
-/// Returns what the server `own` sees in a healthy cluster whose logs end at entry 9.
+/// Returns the view of server `own` in a healthy cluster whose last log index is 9.
 pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
     let peers: Servers = (0..size).map(at).collect();
     let report = |number| Report {
@@ -32,7 +32,7 @@ pub fn healthy(size: u8, own: u8, leader: u8) -> ClusterView {
 }
 
 #[test]
-fn a_majority_must_remain() {
+fn restart_and_leave_require_a_remaining_majority() {
     let faults: [fn(&mut Report); 2] = [|it| it.leader = None, |it| it.log_end = Some((1, 8))];
     for (voters, working, restart, leave) in [
         (0, 0, false, false),
@@ -53,11 +53,14 @@ fn a_majority_must_remain() {
     }
     let mut view = healthy(3, 0, 0);
     view.non_voters = servers(&[2]);
-    assert!(!view.allow_restart(), "a third server votes soon");
+    assert!(
+        !view.allow_restart(),
+        "a third server is about to become a voter"
+    );
 }
 
 #[test]
-fn an_unknown_log_counts_only_for_a_stop_and_a_blocked_leader_never() {
+fn shutdown_counts_an_unknown_log_but_not_a_blocked_leader() {
     let mut view = healthy(3, 2, 0);
     assert!(view.allow_restart() && view.majority_keeps_up());
     view.others.get_mut(&at(1)).unwrap().log_end = None;
@@ -70,8 +73,8 @@ fn an_unknown_log_counts_only_for_a_stop_and_a_blocked_leader_never() {
 }
 
 #[test]
-fn a_cluster_goes_on_only_with_all_of_its_voters() {
-    // With three servers, one has left, so perhaps all of them stop.
+fn external_voters_must_all_remain_and_mostly_report_a_leader() {
+    // In the last case an external voter has left, so all of them may be shutting down.
     for (size, led, expected) in [(4, 3, true), (4, 2, true), (4, 1, false), (3, 2, false)] {
         let mut view = healthy(size, 0, 1);
         view.others.retain(|server, _| *server <= at(led));
@@ -80,11 +83,11 @@ fn a_cluster_goes_on_only_with_all_of_its_voters() {
 }
 
 #[test]
-fn only_a_majority_around_another_leader_counts() {
+fn other_leader_requires_a_majority_of_followers() {
     for (case, leaders, size, expected) in [
         ("no follower", &[][..], 3, false),
         ("two of three", &[1], 3, true),
-        ("this server led", &[0, 0], 3, false),
+        ("this server was the leader", &[0, 0], 3, false),
         ("two of four", &[1], 4, false),
         ("two of five", &[1], 5, false),
         ("three of five", &[1, 1], 5, true),

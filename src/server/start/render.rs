@@ -1,8 +1,8 @@
-//! Writes the settings that convene adds to the agent's configuration, as one JSON object. The
-//! object contains no secret, and is always the same for the same input.
+//! Renders the settings that convene adds to the agent's config, as one JSON object. The output is
+//! deterministic and contains no secrets.
 //!
-//! The agent gets the object as its last flag, `-hcl=…`, so it overrides the user's flags and
-//! files. `docs/reference/agent.md` lists them.
+//! The agent receives the object as its last flag, `-hcl=…`, so it overrides the user's flags and
+//! files. `docs/reference/agent.md` lists the settings.
 
 use super::advertise::Advertised;
 use super::decide::{Rule, Start};
@@ -19,13 +19,12 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use tracing::{info, warn};
 
-/// How often the agent tries to join a cluster. With Consul's default of 30 s, new clusters form
-/// slowly.
+/// The interval between join attempts. Consul's default of 30 s makes new clusters form slowly.
 const RETRY_INTERVAL: &str = "1s";
-/// How long Consul's catalog keeps a client that has disappeared. Consul's default is 72 h.
+/// How long the catalog keeps a failed client. Consul's default is 72 h.
 const RECONNECT_TIMEOUT: &str = "1h";
 
-/// Writes the agent's configuration. Returns the last argument for the agent's command.
+/// Writes the rendered config, and returns the flag to append to the agent's command.
 pub(super) fn write_config(
     context: &Context,
     start: Start,
@@ -37,17 +36,17 @@ pub(super) fn write_config(
         warn!(
             reason = %Reason::ExpectUnknown,
             "no cluster exists yet, and this server cannot form one without bootstrap_expect. It \
-             will join when another server has formed the cluster. Set bootstrap_expect or \
+             will join once another server has formed the cluster. Set bootstrap_expect or \
              --expect=N on at least one server"
         );
     }
     for failure in &discovery.failures {
         warn!(
             reason = %Reason::DiscoveryFailed, failure,
-            "the agent starts, but may not know all servers"
+            "starting the agent with a possibly incomplete list of servers"
         );
     }
-    // A server that is meant to be alone finds nobody either, and so may the first one.
+    // Finding no peers is expected for a single server, and only a hint for the first of several.
     if config.role == Role::Server && config.expect != Some(1) {
         for hint in discovery.hints(config) {
             info!(reason = %Reason::NoServerFound, "{hint}");
@@ -69,8 +68,8 @@ pub(super) fn write_config(
     Ok(format!("-hcl={rendered}").into())
 }
 
-/// Without `bootstrap_expect`, a server joins an existing cluster. Without an IP address in
-/// `address`, Consul chooses one.
+/// Builds the config. Without `bootstrap_expect`, a server joins an existing cluster. Without an IP
+/// in `address`, Consul picks the address to advertise.
 fn render(
     config: &Config,
     bootstrap_expect: Option<u32>,
@@ -79,17 +78,16 @@ fn render(
 ) -> Value {
     let mut all = Map::new();
     let mut set = |key: &str, value: Value| _ = all.insert(key.to_owned(), value);
-    // Consul adds these addresses to the user's `retry_join`. So leave out the addresses that the
-    // user has already set there.
+    // Consul appends this list to the user's `retry_join`, so omit duplicates.
     let known: BTreeSet<_> = config
         .agent
         .joins()
         .into_iter()
-        .filter_map(|join| place(join, config))
+        .filter_map(|join| host_and_port(join, config))
         .collect();
-    let new = join
-        .iter()
-        .filter(|join| place(join, config).is_none_or(|place| !known.contains(&place)));
+    let new = join.iter().filter(|join| {
+        host_and_port(join, config).is_none_or(|host_and_port| !known.contains(&host_and_port))
+    });
     set("retry_join", new.cloned().collect());
     if let Some(advertise) = address.ip {
         set("advertise_addr", json!(advertise));
@@ -113,13 +111,13 @@ fn render(
     };
     set_default("node_name", json!(config.node_name));
     set_default("data_dir", json!(config.data_dir));
-    // If the user limits the number of join attempts, keep Consul's interval. With a shorter one,
-    // the attempts would be used up too soon. Keep it for clients too, since thousands of them may
-    // try at once, and each attempt is logged.
+    // Keep Consul's interval if the user limits the join attempts, which would otherwise run out
+    // too soon. Keep it for clients too: thousands may retry concurrently, and each attempt is
+    // logged.
     if config.role == Role::Server && !config.left_to_consul && !is_set("retry_max") {
         set_default("retry_interval", json!(RETRY_INTERVAL));
     }
-    // With Consul's default, 0.0.0.0, it looks for an IPv4 address.
+    // With the default of 0.0.0.0, Consul looks only for an IPv4 address.
     if config.uses_ipv6() {
         set_default("bind_addr", json!("::"));
     }
@@ -129,8 +127,8 @@ fn render(
     all.into()
 }
 
-/// The host and the port of a server to join. Without a port, Consul uses its own one.
-fn place(join: &str, config: &Config) -> Option<(String, u16)> {
+/// Parses a join address into host and port. Like Consul, defaults to the agent's own Serf port.
+fn host_and_port(join: &str, config: &Config) -> Option<(String, u16)> {
     let Host { name, port } = join.parse().ok()?;
     Some((name, port.unwrap_or(config.serf_port)))
 }

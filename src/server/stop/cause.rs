@@ -1,23 +1,23 @@
-//! Finds out why this server stops, and decides what the server does before it stops.
+//! Determines why this server is shutting down, and selects the shutdown mode.
 //!
-//! With the default `--leave=auto`, the [`Cause`] decides the [`Plan`]:
+//! With the default `--leave=auto`, the [`Cause`] determines the [`ShutdownMode`]:
 //!
-//! | cause | plan |
+//! | cause | mode |
 //! |---|---|
 //! | A scale-down removes this server. | Leave |
-//! | The whole StatefulSet stops, and voters outside of it continue the cluster. | Leave |
-//! | The whole StatefulSet stops, and with it the cluster. | Stop |
-//! | The Pod is deleted, and the server's address is that of the Pod. | Leave |
-//! | The Pod is deleted, and the server has a stable address, such as its own Service's. | Restart |
+//! | The whole StatefulSet shuts down, and external voters keep the cluster running. | Leave |
+//! | The whole StatefulSet shuts down, and the cluster with it. | Stop |
+//! | The Pod is deleted, and the server advertises its Pod IP. | Leave |
+//! | The Pod is deleted, and the server has a stable address, such as a per-Pod Service. | Restart |
 //! | Only the container restarts. | Stop |
-//! | The server's own Service has a new address. | Restart |
-//! | The Kubernetes API does not answer. | Restart |
+//! | The per-Pod Service has a new address. | Restart |
+//! | The Kubernetes API is unavailable. | Restart |
 //!
 //! Stop and Restart both keep the vote, but only Restart waits for the other servers.
 //!
-//! If convene may not read its Pod or StatefulSet, a scale-down looks like a deleted Pod. A server
-//! with a stable address then keeps its vote. `--leave=always` makes the plan Leave, except for a
-//! new address of the Service. With `--leave=never`, no plan is Leave.
+//! If convene may not read its Pod or StatefulSet, a scale-down looks like a deleted Pod, and a
+//! server with a stable address keeps its vote. `--leave=always` selects Leave for every cause
+//! except a new Service address. `--leave=never` never selects it.
 
 use super::timing::{KUBERNETES_TIMEOUT, last_throttle_extension};
 use crate::server::context::Context;
@@ -36,36 +36,38 @@ use tokio::time::{Instant, sleep};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Why a server is shutting down. The variant names are logged as `cause`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// The StatefulSet was scaled down, and no longer has this server.
+    /// The StatefulSet was scaled down and no longer includes this server.
     ScaledDown,
-    /// A rollout, a drain or a person deleted the Pod. A new Pod takes its place.
+    /// A rollout, a drain or the operator deleted the Pod. A new Pod will replace it.
     PodDeleted,
-    /// The StatefulSet or its namespace is being deleted, or has no replicas. Or the server's
-    /// ServiceAccount was deleted: `kubectl delete -k` deletes it before the StatefulSet.
+    /// The StatefulSet or its namespace is being deleted, or it has no replicas. Also used if both
+    /// the ServiceAccount and the per-Pod Service are gone, as after `kubectl delete -k`.
     TornDown,
-    /// As `TornDown`, but voters outside of this StatefulSet continue the cluster, for example
-    /// after a migration to another StatefulSet. These are the external voters.
+    /// Like `TornDown`, but **external voters**, those outside this StatefulSet, keep the cluster
+    /// running, for example after a migration to another StatefulSet.
     Replaced,
-    /// The Pod was not deleted: its container restarts, its node shuts down, or a person has typed
-    /// `convene leave`.
+    /// The Pod was not deleted: its container is restarting, its node is shutting down, or the
+    /// operator ran `convene leave`.
     ContainerRestarted,
-    /// The server's own Service no longer has the address that the server advertises.
+    /// The per-Pod Service no longer has the address that the server advertises.
     AddressChanged,
-    /// The Kubernetes API does not answer.
+    /// The Kubernetes API is unavailable, or rejects this server's token.
     Unknown,
-    /// convene may not ask the Kubernetes API, or runs outside of Kubernetes.
+    /// convene has no permission to read its Pod, or runs outside Kubernetes.
     NoAccess,
 }
 
 impl Cause {
-    /// Whether the server does not return.
+    /// Whether the server will not return.
     pub fn is_final(self) -> bool {
         matches!(self, Self::ScaledDown | Self::Replaced | Self::TornDown)
     }
 }
 
+/// How a server shuts down. The variant names are logged as `plan`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ShutdownMode {
     /// Keep the vote, and stop without waiting for the other servers. Transfer leadership only if
@@ -78,39 +80,39 @@ pub enum ShutdownMode {
     Leave,
 }
 
-/// `leave` is the user's setting. `outlives_pod` means that the server keeps its address when its
-/// Pod is replaced.
+/// Selects the shutdown mode. `leave` is the user's setting, and `outlives_pod` means that the
+/// server keeps its address when its Pod is replaced.
 pub fn choose_mode(cause: Cause, leave: Leave, outlives_pod: bool) -> ShutdownMode {
     match (leave, cause) {
         (_, Cause::AddressChanged) => ShutdownMode::Restart,
         (Leave::Always, _) => ShutdownMode::Leave,
         (_, Cause::TornDown | Cause::ContainerRestarted) => ShutdownMode::Stop,
         (Leave::Never, Cause::Replaced) => ShutdownMode::Stop,
-        // A restart is safe without the Kubernetes API too: convene asks the other servers whether
-        // they have a quorum.
+        // A restart is safe without the Kubernetes API, because the quorum check queries the other
+        // servers directly.
         (Leave::Never, _) | (Leave::Auto, Cause::Unknown) => ShutdownMode::Restart,
         (Leave::Auto, Cause::ScaledDown | Cause::Replaced) => ShutdownMode::Leave,
-        // A server that returns at another address should leave, or its old address remains as a
-        // dead voter. If all servers stop, they stay anyway, and gossip tells Raft their new
-        // addresses later.
+        // A server that will return at another address should leave, or its previous address
+        // remains as a dead voter. If all servers shut down, the rules keep their votes anyway, and
+        // Raft learns the new addresses from gossip.
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) if outlives_pod => ShutdownMode::Restart,
         (Leave::Auto, Cause::PodDeleted | Cause::NoAccess) => ShutdownMode::Leave,
     }
 }
 
-/// Says why a server does not leave, to a person who has typed `convene leave`.
+/// Explains to an operator who ran `convene leave` why the server did not leave.
 pub fn stay_explanation(cause: Cause, leave: Leave, mode: ShutdownMode) -> &'static str {
     match (leave, cause) {
         _ if mode == ShutdownMode::Leave => "it has the first ordinal, and is expected to return",
-        (Leave::Never, _) => "--leave or the annotation convene.dev/leave says never",
+        (Leave::Never, _) => "--leave or the annotation convene.dev/leave is set to never",
         (_, Cause::ContainerRestarted) => "its Pod is not being deleted",
-        (_, Cause::TornDown) => "all servers stop, and keep their votes for their return",
-        (_, Cause::Unknown) => "the Kubernetes API does not say whether it returns",
+        (_, Cause::TornDown) => "all servers are shutting down and keep their votes",
+        (_, Cause::Unknown) => "the Kubernetes API is unavailable, so it may return",
         _ => "it keeps its address, and is expected to return",
     }
 }
 
-/// Says what makes a server leave in any case. The Pod's annotation overrides the flag.
+/// Explains how to force a leave. The Pod's annotation takes precedence over the flag.
 pub fn force_leave_hint(leave_override: Option<Leave>) -> &'static str {
     match leave_override {
         Some(_) => "remove the annotation convene.dev/leave, and run convene leave --leave=always",
@@ -136,10 +138,10 @@ impl FoundCause {
     }
 }
 
-/// Queries Kubernetes for the cause of the shutdown that started at `begun`. Failures are retried
+/// Queries Kubernetes for the cause of the shutdown that started at `started`. Failures are retried
 /// for [`KUBERNETES_TIMEOUT`], and 429 responses for most of the grace period.
-pub async fn find_cause(context: &Context, begun: Instant, grace_period: Duration) -> FoundCause {
-    let mut failing_since = begun;
+pub async fn find_cause(context: &Context, started: Instant, grace_period: Duration) -> FoundCause {
+    let mut failing_since = started;
     loop {
         let (pod, cause) = match context.kube.get(&context.config.pod_name).await {
             Ok(pod) => {
@@ -150,7 +152,7 @@ pub async fn find_cause(context: &Context, begun: Instant, grace_period: Duratio
             Err(error) => (None, Err(error)),
         };
         if cause.as_ref().is_err_and(kubernetes::Error::is_throttled) {
-            failing_since = Instant::now().min(begun + last_throttle_extension(grace_period));
+            failing_since = Instant::now().min(started + last_throttle_extension(grace_period));
         }
         let is_unauthorized = cause
             .as_ref()
@@ -185,12 +187,12 @@ pub async fn is_service_gone(config: &Config, state: &State) -> bool {
     }
 }
 
-/// Reads the Pod's annotation, in any letter case. `auto` leaves the decision to the flag.
+/// Parses the Pod's `convene.dev/leave` annotation, ignoring case. `None` defers to the flag.
 pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leave> {
     let value = pod::annotation(pod?, pod::LEAVE)?;
     let Ok(leave) = Leave::from_str(value.trim(), true) else {
         let message = format!(
-            "the annotation {} is ignored: it is {value:?}, but must be always, never or auto",
+            "ignoring invalid annotation {}={value:?}: expected always, never or auto",
             pod::LEAVE
         );
         context
@@ -240,12 +242,12 @@ impl fmt::Display for Cause {
             Self::PodDeleted => "the Pod was deleted",
             Self::TornDown => "the StatefulSet is being deleted or has no replicas",
             Self::Replaced => {
-                "the StatefulSet is being deleted or has no replicas, and the cluster goes on \
-                 with other servers"
+                "the StatefulSet is being deleted or has no replicas, and other servers keep the \
+                 cluster running"
             }
             Self::ContainerRestarted => "the Pod is not being deleted",
             Self::AddressChanged => "this server's Service has a new address",
-            Self::Unknown => "the Kubernetes API does not answer",
+            Self::Unknown => "the Kubernetes API is unavailable",
             Self::NoAccess => "received a signal",
         })
     }
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_the_flag_and_the_address_decide_the_plan() {
+    fn mode_depends_on_cause_flag_and_address() {
         use Cause::{
             ContainerRestarted, NoAccess, PodDeleted, Replaced, ScaledDown, TornDown, Unknown,
         };

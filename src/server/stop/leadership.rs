@@ -1,5 +1,5 @@
-//! Transfers leadership before the leader's agent stops, so that the cluster is not without a
-//! leader until an election.
+//! Transfers leadership before the leader's agent restarting, which spares the cluster an election
+//! timeout.
 
 pub use super::rules::NextLeader;
 use crate::server::observe::{Local, port};
@@ -14,34 +14,34 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the transfer may take until this server sees the new leader.
+/// How long a transfer may take until this server reports the new leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an agent may still name itself as the leader after it has given up leadership.
+/// How long an agent may still report itself as the leader after stepping down.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(300);
-/// After this time, all healthy servers have applied a write. The leader tells them within 50 ms.
+/// How long healthy followers need to apply a write. They learn of a commit within 50 ms.
 const APPLY_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a connection to the Service of a server that has returned can hang. With iptables,
-/// kube-proxy updates two tables one after the other. A connection between the two updates leads
-/// nowhere, and Consul gives it up after 10 s. If that server leads, all requests wait for it.
+/// How long connections to the Service of a restarted server can hang. In iptables mode, kube-proxy
+/// updates two tables in sequence. A connection opened in between is black-holed until Consul's 10
+/// s timeout. If that server is the leader, all requests wait for it.
 const SERVICE_SETTLE_TIME: Duration = Duration::from_secs(12);
-/// How long the Kubernetes API may take to say when a server has returned.
+/// The timeout for reading a Pod's start time from the Kubernetes API.
 const POD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is known of the other servers.
+/// The health of the followers, for choosing the next leader.
 #[derive(Debug, Default)]
 pub struct FollowerHealth {
-    /// The voters that see the leader.
+    /// The voters that report a leader.
     pub healthy: Servers,
-    /// The voters that still receive or apply the log. As the leader, they would accept no write.
+    /// The voters that are still receiving or applying the log. As leader they would block writes.
     pub behind: Servers,
-    /// Connections to the Services of these servers can still hang.
+    /// The servers that restarted within the last few seconds. Connections to them can still hang.
     pub just_restarted: Servers,
 }
 
-/// Returns the servers that can take over leadership, the best one first. Servers that have just
-/// returned come later, and those that are behind come last.
+/// Returns the candidates for leadership, best first. Servers that have just restarted rank lower,
+/// and lagging ones last.
 pub fn next_leaders<'a>(
     servers: &'a [RaftServer],
     followers: &FollowerHealth,
@@ -71,8 +71,8 @@ pub fn next_leaders<'a>(
     next_leaders
 }
 
-/// Orders servers by the ordinals of their Pods. Several StatefulSets have the same ordinals, and
-/// other servers have none, so the name counts too.
+/// The sort key of a server: its Pod's ordinal, then its name. The name breaks ties between
+/// StatefulSets, and between servers without an ordinal.
 fn rank(server: &RaftServer) -> (Option<u32>, &str) {
     let number = Ordinal::of_pod(&server.node).map(|ordinal| ordinal.number);
     (number, &server.node)
@@ -82,47 +82,48 @@ fn is_in(servers: &Servers, server: &RaftServer) -> bool {
     server.socket().is_some_and(|at| servers.contains(&at))
 }
 
-/// Returns which of the servers still have to apply entries, as after a restart. Such a server
+/// Returns the `servers` that are still applying their log, as after a restart. A new leader
 /// accepts no write until it has applied its whole log.
 async fn still_applying(agent: &AgentClient, leader: SocketAddr, servers: &Servers) -> Servers {
-    let Some(leaders) = port::data_end(agent, leader).await else {
+    let Some(leader_indexes) = port::data_end(agent, leader).await else {
         return Servers::new();
     };
     let lacks_data = |own: DataEnd| {
         own.into_iter()
-            .zip(leaders)
-            .any(|(own, leaders)| own < leaders)
+            .zip(leader_indexes)
+            .any(|(own, leader)| own < leader)
     };
-    // A server hears of the latest writes a moment later than the leader.
+    // Followers apply the latest writes slightly later than the leader.
     sleep(APPLY_DELAY).await;
-    let answers = servers.iter().map(async |server| {
+    let queries = servers.iter().map(async |server| {
         port::data_end(agent, *server)
             .await
             .is_none_or(lacks_data)
             .then_some(*server)
     });
-    join_all(answers).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect()
 }
 
-/// Returns the servers whose Pods have started a container within [`RETURN_TIME`], as far as the
-/// Kubernetes API says.
+/// Returns the followers whose Pods started a container within [`SERVICE_SETTLE_TIME`]. Pods that
+/// cannot be read are omitted.
 async fn just_restarted(kube: Option<&Kube>, servers: &[RaftServer]) -> Servers {
     let others = servers.iter().filter(|server| !server.leader);
-    let answers = others.map(async |server| {
+    let queries = others.map(async |server| {
         let found = timeout(POD_TIMEOUT, kube?.get::<Pod>(&server.node)).await;
         let started = pod::last_start(&found.ok()?.ok()??)?;
         // The clock of another node may be ahead.
-        let runs_for = started.elapsed().unwrap_or_default();
-        server.socket().filter(|_| runs_for < SERVICE_SETTLE_TIME)
+        let uptime = started.elapsed().unwrap_or_default();
+        server.socket().filter(|_| uptime < SERVICE_SETTLE_TIME)
     });
-    join_all(answers).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect()
 }
 
-/// Transfers leadership if this server leads, and returns the new leader's name. Does nothing if
-/// another server leads, since Consul would forward the request to that leader. Fails with the last
-/// error of Consul, for example because the token lacks `operator:write`, or because no server
-/// could take over. Never chooses a server in `avoid`, and with `kube` prefers those that have not
-/// just returned.
+/// Transfers leadership if this server is the leader, and returns the new leader's name. On a
+/// follower it does nothing, because Consul would forward the request to the leader.
+///
+/// Servers in `avoid` are never chosen. With `kube`, servers that have just restarted are tried
+/// later. Fails with Consul's last error, for example if the token lacks `operator:write` or no
+/// server could take over.
 pub async fn transfer(
     kube: Option<&Kube>,
     local: &Local,
@@ -146,28 +147,31 @@ pub async fn transfer(
         behind: &view.behind() | &applying,
         just_restarted,
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut last_error = None;
-    // A server whose log is behind can lose the election, and this server then leads again. So try
-    // the next one. Give up after a while, since all other servers may be stopping too.
+    // A lagging candidate can lose the election, which makes this server the leader again. So try
+    // each candidate twice, but with a timeout, because all of them may be shutting down too.
     let next_leaders = next_leaders(&servers, &followers, choice);
     for next_leader in next_leaders.iter().chain(&next_leaders) {
-        if begun.elapsed() >= TRANSFER_TIMEOUT || last_error.as_ref().is_some_and(Error::is_denied)
+        if started.elapsed() >= TRANSFER_TIMEOUT
+            || last_error.as_ref().is_some_and(Error::is_denied)
         {
             break;
         }
         last_error = agent.transfer_leadership(&next_leader.id).await.err();
-        let asked = Instant::now();
-        while begun.elapsed() < TRANSFER_TIMEOUT {
+        let requested_at = Instant::now();
+        while started.elapsed() < TRANSFER_TIMEOUT {
             // While there is no leader, the transfer is still in progress.
             match agent.leader().await {
                 Ok(Some(leader)) if !own.contains(&leader) => {
                     return Ok(Some(next_leader.node.clone()));
                 }
-                Ok(Some(_)) if last_error.is_some() || asked.elapsed() >= STEP_DOWN_TIMEOUT => {
+                Ok(Some(_))
+                    if last_error.is_some() || requested_at.elapsed() >= STEP_DOWN_TIMEOUT =>
+                {
                     break;
                 }
-                // Nobody is left who could win the election, as in an uninstall.
+                // No server is left to win the election, as in an uninstall.
                 Ok(None) if !port::any_accepts(&followers.healthy).await => return Ok(None),
                 _ => sleep(POLL_INTERVAL).await,
             }
@@ -202,7 +206,7 @@ mod tests {
         }
     }
 
-    /// Of six servers, 1 does not vote, and 4 sees no leader.
+    /// Ranks six servers, of which 1 is not a voter and 4 reports no leader.
     fn order(leader: u8, behind: &[u8], just_restarted: &[u8], choice: NextLeader) -> Vec<u8> {
         let servers = [0, 10, 2, 3, 1, 4].map(|number| server(number, leader));
         let followers = FollowerHealth {
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_has_already_restarted_takes_over() {
+    fn restart_prefers_a_server_that_has_already_restarted() {
         for (leader, behind, expected) in [
             (2, &[][..], [10, 3, 0]),
             (2, &[10], [3, 0, 10]),
@@ -233,13 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_has_just_returned_comes_only_before_one_that_is_behind() {
+    fn just_restarted_server_ranks_above_only_lagging_ones() {
         assert_eq!(order(3, &[], &[10], NextLeader::RestartsLast), [0, 2, 10]);
         assert_eq!(order(3, &[0], &[10], NextLeader::RestartsLast), [2, 10, 0]);
     }
 
     #[test]
-    fn a_server_that_a_scale_down_keeps_takes_over_from_one_that_leaves() {
+    fn leave_prefers_a_server_that_survives_the_scale_down() {
         for (leader, choice, expected) in [
             (10, NextLeader::LowerOrdinal, &[0, 2, 3][..]),
             (3, NextLeader::LowerOrdinal, &[0, 2]),
@@ -255,11 +259,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_moves_leadership_once_or_twice() {
+    fn rollout_moves_leadership_at_most_twice() {
         for first in [10, 11, 12, 13, 14] {
             let (mut leader, mut moves) = (first, 0);
-            for stops in [14, 13, 12, 11, 10] {
-                if stops == leader {
+            for restarting in [14, 13, 12, 11, 10] {
+                if restarting == leader {
                     let servers = [10, 11, 12, 13, 14].map(|number| server(number, leader));
                     let followers = healthy(&[10, 11, 12, 13, 14]);
                     let next_leaders = next_leaders(&servers, &followers, NextLeader::RestartsLast);

@@ -1,4 +1,4 @@
-//! Adds to the view of the cluster what only the rules of a stop need. Nothing here writes.
+//! Collects an [`Observation`] from the agent, its peers, gossip and Kubernetes. Only reads.
 
 use super::cause::{Cause, ShutdownMode, is_service_gone};
 use super::observation::{LockResult, Observation, PendingLeave, Siblings};
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 /// Consul's default for `ports.serf_wan`.
 const SERF_WAN_PORT: u16 = 8302;
-/// How long a server may take to store what the leader's log has.
+/// How long a follower may take to catch up with the leader's log before it counts as lagging.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Older snapshots are ignored, because Raft never deletes a partial one that a crash left behind.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(15 * 60);
@@ -57,17 +57,19 @@ impl Shutdown<'_> {
     /// Whether to run the probes that only serve to detect a stall. They can be slow, so a shutdown
     /// that does not have to wait skips them.
     fn looks_for_stall(&self) -> bool {
-        !self.progress.params.is_permanent && self.begun.elapsed() >= QUICK_TIMEOUT
+        !self.progress.params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT
     }
 
     /// Returns the voters that accept no connections, if that could confirm a stall.
     async fn down_voters(&self, cluster: &ClusterView) -> Servers {
-        let mut silent = &cluster.voters() - &cluster.own;
-        silent.retain(|voter| !cluster.others.contains_key(voter));
-        if !self.looks_for_stall() || !matches!(cluster.commits(&silent), Commits::StalledAt(_)) {
+        let mut unresponsive = &cluster.voters() - &cluster.own;
+        unresponsive.retain(|voter| !cluster.others.contains_key(voter));
+        if !self.looks_for_stall()
+            || !matches!(cluster.commits(&unresponsive), Commits::StalledAt(_))
+        {
             return Servers::new();
         }
-        let probes = silent
+        let probes = unresponsive
             .iter()
             .map(async |voter| (!port::accepts(*voter).await).then_some(*voter));
         join_all(probes).await.into_iter().flatten().collect()
@@ -80,8 +82,8 @@ impl Shutdown<'_> {
     }
 
     async fn cluster(&self) -> ClusterView {
-        // Servers that have left are asked for as long as they answer.
-        let earlier = self
+        // Keep querying servers that have left for as long as they respond.
+        let previous_peers = self
             .progress
             .observed
             .cluster
@@ -89,7 +91,7 @@ impl Shutdown<'_> {
             .keys()
             .copied()
             .collect();
-        let mut cluster = self.local.cluster(&earlier, CATCH_UP_TIMEOUT).await;
+        let mut cluster = self.local.cluster(&previous_peers, CATCH_UP_TIMEOUT).await;
         let Some(leader) = cluster.answer.leader() else {
             return cluster;
         };
@@ -116,7 +118,7 @@ impl Shutdown<'_> {
     }
 
     /// Returns the holder of the restart lock if it will never release it: it was scaled down, and
-    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after pending_leave,
+    /// is no longer a Raft peer. A server that may not read its Pod keeps the lock after leaving,
     /// because it expects to return.
     pub(super) async fn departed_lock_holder(&self) -> Option<&str> {
         let holder = self.progress.lock.holder()?;
@@ -147,8 +149,8 @@ impl Shutdown<'_> {
             return Siblings::MayKeepRunning;
         }
         if !self.first_ordinal.initialized() {
-            // The Pods matter only before the lock, and a slow API must not use up the leave's
-            // time.
+            // The Pods matter only until the lock is requested, and a slow API server must not use
+            // up the time for the leave.
             if !matches!(
                 self.progress.lock.result(),
                 None | Some(LockResult::Skipped)
@@ -184,14 +186,15 @@ impl Shutdown<'_> {
             let (led, wan) = (cluster.led(), self.local.agent.wan_members().await);
             return match wan {
                 Ok(wan) if !wan.is_empty() => pending_leave(&led, &wan),
-                // Without a token, the API lists nobody.
+                // With ACLs and no token, the API returns an empty list.
                 _ => pending_leave_from_gossip(
                     &led,
                     &wan_members_from_gossip(self.context, &led).await,
                 ),
             };
         }
-        // A restart waits for a scale-down only before the lock, and only if Kubernetes answers.
+        // A restart waits for a scale-down only before taking the lock, and only if the Kubernetes
+        // API is available.
         if self.progress.lock.is_requested() || self.cause == Cause::Unknown {
             return PendingLeave::Absent;
         }
@@ -218,11 +221,11 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &Servers) -> Option<
     first_ordinal(ordinal, own.unwrap_or(&config.node_name), peers, &names)
 }
 
-/// Returns the names of the servers that this agent's gossip lists, by their addresses. Of several
-/// servers at one address, the one that is alive counts.
+/// Returns the node names of the servers in this agent's gossip, by IP address. If several servers
+/// have had an address, the live one takes precedence.
 async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
     let mut servers = shutdown.local.agent.servers().await.unwrap_or_default();
-    // Without a token, the API lists nobody.
+    // With ACLs and no token, the API returns an empty list.
     if servers.is_empty()
         && let Some(ip) = shutdown.state.advertise
     {
@@ -238,20 +241,21 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
         .collect()
 }
 
-/// Returns the Raft peer with the first ordinal. `None` if a peer may be outside the StatefulSet.
+/// Returns the Raft peer with the first ordinal. `None` if any peer may be outside the StatefulSet.
 ///
-/// Each name in Consul must be a Pod's name with the same prefix and suffix as `own_name`, as with
-/// `-node=POD.NAMESPACE`. A number at the end is not enough: names of Kubernetes nodes have one.
+/// Every node name must be a Pod name with the same prefix and suffix as `own_name`, as with
+/// `-node=POD.NAMESPACE`. A trailing number is not enough, because Kubernetes node names have one
+/// too.
 fn first_ordinal(
     own: &Ordinal,
     own_name: &str,
     peers: &Servers,
     names: &BTreeMap<IpAddr, String>,
 ) -> Option<SocketAddr> {
-    let (before, after) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
+    let (prefix, suffix) = own_name.split_once(&format!("{}-{}", own.stateful_set, own.number))?;
     let numbered = peers.iter().map(|peer| {
         let name = names.get(&peer.ip())?;
-        let pod = Ordinal::of_pod(name.strip_prefix(before)?.strip_suffix(after)?)?;
+        let pod = Ordinal::of_pod(name.strip_prefix(prefix)?.strip_suffix(suffix)?)?;
         (pod.stateful_set == own.stateful_set).then_some((pod.number, *peer))
     });
     let numbered: Vec<_> = numbered.collect::<Option<_>>()?;
@@ -265,7 +269,7 @@ fn is_absent(node_name: &str, peers: &Servers, names: &BTreeMap<IpAddr, String>)
         .all(|peer| names.get(&peer.ip()).is_some_and(|name| name != node_name))
 }
 
-/// Whether all other Pods are being deleted, or are gone. This one may have a successor already.
+/// Whether all other Pods are terminating or gone. This Pod may already have been replaced.
 fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
     replicas.count != 1
         && replicas
@@ -274,7 +278,7 @@ fn are_others_terminating(replicas: &Replicas, own: &str) -> bool {
             .all(|pod| pod::is_terminating(pod) || pod.name_any() == own)
 }
 
-/// Finds out from the members of the WAN whether one of these servers leaves.
+/// Determines from the WAN pool's `members` whether one of `servers` is leaving.
 fn pending_leave(servers: &Servers, members: &[Member]) -> PendingLeave {
     let has = |server: &SocketAddr, status: fn(&Member) -> bool| {
         let mut members = members.iter();
@@ -293,23 +297,23 @@ fn pending_leave(servers: &Servers, members: &[Member]) -> PendingLeave {
     }
 }
 
-/// Asks each of these servers for its own entry in the WAN's gossip. That entry shows a leave half
-/// a second earlier than the other servers' gossip.
+/// Queries each server for its own entry in the WAN pool. That entry shows a leave half a second
+/// before its peers' gossip does.
 async fn wan_members_from_gossip(context: &Context, servers: &Servers) -> Vec<Member> {
     let port = context.config.agent.number("ports.serf_wan");
     let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
         return Vec::new();
     };
-    let asked = servers.iter().map(async |server| {
+    let queries = servers.iter().map(async |server| {
         let own = SocketAddr::new(server.ip(), port);
         let mut members = gossip::members(context, own).await.unwrap_or_default();
         members.retain(|member| member.ip() == Some(own.ip()) && member.port == port);
         members
     });
-    join_all(asked).await.concat()
+    join_all(queries).await.concat()
 }
 
-/// Gossip shows a leave up to a second later than the API. So it cannot show that nobody leaves.
+/// Like [`pending_leave`], but never rules out a leave: gossip lags the API by up to a second.
 fn pending_leave_from_gossip(servers: &Servers, members: &[Member]) -> PendingLeave {
     match pending_leave(servers, members) {
         PendingLeave::Absent => PendingLeave::Unknown,
@@ -328,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_stays_only_if_gossip_lists_it_as_alive() {
+    fn leave_is_ruled_out_only_if_all_servers_are_alive() {
         use PendingLeave::{Absent, InProgress, Unknown};
         const ALIVE: u8 = 1;
         const LEAVING: u8 = 2;
@@ -344,7 +348,7 @@ mod tests {
             (&[(1, ALIVE), (2, LEAVING), (2, ALIVE)], Absent),
             (&[(1, ALIVE), (2, FAILED)], Unknown),
             (&[(1, ALIVE)], Unknown),
-            // Without a WAN or a token, the list is empty.
+            // The list is empty without a WAN pool or a token.
             (&[], Unknown),
         ] {
             let listed: Vec<Member> = members.iter().map(member).collect();
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_alone_shows_only_that_a_server_leaves() {
+    fn gossip_can_confirm_a_leave_but_not_rule_one_out() {
         let member = |(host, state): &(u8, State)| GossipMember {
             name: String::new(),
             addr: vec![10, 0, 0, *host].into(),
@@ -386,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_first_ordinal_only_if_all_peers_are_of_this_stateful_set() {
+    fn first_ordinal_requires_all_peers_in_this_stateful_set() {
         for (names, expected) in [
             (&["consul-10", "consul-2", "consul-3"][..], Some(at(1))),
             (&["consul-1", "consul-2", "other-0"], None),
@@ -397,7 +401,7 @@ mod tests {
                 Some(at(2)),
             ),
             (&["consul-2.a", "consul-1.a", "consul-0.b"], None),
-            // These are the names of nodes.
+            // Kubernetes node names, not Pod names.
             (&["node-2", "node-1", "node-0"], None),
         ] {
             let named = (0..).map(at).zip(names);

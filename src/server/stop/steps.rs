@@ -1,4 +1,4 @@
-//! The loop of a restart or a leave: observe, ask the [rules](super::rules), and do the step.
+//! The loop of a restart or a leave: observe, apply the [rules](super::rules), and run the step.
 
 use super::cause::{Cause, ShutdownMode};
 use super::leadership::{NextLeader, transfer};
@@ -16,21 +16,21 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::info;
 
-/// How long to wait until this server's Service refuses connections.
+/// How long to wait for the per-Pod Service to start refusing connections.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
-    /// Follows the rules until they say how this server stops.
+    /// Runs steps until the rules reach a verdict.
     pub(super) async fn run_rules(&mut self) -> Verdict {
         loop {
             let observed = self.observe().await;
-            self.progress.record(observed, self.begun.elapsed());
+            self.progress.record(observed, self.started.elapsed());
             match next_step(&self.progress) {
                 ShutdownStep::Wait => sleep(POLL_INTERVAL).await,
                 ShutdownStep::TransferLeadership(choice) => {
-                    let is_accepted = self.transfer_leadership(choice).await;
+                    let succeeded = self.transfer_leadership(choice).await;
                     self.progress
-                        .record_transfer(is_accepted, self.begun.elapsed());
+                        .record_transfer(succeeded, self.started.elapsed());
                 }
                 ShutdownStep::TakeLock => self.take_lock().await,
                 ShutdownStep::YieldToOtherLeaves => {
@@ -45,36 +45,36 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Asks for the restart lock once. The server releases the lock after its next start: see
-    /// [`crate::server::cluster::confirm`].
+    /// Makes one attempt to take the restart lock. The server releases it once it is ready again:
+    /// see [`crate::server::cluster::confirm`].
     async fn take_lock(&mut self) {
-        // Servers that were scaled down and do not run would count for the quorum.
+        // Scaled-down servers that are not running would still count toward the quorum size.
         if !self.progress.lock.is_requested() && self.cause.is_final() {
             remove_scaled_away(self.context, &self.local.agent).await;
         }
-        // A write can be slower than a short grace period.
+        // Allow at least one attempt, even if the grace period is very short.
         let limit = self
             .progress
             .lock_deadline()
-            .max(self.begun.elapsed() + QUICK_TIMEOUT);
-        let lock = timeout_at(self.begun + limit, self.request_lock())
+            .max(self.started.elapsed() + QUICK_TIMEOUT);
+        let lock = timeout_at(self.started + limit, self.request_lock())
             .await
             .unwrap_or(LockResult::Unknown);
         if let LockResult::HeldBy(server) = &lock
             && self.progress.lock.result() != Some(&lock)
         {
-            info!(reason = %Reason::RestartLockHeld, server, "waiting until another server has restarted");
+            info!(reason = %Reason::RestartLockHeld, server, "waiting for another server to release the restart lock");
         }
         self.progress
-            .record_lock(lock.clone(), self.begun.elapsed());
+            .record_lock(lock.clone(), self.started.elapsed());
         match lock {
             LockResult::Taken => {
-                self.step("lock", "restart lock taken", self.begun);
-                self.remember(|state| state.restarting = true);
+                self.record_step("lock", "restart lock taken", self.started);
+                self.update_state(|state| state.restarting = true);
             }
             LockResult::Skipped => {}
             _ if self.progress.lock.finished_at().is_none() => sleep(POLL_INTERVAL).await,
-            _ => self.step("lock", "continued without the restart lock", self.begun),
+            _ => self.record_step("lock", "continued without the restart lock", self.started),
         }
     }
 
@@ -104,7 +104,7 @@ impl Shutdown<'_> {
         LockResult::Unknown
     }
 
-    /// Does the last steps of a server that keeps its vote, and whose turn has come.
+    /// Runs the final steps of a restart, once it is this server's turn.
     pub(super) async fn prepare_restart(&mut self) {
         // A leader that cannot commit cannot transfer leadership either, and writes are down until
         // it exits.
@@ -115,19 +115,19 @@ impl Shutdown<'_> {
             }
         }
         let steps = std::mem::take(&mut self.durations);
-        self.remember(|state| state.last_restart = steps);
+        self.update_state(|state| state.last_restart = steps);
     }
 
-    /// Transfers leadership if that is quick. The other servers may be stopping too.
+    /// Transfers leadership with a short timeout, because the other servers may be stopping too.
     pub(super) async fn transfer_leadership_quickly(&mut self) {
         let limit = self.deadline().min(Instant::now() + QUICK_TIMEOUT);
         let _ = timeout_at(limit, self.transfer_leadership(NextLeader::RestartsLast)).await;
     }
 
-    /// Transfers leadership if this server leads. Returns whether another server has taken over.
+    /// Transfers leadership if this server is the leader. Returns whether another server took over.
     pub(super) async fn transfer_leadership(&mut self, choice: NextLeader) -> bool {
-        let begun = Instant::now();
-        // Only a connection to a server's own Service can hang after its return.
+        let started = Instant::now();
+        // Only connections through a per-Pod Service can hang after a restart.
         let kube = self
             .context
             .kube
@@ -140,25 +140,25 @@ impl Shutdown<'_> {
             Ok(Some(name)) => format!("leadership transferred to {name}"),
             Err(error) => format!("leadership not transferred: {error}"),
         };
-        self.step("leadership", &text, begun);
+        self.record_step("leadership", &text, started);
         transferred.is_ok()
     }
 
-    /// Removes this Pod from its Service, so that connections of other servers are refused
-    /// at once, and do not hang.
+    /// Removes this Pod from its per-Pod Service, so that connections from peers are refused
+    /// immediately instead of hanging.
     async fn remove_from_service(&mut self) {
         let has_service = self.state.outlives_pod && self.progress.params.is_in_pod;
         let Some(address) = self.local.advertised.filter(|_| has_service) else {
             return;
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         if let Err(error) = self.context.set_reachable(false).await {
             info!(%error, "could not remove this Pod from its Service");
             return;
         }
-        while begun.elapsed() < WITHDRAW_TIMEOUT && port::accepts(address).await {
+        while started.elapsed() < WITHDRAW_TIMEOUT && port::accepts(address).await {
             sleep(POLL_INTERVAL / 5).await;
         }
-        self.step("service", "this Pod was removed from its Service", begun);
+        self.record_step("service", "this Pod was removed from its Service", started);
     }
 }

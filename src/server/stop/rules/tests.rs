@@ -9,10 +9,10 @@ use crate::server::stop::timing::deadline;
 use crate::server::view::{ClusterView, Report};
 use crate::volume::Snapshot;
 
-/// Changes what a server sees.
+/// Modifies the observation from a given second on.
 type Change = fn(&mut Observation);
 
-/// What server 2 sees in a healthy cluster of three.
+/// The observation of server 2 in a healthy cluster of three.
 fn healthy() -> Observation {
     Observation {
         cluster: views::healthy(3, 2, 0),
@@ -37,27 +37,27 @@ fn in_pod() -> ShutdownParams {
     }
 }
 
-/// Observes once a second, and does the steps. Each change counts from its second on. Returns the
-/// last step and its second.
-fn end(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (Verdict, u64) {
-    let (mut stop, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
+/// Simulates a shutdown with one observation per second, in which every lock request returns
+/// `lock`. Returns the verdict and the second in which it was reached.
+fn simulate(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (Verdict, u64) {
+    let (mut progress, mut observed) = (ShutdownProgress::new(params, Duration::ZERO), healthy());
     for second in 0..200 {
         let now = Duration::from_secs(second);
         for (_, change) in changes.iter().filter(|(at, _)| *at == second) {
             change(&mut observed);
         }
-        stop.record(observed.clone(), now);
+        progress.record(observed.clone(), now);
         loop {
-            match next_step(&stop) {
+            match next_step(&progress) {
                 Wait => break,
                 YieldToOtherLeaves => {
-                    stop.yielding_since.get_or_insert(now);
+                    progress.yielding_since.get_or_insert(now);
                     break;
                 }
-                TransferLeadership(_) => stop.record_transfer(false, stop.now),
+                TransferLeadership(_) => progress.record_transfer(false, progress.now),
                 TakeLock => {
-                    let is_free = stop.overdue_holder() == Some(STUCK);
-                    stop.record_lock(
+                    let is_free = progress.overdue_holder() == Some(STUCK);
+                    progress.record_lock(
                         if is_free {
                             LockResult::Taken
                         } else {
@@ -65,25 +65,25 @@ fn end(params: ShutdownParams, lock: LockResult, changes: &[(u64, Change)]) -> (
                         },
                         now,
                     );
-                    if stop.lock.finished_at().is_none() {
+                    if progress.lock.finished_at().is_none() {
                         break;
                     }
                 }
-                KeepVote(why) => stop.keep_vote_reason = Some(why),
+                KeepVote(why) => progress.keep_vote_reason = Some(why),
                 ShutdownStep::Finish(last) => return (last, second),
             }
         }
     }
-    panic!("the stop never ends");
+    panic!("the shutdown never finishes");
 }
 
-/// A name, what changes in which second, and the step and second in which the stop must end.
+/// A description, the changes by second, and the expected verdict and its second.
 type Case<'a> = (&'a str, &'a [(u64, Change)], Verdict, u64);
 
 #[track_caller]
-fn assert_ends(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
+fn assert_verdicts(params: &ShutdownParams, lock: LockResult, cases: &[Case]) {
     for (case, changes, step, second) in cases {
-        let found = end(params.clone(), lock.clone(), changes);
+        let found = simulate(params.clone(), lock.clone(), changes);
         assert_eq!(found, (*step, *second), "{case}");
     }
 }
@@ -113,7 +113,7 @@ const FIVE_VOTE: Change = |it| it.cluster = views::healthy(5, 2, 0);
 const TWO_VOTE: Change = |it| it.cluster.peers = Some(servers(&[0, 2]));
 
 #[test]
-fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
+fn leave_waits_until_the_remaining_voters_have_a_quorum() {
     let uninstalled: Change = |it| it.is_uninstalled = true;
     let last: Change = |it| {
         it.cluster.peers = Some(servers(&[2, 9]));
@@ -125,7 +125,7 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
         ("healthy", &[], Leave, 2),
         ("it leads, with the lock", &[(0, LEADS)], Leave, 2),
         ("one returns", &[(0, ONE_IS_DOWN), (7, returns)], Leave, 7),
-        ("one stays away", &[(0, ONE_IS_DOWN)], GiveUp, 15),
+        ("one stays down", &[(0, ONE_IS_DOWN)], GiveUp, 15),
         ("one has lagged", &[(0, ONE_LAGS), (5, RECOVERS)], Leave, 7),
         ("no leader", &[(0, NO_LEADER)], GiveUp, 10),
         ("frozen", &[(0, FROZEN)], GiveUp, 10),
@@ -135,15 +135,15 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
             GiveUp,
             4,
         ),
-        ("one votes soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
-        ("one never votes", &[(0, JOINS)], Leave, 15),
+        ("one is promoted soon", &[(0, JOINS), (9, VOTES)], Leave, 9),
+        ("one is never promoted", &[(0, JOINS)], Leave, 15),
         (
-            "successors vote late",
+            "replacements are promoted late",
             &[(0, last), (22, returns)],
             Leave,
             22,
         ),
-        ("successors never vote", &[(0, last)], GiveUp, 25),
+        ("replacements are never promoted", &[(0, last)], GiveUp, 25),
         (
             "all stop",
             &[(1, all_stop)],
@@ -151,15 +151,15 @@ fn a_server_leaves_as_soon_as_the_others_keep_a_quorum() {
             2,
         ),
     ];
-    assert_ends(&in_pod(), LockResult::Taken, cases);
-    let held = end(in_pod(), held(), &[]);
+    assert_verdicts(&in_pod(), LockResult::Taken, cases);
+    let held = simulate(in_pod(), held(), &[]);
     assert_eq!(held, (Restart, 15));
 }
 
 #[test]
-fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
+fn first_ordinal_distinguishes_scale_down_from_full_shutdown() {
     let (restarts, stays) = (Restart, Stay(StayReason::FirstOrdinalDown));
-    let (first, answers) = ((0, IS_FIRST), (0, FIRST_RUNNING));
+    let (first, first_running) = ((0, IS_FIRST), (0, FIRST_RUNNING));
     let cases: &[(_, &[_], _, _)] = &[
         ("the first ordinal", &[first], restarts, 2),
         ("the first ordinal leads", &[first, (0, LEADS)], restarts, 2),
@@ -170,7 +170,7 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
             2,
         ),
         (
-            "leadership comes to it, and three of five go on",
+            "leadership comes to it, and three of five keep running",
             &[first, (0, FIVE_VOTE), (1, LEADS)],
             restarts,
             2,
@@ -187,10 +187,20 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
             restarts,
             6,
         ),
-        ("a scale-down", &[answers], Leave, 5),
-        ("one never votes", &[answers, (0, JOINS)], Leave, 15),
-        ("one stays away", &[answers, (0, ONE_IS_DOWN)], GiveUp, 15),
-        ("all stop", &[answers, (4, FIRST_DOWN)], stays, 4),
+        ("a scale-down", &[first_running], Leave, 5),
+        (
+            "one is never promoted",
+            &[first_running, (0, JOINS)],
+            Leave,
+            15,
+        ),
+        (
+            "one stays down",
+            &[first_running, (0, ONE_IS_DOWN)],
+            GiveUp,
+            15,
+        ),
+        ("all stop", &[first_running, (4, FIRST_DOWN)], stays, 4),
         (
             "the first ordinal has returned",
             &[(0, FIRST_DOWN), (1, FIRST_RUNNING)],
@@ -199,22 +209,22 @@ fn without_the_stateful_set_the_first_ordinal_shows_whether_all_stop() {
         ),
         (
             "all stop, when the third one votes",
-            &[answers, (0, JOINS), (8, VOTES), (9, FIRST_DOWN)],
+            &[first_running, (0, JOINS), (8, VOTES), (9, FIRST_DOWN)],
             stays,
             9,
         ),
     ];
-    assert_ends(&in_pod(), LockResult::Skipped, cases);
+    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
-fn a_short_grace_period_leaves_time_for_the_leave() {
+fn short_grace_period_still_fits_a_leave() {
     let short = ShutdownParams {
         grace_period: Duration::from_secs(15),
         ..in_pod()
     };
     assert_eq!(
-        end(short, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
+        simulate(short, LockResult::Skipped, &[(0, FIRST_RUNNING)]),
         (Leave, 5)
     );
     let shorter = ShutdownParams {
@@ -237,37 +247,37 @@ fn a_short_grace_period_leaves_time_for_the_leave() {
             1,
         ),
     ];
-    assert_ends(&shorter, LockResult::Skipped, cases);
+    assert_verdicts(&shorter, LockResult::Skipped, cases);
 }
 
 #[test]
-fn a_server_that_must_leave_ignores_who_else_stops() {
+fn forced_leave_ignores_terminating_siblings() {
     let must_leave = ShutdownParams {
         is_expected_back: false,
         ..in_pod()
     };
     let all_stop: Change = |it| it.siblings = AllTerminating;
     for change in [IS_FIRST, FIRST_DOWN, all_stop] {
-        let found = end(must_leave.clone(), held(), &[(0, change)]);
+        let found = simulate(must_leave.clone(), held(), &[(0, change)]);
         assert_eq!(found, (Leave, 15));
     }
 }
 
 #[test]
-fn a_leader_without_the_lock_leaves_last() {
+fn leader_without_the_lock_leaves_last() {
     let (leads, stays) = ((0, LEADS), Stay(StayReason::Last));
     let last: Change = |it| it.cluster.peers = Some(servers(&[2]));
     let alone: Change = |it| it.cluster.others.clear();
     let follows: Change = |it| it.cluster.answer = Answer::Leader(at(0));
     let cases: &[(_, &[_], _, _)] = &[
         (
-            "a lower number takes over",
+            "a lower ordinal takes over",
             &[leads, (1, follows)],
             Leave,
             2,
         ),
         ("nobody leaves", &[leads, (0, NO_PENDING_LEAVE)], Leave, 5),
-        ("gossip does not tell", &[leads], Leave, 11),
+        ("gossip is inconclusive", &[leads], Leave, 11),
         (
             "all others leave",
             &[leads, (8, last), (9, alone)],
@@ -276,34 +286,34 @@ fn a_leader_without_the_lock_leaves_last() {
         ),
         ("they keep running", &[leads, (8, last)], stays, 11),
     ];
-    assert_ends(&in_pod(), LockResult::Skipped, cases);
+    assert_verdicts(&in_pod(), LockResult::Skipped, cases);
 }
 
 #[test]
-fn leadership_is_offered_once_each_time_that_it_comes() {
-    let mut stop = ShutdownProgress::new(in_pod(), Duration::ZERO);
+fn transfer_is_tried_once_per_leadership() {
+    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
     for (leader, expected) in [
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
         (2, Wait),
         (0, Wait),
         (2, TransferLeadership(NextLeader::LowerOrdinal)),
     ] {
-        stop.record(
+        progress.record(
             Observation {
                 cluster: views::healthy(3, 2, leader),
                 ..healthy()
             },
             Duration::ZERO,
         );
-        assert_eq!(next_step(&stop), expected);
+        assert_eq!(next_step(&progress), expected);
         if expected != Wait {
-            stop.record_transfer(false, stop.now);
+            progress.record_transfer(false, progress.now);
         }
     }
 }
 
 #[test]
-fn a_server_leaves_for_external_voters_only_if_they_go_on() {
+fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
     let replaced = ShutdownParams {
         is_expected_back: false,
         external_voters: servers(&[0, 1]),
@@ -311,34 +321,34 @@ fn a_server_leaves_for_external_voters_only_if_they_go_on() {
     };
     let stays = Stay(StayReason::ExternalVotersTerminating);
     let cases: &[(_, &[_], _, _)] = &[
-        ("they go on", &[], Leave, 4),
+        ("they stay healthy", &[], Leave, 4),
         ("one has left", &[(3, TWO_VOTE)], stays, 3),
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
-    assert_ends(&replaced, LockResult::Taken, cases);
+    assert_verdicts(&replaced, LockResult::Taken, cases);
     let hurried = ShutdownParams {
         grace_period: Duration::from_secs(10),
         ..replaced
     };
     let cases: &[Case] = &[
-        ("they go on", &[], Leave, 2),
+        ("they stay healthy", &[], Leave, 2),
         ("one is down", &[(1, ONE_IS_DOWN)], stays, 1),
     ];
-    assert_ends(&hurried, LockResult::Taken, cases);
+    assert_verdicts(&hurried, LockResult::Taken, cases);
 }
 
 #[test]
-fn a_restart_waits_for_the_lock_and_for_the_others() {
+fn restart_waits_for_the_lock_and_a_majority() {
     let restart = ShutdownParams {
         mode: ShutdownMode::Restart,
         ..in_pod()
     };
-    let calm = (0, NO_PENDING_LEAVE);
-    let ended: Change = |it| it.cluster.answer = Answer::Refused;
+    let no_leave = (0, NO_PENDING_LEAVE);
+    let exited: Change = |it| it.cluster.answer = Answer::Refused;
     let moved: Change = |it| it.siblings = Siblings::AddressesChanged;
     let cases: &[(_, &[_], _, _)] = &[
-        ("healthy", &[calm], Restart, 0),
-        ("the agent has ended", &[(0, ended)], NoCluster, 0),
+        ("healthy", &[no_leave], Restart, 0),
+        ("the agent has exited", &[(0, exited)], NoCluster, 0),
         (
             "a scale-down",
             &[(0, PENDING_LEAVE), (8, NO_PENDING_LEAVE)],
@@ -351,29 +361,29 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             Restart,
             15,
         ),
-        ("Kubernetes does not tell", &[], Restart, 5),
+        ("scale-down status unknown", &[], Restart, 5),
         (
             "one returns",
-            &[calm, (0, ONE_IS_DOWN), (7, RECOVERS)],
+            &[no_leave, (0, ONE_IS_DOWN), (7, RECOVERS)],
             Restart,
             7,
         ),
         (
-            "one stays away",
-            &[calm, (0, ONE_IS_DOWN)],
+            "one stays down",
+            &[no_leave, (0, ONE_IS_DOWN)],
             RestartWithoutQuorum,
             25,
         ),
         (
             "the leader's disk hangs",
-            &[calm, (0, BLOCKED), (20, RECOVERS)],
+            &[no_leave, (0, BLOCKED), (20, RECOVERS)],
             Restart,
             22,
         ),
         (
             "a follower's disk works for a moment",
             &[
-                calm,
+                no_leave,
                 (0, ONE_LAGS),
                 (5, RECOVERS),
                 (6, ONE_LAGS),
@@ -385,7 +395,7 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
         (
             "the leader's disk works for a moment, and an election follows",
             &[
-                calm,
+                no_leave,
                 (0, BLOCKED),
                 (5, RECOVERS),
                 (6, NO_LEADER),
@@ -396,27 +406,27 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
         ),
         (
             "one of five lags",
-            &[calm, (0, FIVE_VOTE), (0, ONE_LAGS)],
+            &[no_leave, (0, FIVE_VOTE), (0, ONE_LAGS)],
             Restart,
             0,
         ),
         (
             "no leader",
-            &[calm, (0, NO_LEADER)],
+            &[no_leave, (0, NO_LEADER)],
             RestartWithoutQuorum,
             10,
         ),
         (
-            "no way to ask",
-            &[calm, (0, UNOBSERVABLE)],
+            "agent cannot be queried",
+            &[no_leave, (0, UNOBSERVABLE)],
             RestartWithoutQuorum,
             10,
         ),
-        ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 10),
+        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 10),
         (
-            "frozen for a moment, while one is away",
+            "frozen for a moment, while one is down",
             &[
-                calm,
+                no_leave,
                 (0, FROZEN),
                 (9, RECOVERS),
                 (9, ONE_IS_DOWN),
@@ -426,31 +436,34 @@ fn a_restart_waits_for_the_lock_and_for_the_others() {
             20,
         ),
         (
-            "others have moved too",
+            "other addresses changed too",
             &[(0, ONE_IS_DOWN), (0, moved)],
             Restart,
             2,
         ),
     ];
-    assert_ends(&restart, LockResult::Taken, cases);
+    assert_verdicts(&restart, LockResult::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
-        ("the lock is taken over", &[calm], Restart, 15),
+        ("the lock is taken over", &[no_leave], Restart, 15),
         (
             "no leader",
-            &[calm, (0, NO_LEADER)],
+            &[no_leave, (0, NO_LEADER)],
             RestartWithoutQuorum,
             10,
         ),
-        ("frozen", &[calm, (0, FROZEN)], RestartWithoutQuorum, 15),
+        ("frozen", &[no_leave, (0, FROZEN)], RestartWithoutQuorum, 15),
         (
-            "no way to ask",
-            &[calm, (0, UNOBSERVABLE)],
+            "agent cannot be queried",
+            &[no_leave, (0, UNOBSERVABLE)],
             RestartWithoutQuorum,
             15,
         ),
     ];
-    assert_ends(&restart, held(), cases);
-    assert_eq!(end(restart, LockResult::Unknown, &[calm]), (Restart, 5));
+    assert_verdicts(&restart, held(), cases);
+    assert_eq!(
+        simulate(restart, LockResult::Unknown, &[no_leave]),
+        (Restart, 5)
+    );
 }
 
 /// This server leads, and neither follower has its last entry.
@@ -554,15 +567,15 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
         ("follower", &[idle, (0, SICK_OTHER_LEADER)], gives_up, 30),
         ("leaders keep resigning", &resigning, gives_up, 30),
     ];
-    assert_ends(&rollout(), LockResult::Taken, cases);
-    assert_ends(&rollout(), held(), cases);
+    assert_verdicts(&rollout(), LockResult::Taken, cases);
+    assert_verdicts(&rollout(), held(), cases);
     let blocked = [idle, (0, LEADS), (0, BLOCKED)];
-    assert_eq!(end(rollout(), held(), &blocked), (Restart, 10));
+    assert_eq!(simulate(rollout(), held(), &blocked), (Restart, 10));
     let at_pod_ip = ShutdownParams {
         mode: ShutdownMode::Leave,
         ..rollout()
     };
-    assert_eq!(end(at_pod_ip, held(), &[sick]), (GiveUp, 10));
+    assert_eq!(simulate(at_pod_ip, held(), &[sick]), (GiveUp, 10));
 }
 
 #[test]
@@ -604,7 +617,7 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         ),
     ];
     for (case, changes) in cases {
-        let found = end(rollout(), LockResult::Taken, changes);
+        let found = simulate(rollout(), LockResult::Taken, changes);
         assert_eq!(found, (RestartWithoutQuorum, 115), "{case}");
     }
 }
@@ -624,8 +637,8 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
         (40, RESTORED),
         (80, installed),
     ];
-    assert_eq!(end(rollout(), held(), &restore), (Restart, 82));
-    assert_eq!(end(scale_down(), held(), &restore), (Leave, 82));
+    assert_eq!(simulate(rollout(), held(), &restore), (Restart, 82));
+    assert_eq!(simulate(scale_down(), held(), &restore), (Leave, 82));
 }
 
 fn scale_down() -> ShutdownParams {
@@ -640,7 +653,7 @@ fn scale_down() -> ShutdownParams {
 #[test]
 fn scaled_down_server_outwaits_a_stall_to_leave() {
     for stall in [SICK_LEADER, SICK_OTHER_LEADER] {
-        let found = end(
+        let found = simulate(
             scale_down(),
             LockResult::Taken,
             &[(0, stall), (90, RECOVERS)],
@@ -661,13 +674,14 @@ fn throttled_lock_requests_are_retried_until_20_s_remain() {
             grace_period: Duration::from_secs(grace),
             ..rollout()
         };
-        let found = end(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
+        let found = simulate(params, lock.clone(), &[(0, NO_PENDING_LEAVE)]);
         assert_eq!(found, (Restart, second), "{grace} {lock:?}");
     }
 }
 
-/// Whether a random stop passes its deadline, if its rules assume `surplus` more seconds.
-fn is_any_stop_late(surplus: u64) -> bool {
+/// Whether any random shutdown misses its deadline if it overestimates the grace period by
+/// `surplus` seconds.
+fn is_any_shutdown_late(surplus: u64) -> bool {
     let changes = [
         LEADS,
         ONE_IS_DOWN,
@@ -709,7 +723,7 @@ fn is_any_stop_late(surplus: u64) -> bool {
             .unwrap();
         let schedule = [0, 0, 3, grace, grace]
             .map(|latest| (random.u64(..=latest), random.choice(changes).unwrap()));
-        let (_, second) = end(params, lock, &schedule);
+        let (_, second) = simulate(params, lock, &schedule);
         let grace = Duration::from_secs(grace);
         assert!(deadline(grace) + KILL_AFTER < grace);
         Duration::from_secs(second) > deadline(grace)
@@ -717,23 +731,23 @@ fn is_any_stop_late(surplus: u64) -> bool {
 }
 
 #[test]
-fn a_stop_ends_within_each_grace_period() {
-    assert!(!is_any_stop_late(0));
-    assert!(is_any_stop_late(2));
+fn shutdown_finishes_within_any_grace_period() {
+    assert!(!is_any_shutdown_late(0));
+    assert!(is_any_shutdown_late(2));
 }
 
 #[test]
-fn a_failure_of_kubernetes_does_not_delay_the_takeover_of_the_lock() {
-    let mut stop = ShutdownProgress::new(in_pod(), Duration::ZERO);
+fn api_failures_do_not_delay_the_lock_takeover() {
+    let mut progress = ShutdownProgress::new(in_pod(), Duration::ZERO);
     for (second, lock) in [
         (0, held()),
         (7, LockResult::Unknown),
         (8, held()),
         (15, LockResult::Unknown),
     ] {
-        stop.record(healthy(), Duration::from_secs(second));
-        stop.record_lock(lock, stop.now);
+        progress.record(healthy(), Duration::from_secs(second));
+        progress.record_lock(lock, progress.now);
     }
-    assert_eq!(stop.overdue_holder(), Some(STUCK));
-    assert_eq!(next_step(&stop), KeepVote(KeepVoteReason::LockHeld));
+    assert_eq!(progress.overdue_holder(), Some(STUCK));
+    assert_eq!(next_step(&progress), KeepVote(KeepVoteReason::LockHeld));
 }
