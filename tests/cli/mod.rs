@@ -18,6 +18,7 @@ pub mod rescue;
 pub mod run;
 pub mod secrets;
 pub mod settings;
+mod shutdown;
 mod symlinks;
 mod sync;
 mod usage;

@@ -7,6 +7,7 @@ mod doctor;
 mod init;
 mod join;
 mod leave;
+mod leave_without_token;
 mod probes;
 mod recover;
 mod rescue;

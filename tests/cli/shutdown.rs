@@ -1,0 +1,214 @@
+//! Tests a shutdown under faults: a failing Kubernetes API, an abandoned restart lock, and a
+//! cluster that cannot commit.
+
+use crate::common::fake_agent::write_file;
+use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::{LOCK, api, scale};
+use serde_json::{Value, json};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::{SystemTime, UNIX_EPOCH};
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+const NAME: &str = "consul-server-2";
+const SIBLINGS: [&str; 2] = ["consul-server-0", "consul-server-1"];
+const EXTERNAL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
+
+/// A mock leader in a StatefulSet of three, whose Pod is being deleted.
+struct Terminating {
+    kubernetes: Kubernetes,
+    server: Server,
+    /// Counts the requests for the Pod. A waiting shutdown makes one per observation.
+    polls: Arc<AtomicUsize>,
+}
+
+impl Terminating {
+    /// The leader's log ends at index 9, and those of its `followers` at `replicated`.
+    fn new(followers: &[&str], replicated: u64) -> Self {
+        let (kubernetes, mut server) = (api(), Server::new(NAME));
+        let mut peers = vec![(NAME, server.ip)];
+        peers.extend(followers.iter().map(|name| (*name, new_ip())));
+        let mut responses = responses(&server, &peers);
+        for (name, ip) in peers {
+            let index = if name == NAME { 9 } else { replicated };
+            responses["Status.RaftStats"] = json!({"LastTerm": 1, "LastIndex": index});
+            serve_peer(ip, responses.clone());
+        }
+        let address = SocketAddr::new(server.ip, 8500);
+        serve_agent(address, responses);
+
+        kubernetes.stateful_set("consul-server", &[server.ip; 3]);
+        kubernetes.terminate(NAME);
+        let polls = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&polls);
+        let counting = kubernetes.at(SocketAddr::new(new_ip(), 6443), move |api, request| {
+            counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
+            Some(api.answer(request))
+        });
+        server
+            .in_kubernetes(&counting)
+            .set("CONSUL_HTTP_ADDR", &address.to_string());
+        let this = Self {
+            kubernetes,
+            server,
+            polls,
+        };
+        this.advertise(this.server.ip, true);
+        this
+    }
+
+    fn advertise(&self, ip: IpAddr, is_service: bool) {
+        let state = json!({"server": true, "advertise": ip, "outlives_pod": is_service});
+        write_file(&self.server, "convene/state.json", state.to_string());
+    }
+
+    /// Starts the preStop hook, with a grace period that no test can outwait.
+    fn start_hook(&mut self) {
+        let hook = self.server.convene(["leave", "--grace-period=1h"]);
+        self.server.spawn(hook);
+    }
+
+    fn cause_and_plan(&self) -> [Value; 2] {
+        let line = self.server.until("the cause", || {
+            let mut log = self.server.log().into_iter();
+            log.find(|line| line["cause"].is_string())
+        });
+        [line["cause"].clone(), line["plan"].clone()]
+    }
+
+    /// Fails unless the shutdown keeps waiting for three more observations.
+    fn assert_waits(&self) {
+        let expected = self.polls.load(SeqCst) + 3;
+        self.server.until("more observations", || {
+            (self.polls.load(SeqCst) >= expected).then_some(())
+        });
+    }
+
+    fn lock_holder(&self) -> Value {
+        self.kubernetes.get(LOCK)["spec"]["holderIdentity"].clone()
+    }
+}
+
+fn responses(leader: &Server, peers: &[(&str, IpAddr)]) -> Value {
+    let mut responses = healthy(leader);
+    responses["/v1/status/peers"] = peers.iter().map(|(_, ip)| format!("{ip}:8300")).collect();
+    responses["/v1/agent/members"] = peers
+        .iter()
+        .map(
+            |(name, ip)| json!({"Name": name, "Addr": ip, "Status": 1, "Tags": {"role": "consul"}}),
+        )
+        .collect();
+    responses["/v1/operator/raft/configuration"]["Servers"] = peers
+        .iter()
+        .map(|(name, ip)| {
+            let (address, leads) = (format!("{ip}:8300"), *name == NAME);
+            json!({"ID": name, "Node": name, "Address": address, "Leader": leads, "Voter": true})
+        })
+        .collect();
+    responses
+}
+
+#[test]
+fn leader_that_cannot_commit_stops_unless_it_restores_or_must_leave() {
+    let [mut restoring, mut scaled_down, mut stalled] =
+        [(); 3].map(|()| Terminating::new(&SIBLINGS, 5));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let snapshot = format!("raft/snapshots/1-8-{}/state.bin", now.as_millis());
+    write_file(&restoring.server, &snapshot, "restored");
+    scale(&scaled_down.kubernetes, 2);
+    for pod in [&mut restoring, &mut scaled_down, &mut stalled] {
+        pod.start_hook();
+        pod.cause_and_plan();
+    }
+    assert_eq!(stalled.server.end(), 0);
+    assert_eq!(stalled.server.count("Restarting"), 1);
+    restoring.assert_waits();
+    scaled_down.assert_waits();
+}
+
+#[test]
+fn scale_down_is_recognized_after_a_long_throttle() {
+    let mut pod = Terminating::new(&SIBLINGS, 9);
+    scale(&pod.kubernetes, 2);
+    pod.kubernetes.fail("GET", "", 429);
+    pod.start_hook();
+    // At most 16 requests fit into the 5 s that other failures get.
+    pod.server.until("more retries", || {
+        (pod.kubernetes.failed() > 16).then_some(())
+    });
+    pod.kubernetes.recover();
+    assert_eq!(pod.cause_and_plan(), ["ScaledDown", "Leave"]);
+}
+
+#[test]
+fn throttled_lock_request_is_retried() {
+    let mut pod = Terminating::new(&SIBLINGS, 9);
+    pod.kubernetes.fail("GET", "leases", 429);
+    pod.start_hook();
+    pod.server.until("more retries", || {
+        (pod.kubernetes.failed() > 20).then_some(())
+    });
+    pod.kubernetes.recover();
+    assert_eq!(pod.server.end(), 0);
+    assert_eq!(pod.lock_holder(), NAME);
+}
+
+#[test]
+fn unauthorized_means_uninstall_only_if_the_service_is_gone() {
+    let mut pods = [
+        (&SIBLINGS[..], "exists", ["Unknown", "Restart"]),
+        (&SIBLINGS, "never existed", ["Unknown", "Restart"]),
+        (&SIBLINGS, "is gone", ["TornDown", "Stop"]),
+        (&EXTERNAL, "never existed", ["Replaced", "Leave"]),
+        (&EXTERNAL, "is gone", ["Replaced", "Leave"]),
+    ]
+    .map(|(followers, service, expected)| (Terminating::new(followers, 9), service, expected));
+    for (pod, service, _) in &mut pods {
+        match *service {
+            "is gone" => pod.advertise(new_ip(), true),
+            "never existed" => pod.advertise(pod.server.ip, false),
+            _ => {}
+        }
+        pod.kubernetes.fail("GET", "", 401);
+        pod.start_hook();
+    }
+    for (pod, service, expected) in &pods {
+        assert_eq!(pod.cause_and_plan(), *expected, "the Service {service}");
+    }
+}
+
+#[test]
+fn unauthorized_server_still_waits_for_the_other_voters() {
+    let mut pod = Terminating::new(&SIBLINGS, 5);
+    pod.kubernetes.fail("GET", "", 401);
+    pod.start_hook();
+    pod.cause_and_plan();
+    pod.assert_waits();
+}
+
+#[test]
+fn lock_is_taken_over_only_from_a_scaled_down_server_that_has_left() {
+    let (inside, outside) = ("consul-server-1", "consul-server-5");
+    for (holder, peer, is_taken) in [
+        (outside, inside, true),
+        (outside, outside, false),
+        (inside, "vm-a", false),
+    ] {
+        let mut pod = Terminating::new(&["consul-server-0", peer], 9);
+        scale(&pod.kubernetes, 2);
+        let lease = json!({"spec": {"holderIdentity": holder}});
+        pod.kubernetes.apply(LOCK, lease);
+        pod.start_hook();
+        pod.server.until_logged("RestartLockHeld");
+        if is_taken {
+            pod.server
+                .until("the takeover", || (pod.lock_holder() == NAME).then_some(()));
+        } else {
+            pod.assert_waits();
+            assert_eq!(pod.lock_holder(), holder, "{peer}");
+        }
+    }
+}
