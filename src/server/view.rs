@@ -88,16 +88,16 @@ pub enum Commits {
     Unknown,
 }
 
-/// What convene's own synced writes show of this server's disk.
+/// The health of this server's disk, as measured by convene's periodic write and fsync.
 #[derive(Debug, Clone, Default)]
 pub struct DiskView {
-    /// How long the present write has been waiting.
+    /// How long the pending write has been blocked.
     pub waited: Duration,
-    /// How long writes have waited within the last [`Self::WINDOW`].
+    /// The total time that writes were blocked within the last [`Self::WINDOW`].
     pub busy: Duration,
-    /// Why the last write has failed. `None` if it has not.
+    /// The error of the last write. `None` if it succeeded.
     pub error: Option<String>,
-    /// `--disk-timeout`. `None` if the user has turned it off.
+    /// `--disk-timeout`. `None` if the user disabled it.
     pub timeout: Option<Duration>,
     /// Time since the volume's block device last completed a write, from any process. `None` if the
     /// kernel has no counter for the device.
