@@ -1,4 +1,4 @@
-//! Everything that one server's agent says about its cluster, asked from outside of its Pod.
+//! Queries a server's agent, from outside its Pod, for its view of the cluster.
 
 pub mod remote;
 pub mod settings;
@@ -15,59 +15,61 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long an answer may take. Without a leader, Consul holds some calls for 7 s, and then fails.
+/// The default request timeout. Without a leader, Consul blocks some requests for 7 s and then
+/// fails them.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the first answer or a write may take.
+/// The timeout for the first request and for the test write.
 const LONG_TIMEOUT: Duration = Duration::from_secs(8);
-/// Deleting this key changes nothing, but needs a leader with a majority.
+/// Deleting this nonexistent KV entry changes nothing, but requires a leader with a quorum.
 const NO_KEY: &str = "/v1/kv/convene/no-such-key-2f1c0a";
 
-/// What an agent says. `None` means unknown, except for `leader`.
+/// The state that an agent reports. `None` means unknown, except for `leader`.
 #[derive(Debug, Clone, Default)]
 pub struct Agent {
     pub leader: Option<SocketAddr>,
-    /// The Raft peers, also those without a vote. Empty if the server was never part of a cluster.
+    /// The Raft peers, including non-voters. Empty if the server has never been part of a cluster.
     pub peers: Vec<SocketAddr>,
     /// Whether a write through this server is committed.
     pub commits: Option<bool>,
-    /// Whether ACLs refuse a write.
+    /// Whether ACLs denied the test write.
     pub is_denied: bool,
-    /// Whether a write fails since the server's table of servers lacks the leader.
+    /// Whether the test write failed because the leader is missing from this server's lookup table.
     pub is_leader_untracked: bool,
     pub log_end: Option<LogEnd>,
     pub cluster_id: Option<String>,
     pub raft: Option<Vec<RaftServer>>,
-    /// The servers in gossip.
+    /// The servers in the gossip pool.
     pub members: Option<Vec<Member>>,
     /// The servers that Consul's DNS returns.
     pub catalog: Option<Vec<CatalogNode>>,
-    /// What the leader knows of each server's log.
+    /// Each server's last log index, as reported by autopilot on the leader.
     pub health: Option<Vec<ServerHealth>>,
     pub keys: Option<usize>,
     pub node_id: Option<String>,
     pub tuning: Option<Tuning>,
     /// Whether autopilot removes a failed server from the Raft peers.
     pub cleans_up: Option<bool>,
-    /// Why the agent did not tell everything.
+    /// Why some of these fields could not be read.
     pub withheld: Option<String>,
 }
 
-/// The settings with which an agent runs.
+/// The runtime configuration of an agent, from `/v1/agent/self`.
 #[derive(Debug, Clone, Default)]
 pub struct Tuning {
     pub version: String,
-    /// Whether a request without a token may do everything.
+    /// Whether requests without a token have full access.
     pub is_open: bool,
-    /// The ports at which others can send requests without bringing a certificate.
+    /// The ports that accept requests from outside the Pod without a client certificate.
     pub ports_without_certificate: Vec<u16>,
     /// Whether convene can remove a server from the Raft peers itself: either ACLs are off, or
     /// convene can send its token to the leader over verified TLS. Elsewhere, autopilot must do it.
     pub lets_convene_remove: bool,
-    /// The setting `limits.rpc_handshake_timeout`, as Consul writes it, such as `5s`.
+    /// `limits.rpc_handshake_timeout` in Consul's format, such as `5s`.
     pub handshake_timeout: String,
-    /// `gossip_lan.suspicion_mult`, which sets how long a silent member counts as alive.
+    /// `gossip_lan.suspicion_mult`, which determines how long an unresponsive member is considered
+    /// alive.
     pub suspicion_mult: Option<u64>,
-    /// How many members of the gossip pool are alive, with the clients.
+    /// The number of live members in the gossip pool, including clients.
     pub alive: Option<usize>,
 }
 
@@ -101,8 +103,8 @@ struct Autopilot {
 }
 
 impl Agent {
-    /// Asks at the server port, which needs no token. Returns only the leader, the peers and the
-    /// end of the log.
+    /// Queries the server RPC port, which needs no token. Only the leader, the peers and the last
+    /// log index are available there.
     pub async fn ask_by_rpc(mut server: Connection) -> Result<Self, Error> {
         let leader = server.leader().await?;
         Ok(Self {
@@ -110,12 +112,12 @@ impl Agent {
             peers: server.raft_peers().await?,
             commits: Some(leader.is_some()),
             log_end: known_end(server.log_end().await?),
-            withheld: Some("Consul's HTTP API does not answer".to_owned()),
+            withheld: Some("Consul's HTTP API is unreachable".to_owned()),
             ..Self::default()
         })
     }
 
-    /// Asks the HTTP API. Fails only if the agent does not say who leads, or who its peers are.
+    /// Queries the HTTP API. Fails only if the leader or the peers cannot be read.
     pub async fn ask(api: &Remote) -> Result<Self, Error> {
         let leader: String = api.get("/v1/status/leader", LONG_TIMEOUT).await?;
         let peers: Vec<SocketAddr> = api.get("/v1/status/peers", TIMEOUT).await?;
@@ -139,7 +141,7 @@ impl Agent {
         let raft = raft
             .map(|raft| raft.servers)
             .or_else(|| own_raft(described.as_ref()?));
-        // After its start, a server applies its log only when a leader has reached it.
+        // After a restart, a server does not apply its log until a leader has contacted it.
         let committed = described.as_ref().and_then(|it| it.raft("commit_index"));
         let has_applied = has_leader || committed > Some(0);
         let (leader, commits) = if described.as_ref().is_some_and(AgentSelf::is_candidate) {
@@ -156,11 +158,11 @@ impl Agent {
             log_end: described.as_ref().and_then(|agent| {
                 known_end((agent.raft("last_log_term")?, agent.raft("last_log_index")?))
             }),
-            // The ID is the first part of this domain.
+            // The cluster ID is the first label of the trust domain.
             cluster_id: roots
                 .and_then(|roots| Some(roots.trust_domain.split('.').next()?.to_owned()))
                 .filter(|id| !id.is_empty()),
-            // Where ACLs hide something, its list is empty. But a server always knows itself.
+            // A server always lists itself, so an empty list means that ACLs filtered it.
             members: members.ok().map(only_servers).filter(|all| !all.is_empty()),
             catalog: catalog.filter(|all| !all.is_empty()),
             keys: keys.filter(|count| has_applied && (*count > 0 || raft.is_some())),
@@ -173,7 +175,7 @@ impl Agent {
         })
     }
 
-    /// Returns the node IDs that the agent knows, each with its name.
+    /// Returns the ID and name of every node in the Raft configuration, gossip pool and catalog.
     pub fn nodes(&self) -> impl Iterator<Item = (&String, &String)> {
         let raft = (self.raft.iter().flatten())
             .filter(|peer| !peer.is_nameless())
@@ -200,7 +202,7 @@ impl Tuning {
             count.as_str()?.parse().ok()
         };
         let policies = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
-        // The second name of each setting is that of Consul before 1.12.
+        // `old` is the setting's name before Consul 1.12.
         let verifies = |protocol: &str, old: &str| {
             is(&format!("TLS/{protocol}/VerifyIncoming"), true)
                 || is(old, true)
@@ -216,7 +218,7 @@ impl Tuning {
         if !verifies("HTTPS", "VerifyIncomingHTTPS") {
             listeners.extend(listed("HTTPSAddrs"));
         }
-        // With `auto_encrypt`, the server port gives a certificate to everybody whom ACLs allow.
+        // With `auto_encrypt`, the RPC port issues a certificate to any caller that ACLs allow.
         if !verifies("InternalRPC", "VerifyIncomingRPC") || is("AutoEncryptAllowTLS", true) {
             listeners.extend(setting("RPCBindAddr"));
         }
@@ -234,7 +236,7 @@ impl Tuning {
     }
 }
 
-/// Returns the port of a listener such as `tcp://0.0.0.0:8500`, unless only its own Pod reaches it.
+/// Returns the port of a listener such as `tcp://0.0.0.0:8500`, unless it is bound to loopback.
 fn port_for_others(listener: &Value) -> Option<u16> {
     let address: SocketAddr = listener.as_str()?.strip_prefix("tcp://")?.parse().ok()?;
     (!address.ip().is_loopback()).then_some(address.port())
@@ -247,8 +249,8 @@ async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str)
     api.get(path, TIMEOUT).await.ok()
 }
 
-/// Tries a write, and returns whether it was committed. The proxy cannot write, so there the
-/// server's word about its leader counts.
+/// Attempts a no-op write and returns whether it was committed. The API server proxy is read-only,
+/// so there a reported leader counts as success.
 async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     if has_leader && matches!(api, Remote::Tunnel(_)) {
         api.send(Method::DELETE, NO_KEY, Vec::new(), LONG_TIMEOUT)
@@ -260,7 +262,7 @@ async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
 fn commits(written: &Result<bool, Error>) -> Option<bool> {
     match written {
         Ok(is_committed) => Some(*is_committed),
-        // The leader itself refuses a write without the right token.
+        // ACLs are enforced by the leader, so a denial proves that the request reached one.
         Err(error) if error.is_denied() => Some(true),
         Err(Error::Status { message, .. }) if message.contains("No cluster leader") => Some(false),
         Err(_) => None,
@@ -291,7 +293,7 @@ fn only_servers(mut members: Vec<Member>) -> Vec<Member> {
     members
 }
 
-/// Returns the agent's own copy of the Raft configuration, which is there without a leader.
+/// Returns the agent's local copy of the Raft configuration, which is available without a leader.
 fn own_raft(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
     let servers: Vec<_> = agent
         .raft_peers()
@@ -309,13 +311,13 @@ fn own_raft(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
 
 fn why_withheld(error: &Error, has_leader: bool) -> String {
     let why = match error {
-        _ if error.is_unknown_token() && has_leader => "Consul does not know your token",
+        _ if error.is_unknown_token() && has_leader => "your ACL token was not found in Consul",
         _ if error.is_unknown_token() => {
-            "Consul does not know your token. After a restart without a leader, it knows only the \
-             tokens of its last snapshot"
+            "your ACL token was not found in Consul. After a restart without a leader, a server \
+             has only the tokens from its last snapshot"
         }
         _ if error.is_denied() => {
-            "ACLs hide some facts. To see them, set CONSUL_HTTP_TOKEN to a management token"
+            "ACLs hide some information. To see it, set CONSUL_HTTP_TOKEN to a management token"
         }
         _ => return error.to_string(),
     };

@@ -1,5 +1,5 @@
-//! What people see of a cluster: the picture of its servers, and the findings. The colours are
-//! removed where no terminal shows them.
+//! Formats the cluster status and the findings as text or JSON. Colors are stripped later if the
+//! output is not a terminal.
 
 use crate::cluster::objects::image;
 use crate::cluster::{ClusterView, Server, Writes};
@@ -8,11 +8,11 @@ use clap::builder::styling::{AnsiColor, Style};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The width of a line of text. Commands can be longer.
+/// The width at which text is wrapped. Commands are never wrapped.
 pub const COLUMNS: usize = 100;
-/// How many missing log entries are normal while clients write.
+/// The replication lag, in log entries, that is normal under write load.
 const NORMAL_LAG: u64 = 1;
-/// The checks whose findings are the `warnings` in the JSON of the picture.
+/// The checks whose findings appear under `warnings` in the status JSON.
 const WARNINGS: [Problem; 3] = [
     Problem::SameZone,
     Problem::DiskFull,
@@ -23,7 +23,7 @@ const GREEN: Style = AnsiColor::Green.on_default().bold();
 const RED: Style = AnsiColor::Red.on_default().bold();
 const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
-/// Returns the picture, below the names of the cluster.
+/// Returns the status summary, headed by the context, namespace and StatefulSet.
 pub fn placed_picture(view: &ClusterView) -> String {
     let context = view.kubectl.context.iter();
     let context: String = context.map(|name| format!("context {name}   ")).collect();
@@ -34,7 +34,7 @@ pub fn placed_picture(view: &ClusterView) -> String {
     )
 }
 
-/// Returns whether Consul accepts writes, and one line for each server.
+/// Returns the status summary: whether Consul accepts writes, and one line per server.
 pub fn picture(view: &ClusterView) -> String {
     let (colour, headline) = headline(view);
     let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
@@ -88,7 +88,7 @@ fn headline(view: &ClusterView) -> (Style, String) {
         Writes::SeveralLeaders => (
             RED,
             format!(
-                "Do not write now: {} servers lead, each another cluster",
+                "Do not write now: {} servers are leaders of separate clusters",
                 view.leaders().len()
             ),
         ),
@@ -118,7 +118,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
         details.push(format!("log ends at index {index} of term {term}"));
     }
     if view.extra.iter().any(|extra| extra.name == server.name) {
-        details.push("the StatefulSet does not ask for it".to_owned());
+        details.push("outside the StatefulSet's replica range".to_owned());
     }
     [
         server.name.clone(),
@@ -133,7 +133,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
     ]
 }
 
-/// Whether the logs end differently, and no leader is about to even that out.
+/// Whether the last log indexes differ, and some server has no leader to catch up from.
 fn shows_log_ends(view: &ClusterView) -> bool {
     let ends: BTreeSet<_> = view.all().filter_map(Server::log_end).collect();
     ends.len() > 1 && view.with_data().any(|server| !server.sees_leader())
@@ -151,7 +151,7 @@ fn version<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
     })
 }
 
-/// Returns how many log entries a server lacks.
+/// Returns a server's replication lag in log entries, if it is above normal.
 fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
     let health = view.best()?.1.health.as_ref()?;
     let newest = health.iter().map(|one| one.last_index).max()?;
@@ -161,7 +161,7 @@ fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
     Some(newest - own.last_index).filter(|lag| *lag > NORMAL_LAG)
 }
 
-/// Returns a finding as a block of lines, since commands are too long for the columns of a table.
+/// Formats a finding as a block of lines, because commands are too long for a table.
 pub fn finding((check, finding): &(&Check, Finding)) -> String {
     let (severity, colour) = match check.severity {
         Severity::Error => ("ERROR", RED),
@@ -241,7 +241,7 @@ pub fn picture_json(view: &ClusterView, report: &Report) -> Value {
     })
 }
 
-/// Breaks lines that are too long between two words. The rest continues after `indent`.
+/// Wraps lines at word boundaries to [`COLUMNS`], prefixing continuation lines with `indent`.
 pub fn wrapped(text: &str, indent: &str) -> String {
     let mut lines = Vec::new();
     for long in text.split('\n') {

@@ -1,4 +1,4 @@
-//! Calls a server's HTTP API from outside of its Pod, as `convene doctor` and `convene rescue` do.
+//! Calls a server's HTTP API from outside its Pod, for `convene doctor` and `convene rescue`.
 
 use convene_consul::Error;
 use convene_consul::access::Secret;
@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a call that changes something may take. A join can take Serf's own timeout of 10 s.
+/// The timeout for mutating requests. A join can take as long as Serf's 10 s timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BOOTSTRAP: &str = "/v1/acl/bootstrap";
 
-/// A way to a server's HTTP API.
+/// A transport to a server's HTTP API.
 #[derive(Clone)]
 pub enum Remote {
-    /// A local port that leads into the Pod.
+    /// A local port that is forwarded into the Pod.
     Tunnel(Api),
-    /// The API server's proxy, with `NAME:PORT` or `https:NAME:PORT`. It only reads, and gets no
-    /// token, since its last hop may be plain text.
+    /// The API server's Pod proxy, where `pod` is `NAME:PORT` or `https:NAME:PORT`. It is read-only
+    /// and never carries a token, because the last hop may be unencrypted.
     Proxy { kube: Kube, pod: String },
 }
 
-/// The answer to the request for a management token.
+/// The result of an ACL bootstrap request.
 pub enum Bootstrap {
     Token(Secret),
-    /// There was one before. Consul creates another one if the file `acl-bootstrap-reset` in the
-    /// leader's data directory has this number.
+    /// ACLs were already bootstrapped. Consul allows another bootstrap once this index is written
+    /// to `acl-bootstrap-reset` in the leader's data directory.
     ResetIndex(u64),
 }
 
@@ -67,12 +67,13 @@ impl Remote {
             .map(drop)
     }
 
-    /// Returns a snapshot from `path`, which says whether the leader or this server makes it.
+    /// Downloads a snapshot. The query in `path` determines whether the leader or this server takes
+    /// it.
     pub async fn snapshot(&self, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
         self.send(Method::GET, path, Vec::new(), within).await
     }
 
-    /// Replaces all data by a snapshot.
+    /// Restores a snapshot, replacing all data.
     pub async fn restore(&self, snapshot: Vec<u8>, within: Duration) -> Result<(), Error> {
         self.send(Method::PUT, "/v1/snapshot", snapshot, within)
             .await
@@ -94,7 +95,8 @@ impl Remote {
                 .change(Method::POST, KEYRING, &json!({ "Key": key }).to_string())
                 .await
             {
-                // Consul installs the key on all members that answer, and fails if one does not.
+                // Consul installs the key on all reachable members, but returns 500 if any is
+                // unreachable.
                 Ok(()) | Err(Error::Status { status: 500, .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -102,7 +104,7 @@ impl Remote {
         Ok(())
     }
 
-    /// Asks for the first management token.
+    /// Bootstraps the ACL system to obtain the initial management token.
     pub async fn bootstrap_acls(&self) -> Result<Bootstrap, Error> {
         #[derive(serde::Deserialize)]
         struct NewToken {
@@ -126,7 +128,8 @@ fn reset_index(refusal: &str) -> Option<u64> {
     index.split(')').next()?.parse().ok()
 }
 
-/// The proxy passes on Consul's refusal as if it were its own.
+/// Converts a proxy error. The proxy reports Consul's ACL denials as its own errors, so only the
+/// message identifies them.
 fn through_proxy(path: &str, message: &str) -> Error {
     let (url, message) = (path.to_owned(), message.to_owned());
     if message.contains("Permission denied") {

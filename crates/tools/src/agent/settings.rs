@@ -1,5 +1,4 @@
-//! The settings of an agent in another container, as `convene doctor` and `convene rescue` need
-//! them.
+//! The parts of a remote agent's configuration that `convene doctor` and `convene rescue` need.
 
 use convene_consul::access::{HTTP_PORT, HTTPS_PORT, Tls};
 use convene_consul::agent_command::with_flags;
@@ -16,7 +15,7 @@ const USUAL_PORTS: [(&str, u16); 5] = [
     ("ports.dns", 8600),
 ];
 
-/// Tells gossip keys apart, without having them.
+/// A fingerprint for comparing gossip keys without retaining them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyId(u64);
 
@@ -35,25 +34,25 @@ pub struct Settings {
     pub node_name: Option<String>,
     pub node_id: Option<String>,
     pub advertise: Option<IpAddr>,
-    /// Whether the server forms a cluster of its own if it has no data.
+    /// Whether the server bootstraps a single-server cluster if it has no data.
     pub bootstraps_alone: bool,
-    /// Whether the agent has a token for requests that bring none (`acl.tokens.default`).
+    /// Whether `acl.tokens.default` is set, which applies to requests without a token.
     pub has_default_token: bool,
-    /// The setting `encrypt`.
+    /// The key in the `encrypt` setting.
     pub gossip_key: Option<KeyId>,
-    /// For each port that is not at its usual number: that number, and its own.
+    /// Maps the default number of each overridden port to its configured number.
     pub moved_ports: BTreeMap<u16, u16>,
     pub api_port: u16,
-    /// The certificates of the HTTP API. `None` if it is open without TLS.
+    /// The TLS files of the HTTP API. `None` if plain HTTP is enabled.
     pub api_tls: Option<Tls>,
     pub server_port: u16,
-    /// The certificates for calls between servers. `None` if these calls do not use TLS.
+    /// The TLS files for server RPC. `None` if RPC does not use TLS.
     pub servers_tls: Option<Tls>,
 }
 
 impl Settings {
-    /// Reads the words of the agent's command, and the contents of the files that it names. Skips
-    /// what cannot be read: an agent that runs has accepted it.
+    /// Parses the agent's command line and the contents of its config files. Anything unparsable is
+    /// skipped, because a running agent has already accepted it.
     pub fn read<'a>(
         words: impl IntoIterator<Item = &'a str>,
         files: impl IntoIterator<Item = &'a str>,

@@ -1,4 +1,4 @@
-//! Counts what people and applications have stored in a cluster, without reading any value.
+//! Counts the user data in a cluster without reading any values.
 
 use super::remote::Remote;
 use convene_consul::Error;
@@ -9,19 +9,19 @@ use std::fmt;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The IDs of the policies and of the token that Consul itself creates begin like this.
+/// The ID prefix of Consul's built-in policies and anonymous token.
 const BUILT_IN: &str = "00000000-0000-0000-0000-";
 /// The ID of the policy `global-management`.
 const MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 
-/// How much of each kind a cluster has, beyond what Consul itself creates.
+/// The number of objects of each kind in a cluster, excluding Consul's built-in ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stored {
     pub keys: usize,
     pub services: usize,
     pub config_entries: usize,
     pub queries: usize,
-    /// Without the token that asks.
+    /// Excludes the token used for the query.
     pub tokens: usize,
     pub policies: usize,
 }
@@ -41,8 +41,8 @@ struct Policy {
 }
 
 impl Stored {
-    /// Asks a leader. `None` if a count is unknown. ACLs filter lists without an error, so with
-    /// them only a management token sees all.
+    /// Queries a leader. `None` if any count is unknown. ACLs filter lists silently, so with ACLs
+    /// enabled this requires a management token.
     pub async fn ask(api: &Remote) -> Option<Self> {
         let (tokens, policies) = count_acls(api).await?;
         let services: BTreeMap<String, IgnoredAny> =
@@ -62,7 +62,7 @@ impl Stored {
         *self == Self::default()
     }
 
-    /// Whether this has less than `other` of some kind, and more of none.
+    /// Whether at least one count is lower than in `other`, and none is higher.
     pub fn is_smaller_than(&self, other: &Self) -> bool {
         let mut pairs = self.kinds().into_iter().zip(other.kinds());
         self != other && pairs.all(|((_, own), (_, others))| own <= others)
@@ -96,13 +96,14 @@ impl fmt::Display for Stored {
 async fn count(api: &Remote, path: &str) -> Option<usize> {
     match api.get::<Option<Vec<IgnoredAny>>>(path, TIMEOUT).await {
         Ok(list) => Some(list.map_or(0, |list| list.len())),
-        // Consul answers so if there is no key.
+        // Consul returns 404 for an empty KV store.
         Err(Error::Status { status: 404, .. }) if path.starts_with("/v1/kv/") => Some(0),
         Err(_) => None,
     }
 }
 
-/// Returns the numbers of tokens and of policies. `None` unless ACLs are off, or allow everything.
+/// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
+/// management token.
 async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
     let own: Token = match api.get("/v1/acl/token/self", TIMEOUT).await {
         Ok(own) => own,

@@ -1,8 +1,8 @@
-//! A fact that may be unknown.
+//! A value that may be unknown.
 
 use std::fmt::Display;
 
-/// A fact, or why it is unknown. Nothing follows from an unknown fact.
+/// A value, or the reason why it could not be read. Never draw conclusions from an unknown value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Known<T> {
     Is(T),
@@ -26,7 +26,8 @@ impl<T> Known<T> {
 }
 
 impl<T> Known<Vec<T>> {
-    /// Returns the items that were seen. Do not conclude that there are no others.
+    /// Returns the items, or an empty slice if they are unknown. An empty result does not prove
+    /// absence.
     pub fn seen(&self) -> &[T] {
         self.get().map_or(&[], Vec::as_slice)
     }
@@ -34,7 +35,7 @@ impl<T> Known<Vec<T>> {
 
 impl<T> Default for Known<T> {
     fn default() -> Self {
-        Self::Unknown("it was not asked".to_owned())
+        Self::Unknown("it was not queried".to_owned())
     }
 }
 

@@ -1,7 +1,7 @@
-//! When a disk is lost. Lost means that its data cannot return by itself.
+//! Decides whether a server's data is lost, meaning that it cannot come back without intervention.
 //!
-//! An empty directory alone proves nothing: the disk may only not be mounted, or the Pod may have
-//! moved away from it.
+//! An empty data directory alone proves nothing: the disk may be unmounted, or the Pod may have
+//! moved to another node.
 
 use super::raft::Voter;
 use super::server::{Claim, PodState, Server, Storage};
@@ -10,15 +10,15 @@ use convene_consul::survivors::{OldVolume, is_lost};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
-/// Kubernetes creates a server's claim at most so long before the Pod for which it is meant.
+/// The maximum time between the creation of a PVC and of the Pod that it was created for.
 const CLAIM_BEFORE_POD: SignedDuration = SignedDuration::from_secs(5);
-/// A new disk gets its node ID at most so long after its claim was created.
+/// The maximum time between the creation of a PVC and the first write of its `node-id` file.
 const FIRST_START: SignedDuration = SignedDuration::from_secs(60);
 
-/// What has become of a server's data.
+/// The status of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
-    /// The server runs, answers, and has it.
+    /// The server is running and reachable, and has its data.
     Present,
     Lost,
     /// The data may still exist, so no step may overwrite it.
@@ -26,7 +26,8 @@ pub enum Data {
 }
 
 impl ClusterView {
-    /// `named` has the names, addresses or node IDs of the servers that the person gives up.
+    /// Returns the status of a server's data. `named` holds the names, addresses or node IDs that
+    /// the operator has declared lost.
     pub fn data(&self, server: &Server, named: &BTreeSet<String>) -> Data {
         let is_given_up = server.is_in(named);
         if server.has_data() && !is_given_up {
@@ -43,7 +44,8 @@ impl ClusterView {
         }
     }
 
-    /// A voter that is none of these servers may be alive somewhere else.
+    /// Returns the status of a voter's data. A voter that matches no server of this StatefulSet may
+    /// be alive elsewhere, so its status is unknown.
     pub fn data_of_voter(&self, voter: &Voter, named: &BTreeSet<String>) -> Data {
         if voter.labels().any(|label| named.contains(&label)) {
             return Data::Lost;
@@ -64,7 +66,8 @@ impl ClusterView {
         }
         match &server.storage {
             Storage::ClaimGone if server.starts == 0 => OldVolume::Deleted,
-            // With a claim, the data may still be there, and only the data directory has changed.
+            // With claim templates, the data may still be on a PVC and only the data directory has
+            // changed.
             Storage::Pod | Storage::Container if !self.has_claim_templates => match server.starts {
                 0 => OldVolume::Deleted,
                 _ => OldVolume::Mounted,
@@ -74,7 +77,7 @@ impl ClusterView {
         }
     }
 
-    /// Only a new claim shows that the earlier disk is gone.
+    /// Only a newly created PVC proves that the previous disk is gone.
     fn old_volume_on(&self, claim: &Claim, server: &Server) -> OldVolume {
         let is_first_pod = server
             .created
@@ -87,8 +90,8 @@ impl ClusterView {
         }
     }
 
-    /// Whether the server's node ID is about as old as its claim, and the claim is younger than the
-    /// cluster. If the disk were not mounted, the node ID would be from a later start.
+    /// Whether the node ID is about as old as the PVC, and the PVC is newer than the cluster. If
+    /// the disk were unmounted, the node ID would date from a later start.
     fn shows_first_start(&self, claim: &Claim, server: &Server) -> Option<bool> {
         let first_start = |server: &Server| server.disk.get()?.first_start;
         let cluster = self.with_data().filter_map(first_start).min()?;
@@ -98,7 +101,7 @@ impl ClusterView {
 }
 
 impl Server {
-    /// Whether a person has written one of this server's names or addresses.
+    /// Whether `named` contains one of this server's names or addresses.
     pub fn is_in(&self, named: &BTreeSet<String>) -> bool {
         self.labels().any(|label| named.contains(&label))
     }
@@ -111,7 +114,7 @@ impl Server {
 }
 
 impl Voter {
-    /// The words by which a person can name this voter, the clearest first.
+    /// The identifiers by which the operator can refer to this voter, most readable first.
     pub fn labels(&self) -> impl Iterator<Item = String> {
         [
             self.name.clone(),

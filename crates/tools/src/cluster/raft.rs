@@ -1,4 +1,5 @@
-//! What the servers' answers say together: who leads, who votes, and which server a voter is.
+//! Combines the servers' responses to determine the leader, the voters, and which server
+//! corresponds to each voter.
 
 use super::known::Known;
 use super::server::{PodState, Server};
@@ -13,19 +14,19 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writes {
     Accepted,
-    /// No server leads.
+    /// There is no leader.
     Refused,
     SeveralLeaders,
     Unknown,
 }
 
-/// What a server does in the cluster. `doctor` prints these names in its JSON.
+/// A server's role in the cluster. The variant names appear in `doctor`'s JSON output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub enum RaftRole {
     Leader,
     Voter,
     NonVoter,
-    /// The server has data, but sees no leader.
+    /// The server has data, but reports no leader.
     NoLeader,
     Empty,
     Down,
@@ -38,18 +39,18 @@ pub struct Voter {
     /// The node ID. `None` if ACLs hide it.
     pub id: Option<String>,
     pub address: IpAddr,
-    /// The node's name, as gossip knows it or knew it.
+    /// The node name, from current or persisted gossip state.
     pub name: Option<String>,
 }
 
 impl Voter {
-    /// Whether a candidate that asks for this vote may reach that server, whatever data it has.
+    /// Whether a vote request for this voter may reach `server`, regardless of its data.
     pub fn reaches(&self, server: &Server) -> bool {
         self.id.is_none() || self.id == server.node_id || server.addresses.contains(&self.address)
     }
 
-    /// Whether this voter is that server, with the data that the server has now. An empty server
-    /// can have the node ID or the address of the one that it replaces.
+    /// Whether this voter is `server` with its current data. An empty server never matches,
+    /// although it can have the node ID or address of the server it replaces.
     pub fn is(&self, server: &Server) -> bool {
         server.has_data()
             && match (&self.id, &server.node_id) {
@@ -69,8 +70,8 @@ impl ClusterView {
             1 => return Writes::Accepted,
             _ => return Writes::SeveralLeaders,
         }
-        // A leader needs a majority, and the majority knows the leader. So a few silent servers do
-        // not matter.
+        // If there is a leader, a majority reports it, so a minority of unreachable servers does
+        // not affect the result.
         let without = self.servers.iter().filter(|server| {
             server.is_down()
                 || server
@@ -98,14 +99,14 @@ impl ClusterView {
             .collect()
     }
 
-    /// The server that leads, if it is the only leader, and answers.
+    /// The leader, if there is exactly one and it is reachable.
     pub fn leader(&self) -> Option<&Server> {
         let [leader] = Vec::from_iter(self.leaders()).try_into().ok()?;
         self.with_data()
             .find(|server| server.addresses.contains(&leader.ip()))
     }
 
-    /// Returns the server that knows most: the leader, else one that sees a leader, else the one
+    /// Returns the most up-to-date server: the leader, else one that reports a leader, else the one
     /// with the newest log.
     pub fn best(&self) -> Option<(&Server, &Agent)> {
         let leader = self.leader().map(|leader| &leader.name);
@@ -135,8 +136,8 @@ impl ClusterView {
             .collect()
     }
 
-    /// Returns the addresses of the Raft peers that are not servers of this StatefulSet. Names do
-    /// not count, since the servers of two clusters often have the same ones.
+    /// Returns the addresses of Raft peers outside this StatefulSet. Node names are ignored,
+    /// because two clusters often use the same ones.
     pub fn outside_peers(&self) -> BTreeSet<IpAddr> {
         let Some((_, agent)) = self.best() else {
             return BTreeSet::new();
@@ -151,13 +152,13 @@ impl ClusterView {
         addresses
     }
 
-    /// Returns how many Raft peers the cluster has, wherever they run.
+    /// Returns the number of Raft peers, including those outside this StatefulSet.
     pub fn raft_peers(&self) -> Option<usize> {
         Some(self.best()?.1.peers.len())
     }
 
-    /// Returns the voters that a server lists. If ACLs hide who votes, these are all its Raft
-    /// peers.
+    /// Returns the voters in a server's Raft configuration. If ACLs hide the voter flags, returns
+    /// all of its Raft peers.
     pub fn voters_of(&self, server: &Server) -> Vec<Voter> {
         let Some(agent) = server.agent.get() else {
             return Vec::new();
@@ -180,8 +181,8 @@ impl ClusterView {
             .collect()
     }
 
-    /// Returns the name of the node that has, or had, this node ID. Without a token, only the
-    /// servers' disks say which name an address had.
+    /// Returns the current or former node name for a node ID. Without a token, only the gossip
+    /// state on the servers' disks maps an address to a name.
     fn name_of(&self, id: Option<&str>, address: IpAddr) -> Option<String> {
         let nodes = self.agents().flat_map(|(_, agent)| agent.nodes());
         let disks = self.all().filter_map(|server| server.disk.get());
@@ -220,25 +221,25 @@ impl ClusterView {
         }
     }
 
-    /// Says what a server does, as the rest of a sentence that begins with its name.
+    /// Describes a server's state as a predicate to follow its name, such as "has no data".
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Down if self.is_slow(server) => return server.progress(),
-            RaftRole::Leader if server.stores_nothing() => "leads, but stores nothing",
+            RaftRole::Leader if server.stores_nothing() => "leads, but is not persisting writes",
             RaftRole::Leader => "leads",
-            RaftRole::Voter if server.stores_nothing() => "votes, but stores nothing",
+            RaftRole::Voter if server.stores_nothing() => "votes, but is not persisting writes",
             RaftRole::Voter if server.is_leader_untracked() => {
-                "votes, but answers requests with the status 500"
+                "votes, but fails requests with HTTP 500"
             }
             RaftRole::Voter => "votes",
             RaftRole::NonVoter => "does not vote",
             RaftRole::NoLeader => "sees no leader",
             RaftRole::Down if server.state != PodState::Running => server.state.text(),
             _ if server.is_empty() => "has no data",
-            RaftRole::Down => "runs, but its agent has not started",
+            RaftRole::Down => "is running, but its agent has not started",
             RaftRole::Empty | RaftRole::Unknown => {
                 let why = server.agent.why_unknown().unwrap_or_default();
-                return format!("does not answer: {why}");
+                return format!("is unreachable: {why}");
             }
         };
         text.to_owned()
@@ -248,7 +249,7 @@ impl ClusterView {
         matches!(self.role(server), RaftRole::Leader | RaftRole::Voter)
     }
 
-    /// Returns how many more servers may fail before Consul accepts no writes.
+    /// Returns the failure tolerance: how many more servers can fail without losing quorum.
     pub fn may_fail(&self) -> Option<usize> {
         let healthy = self
             .all()
@@ -257,8 +258,8 @@ impl ClusterView {
         healthy.checked_sub(needed(self.voters().len()))
     }
 
-    /// Whether a server has data that the leader lacks: its log is longer, or it is as long and has
-    /// other voters. That happens only after a recovery that did not fence this server.
+    /// Whether a server has data that the leader lacks: its log is longer, or equally long with
+    /// different voters. This happens only after a recovery that did not fence the server.
     pub fn has_diverged(&self, server: &Server) -> bool {
         let Some(leader) = self.leader() else {
             return false;
@@ -268,7 +269,7 @@ impl ClusterView {
         };
         let count = |server| self.voters_of(server).len();
         let is_longer = own.1 > leaders.1 || own.1 == leaders.1 && count(server) != count(leader);
-        // A server that was cut off as a leader has entries that nobody acknowledged.
+        // A partitioned former leader can have a longer log, but the extra entries are uncommitted.
         own > leaders || is_longer && server.sees_leader()
     }
 }

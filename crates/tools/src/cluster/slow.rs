@@ -1,5 +1,6 @@
-//! When a Pod is only slow. A new node takes minutes, and a disk six minutes or more to attach. Such
-//! a wait says nothing about the server's data or its settings, and usually ends by itself.
+//! Distinguishes slow Pods from stuck ones. Provisioning a node takes minutes, and attaching a disk
+//! can take six or more. Such delays usually resolve without intervention, and imply nothing about
+//! the server's data or config.
 
 use super::server::{PodState, Server};
 use super::view::ClusterView;
@@ -8,13 +9,13 @@ use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::SignedDuration;
 
-/// How long after its creation a Pod counts as slow, and not as stuck.
+/// How long after its creation a pending Pod is considered slow rather than stuck.
 pub const SLOW_POD_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
-/// The reasons for which a container waits during a normal start.
+/// Container waiting reasons that are normal during startup.
 pub const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
-/// The reasons of the Events by which the cluster autoscaler and Karpenter announce a node.
+/// The Event reasons with which Cluster Autoscaler and Karpenter announce a new node.
 const NEW_NODE: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
-/// The reasons of the Events that only repeat the Pod's status.
+/// Event reasons that only duplicate the Pod's status.
 const IN_STATUS: [&str; 2] = ["Scheduled", "FailedScheduling"];
 /// The objects that the servers mount, and that `consul-secure` creates.
 const OF_SECURE: [&str; 4] = [
@@ -25,8 +26,8 @@ const OF_SECURE: [&str; 4] = [
 ];
 
 impl ClusterView {
-    /// Whether Kubernetes is still working on a server's Pod: the Pod is new, and nothing in it has
-    /// failed or needs a person.
+    /// Whether Kubernetes is still starting a server's Pod: the Pod is new, and nothing in it has
+    /// failed or needs the operator.
     pub fn is_slow(&self, server: &Server) -> bool {
         let is_new = server
             .created
@@ -41,7 +42,7 @@ impl ClusterView {
             PodState::Missing | PodState::Running | PodState::OutOfReach => false,
             PodState::Unscheduled(_) => true,
             PodState::Changing(_) | PodState::Down(_) => {
-                // convene holds back a server whose disk is empty.
+                // `convene init` deliberately blocks a server whose disk is empty.
                 let is_held = server.init.as_ref().is_some_and(|init| init.runs_convene);
                 let lacks = server.last_event().and_then(missing_object);
                 server.starts == 0
@@ -64,14 +65,14 @@ impl ClusterView {
 }
 
 impl Server {
-    /// Returns the latest Event of the Pod that says more than its status.
+    /// Returns the Pod's latest Event that adds information to its status.
     pub fn last_event(&self) -> Option<&Event> {
         (self.notices.iter().chain(self.events.seen()))
             .filter(|event| !has_reason(event, &IN_STATUS))
             .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
     }
 
-    /// Returns the Pod's state, and the words of Kubernetes about it.
+    /// Describes the Pod's state, followed by its latest Event.
     pub fn progress(&self) -> String {
         let state = self.state.text();
         let event = self.last_event();
@@ -88,7 +89,7 @@ impl Server {
             .any(|event| has_reason(event, &NEW_NODE))
     }
 
-    /// Whether convene waits for this reason before it starts the agent. Its last Event says so.
+    /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
     pub fn waits_because(&self, reason: Reason) -> bool {
         let last = self.events.seen().iter().rfind(|event| {
             event
@@ -114,7 +115,8 @@ fn has_reason(event: &Event, reasons: &[&str]) -> bool {
     (event.reason.as_deref()).is_some_and(|reason| reasons.contains(&reason))
 }
 
-/// Whether the Pod ends, or one of its containers has crashed or cannot be created.
+/// Whether the Pod is terminating or finished, or has a container that crashed or cannot be
+/// created.
 fn has_failed(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| {
         let init = status.init_container_statuses.iter();

@@ -1,4 +1,4 @@
-//! Whether the servers have the data of one cluster, or of several.
+//! Determines whether the servers' data belongs to one cluster or to several.
 
 use super::server::Server;
 use super::view::ClusterView;
@@ -6,7 +6,8 @@ use convene_consul::quorum::is_majority;
 use convene_consul::survivors::Membership;
 
 impl ClusterView {
-    /// Returns the servers with data, by cluster. Fails with a server whose cluster is unknown.
+    /// Groups the servers that have data by cluster. The error is a server whose cluster is
+    /// unknown.
     pub fn clusters(&self) -> Result<Vec<Vec<&Server>>, &Server> {
         let mut clusters: Vec<Vec<&Server>> = Vec::new();
         'servers: for server in self.with_data() {
@@ -43,7 +44,7 @@ impl ClusterView {
         if by_ids != Some(false) && first.leader.is_some() && first.leader == second.leader {
             return Some(true);
         }
-        // After a forced recovery, the old disks have the same IDs as the cluster that goes on.
+        // After a forced recovery, stale disks have the same IDs as the recovered cluster.
         if self.voters_of(one) != self.voters_of(other)
             && self.can_elect(one)
             && self.can_elect(other)
@@ -53,8 +54,8 @@ impl ClusterView {
         by_ids.or((first.peers == second.peers).then_some(true))
     }
 
-    /// Whether a majority of a server's voters lists just these voters. Raft never has two such
-    /// lists.
+    /// Whether a majority of a server's voters have exactly the same voter set. Within one Raft
+    /// cluster, this never holds for two different sets.
     fn can_elect(&self, server: &Server) -> bool {
         let voters = self.voters_of(server);
         let agree = self.with_data().filter(|other| {

@@ -1,4 +1,4 @@
-//! One view of a cluster.
+//! A point-in-time view of a cluster.
 
 use super::objects::Objects;
 use super::server::Server;
@@ -15,9 +15,9 @@ pub struct ClusterView {
     /// The name of the StatefulSet.
     pub name: String,
     pub now: Timestamp,
-    /// The servers that the StatefulSet asks for.
+    /// One server for each of the StatefulSet's replicas.
     pub servers: Vec<Server>,
-    /// The servers beyond its replicas that still have a claim or a Pod.
+    /// Servers outside the replica range that still have a PVC or a Pod.
     pub extra: Vec<Server>,
     pub first_ordinal: u32,
     pub has_claim_templates: bool,
@@ -31,17 +31,18 @@ pub struct ClusterView {
 /// The revisions of the StatefulSet.
 #[derive(Debug, Clone, Default)]
 pub struct Rollout {
-    /// The revision of the last rollout that ended.
+    /// The revision of the last completed rollout.
     pub current: Option<String>,
     pub newest: Option<String>,
-    /// The number of each revision that Kubernetes is known to remember.
+    /// The sequence number of each known ControllerRevision.
     pub numbers: BTreeMap<String, i64>,
     /// Whether the update strategy is `OnDelete`.
     pub is_manual: bool,
     pub has_partition: bool,
 }
 
-/// The annotation on the StatefulSet that says who rescues it, what was done, and what to set back.
+/// The StatefulSet annotation that records who is running a rescue, its completed steps, and what
+/// to restore afterwards.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RescueNote {
     pub by: String,
@@ -64,7 +65,7 @@ impl ClusterView {
         self.all().find(|server| server.name == name)
     }
 
-    /// The servers whose agents answer.
+    /// The servers whose agents responded.
     pub fn agents(&self) -> impl Iterator<Item = (&Server, &Agent)> {
         self.all()
             .filter_map(|server| Some((server, server.agent.get()?)))
@@ -78,7 +79,7 @@ impl ClusterView {
         self.now.duration_since(time) < age
     }
 
-    /// Returns the update strategy that a rescue has replaced by `OnDelete`, and not set back.
+    /// Returns the update strategy that a rescue replaced with `OnDelete` and has not restored.
     pub fn paused_strategy(&self) -> Option<&Value> {
         let strategy = &self.rescue.as_ref()?.strategy;
         (self.rollout.is_manual && strategy.get("type")? != "OnDelete").then_some(strategy)

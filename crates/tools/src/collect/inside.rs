@@ -1,7 +1,8 @@
-//! Asks what runs inside a server's Pod: its shell, its agent, and convene.
+//! Collects state from inside a server's Pod: its files, its agent and convene.
 //!
-//! There are three ways to an agent: `kubectl port-forward`, a pipe through `kubectl exec` for what
-//! listens only at the Pod's address, and the API server's proxy for a person who may use neither.
+//! There are three transports to an agent: `kubectl port-forward`, a pipe through `kubectl exec`
+//! for ports that are bound only to the Pod IP, and the API server proxy for users with RBAC
+//! permission for neither.
 
 use super::files::Shell;
 use super::pod::unfinished_init;
@@ -25,10 +26,10 @@ pub struct Asker {
     pub token: Option<Secret>,
 }
 
-/// What stays the same while an agent runs.
+/// Config, credentials and tunnels that are cached for the lifetime of an agent process.
 #[derive(Default)]
 pub struct Link {
-    /// When the container started in which the agent has answered.
+    /// The start time of the container that this cache is valid for.
     started: Option<Timestamp>,
     settings: Settings,
     is_first_process: bool,
@@ -38,7 +39,7 @@ pub struct Link {
     rpc: Option<Tunnel>,
 }
 
-/// A way to a port of a Pod.
+/// A transport to a Pod's port.
 enum Way {
     Kept(Tunnel),
     Forward,
@@ -55,8 +56,8 @@ impl Link {
 }
 
 impl Asker {
-    /// Fills in what the server's Pod answers. Takes the link of the previous view, and returns
-    /// the link for the next view.
+    /// Fills in `server` from its Pod. Takes the cache from the previous view, and returns the
+    /// updated one.
     pub async fn ask(&self, server: &mut Server, objects: &Objects, mut link: Link) -> Link {
         let (pod, container) = (server.name.clone(), &objects.container);
         let runs = server.state == PodState::Running
@@ -141,7 +142,7 @@ impl Asker {
         link: &mut Link,
     ) -> Result<Agent, String> {
         if server.lacks_agent {
-            return Err("no agent runs in its container".to_owned());
+            return Err("no agent is running in its container".to_owned());
         }
         let (settings, ip) = (&link.settings, server.addresses.first().copied());
         let is_tls = settings.api_tls.is_some();
@@ -157,7 +158,7 @@ impl Asker {
             },
         )
         .await;
-        // convene passes on two questions, if Consul's API is open only within its Pod.
+        // If Consul's API is bound to loopback, convene's probe port still proxies two endpoints.
         let scheme = if is_tls { "https:" } else { "" };
         let api = format!("{scheme}{}:{}", server.name, settings.api_port);
         for pod in [Some(api), convene_port(server, container)]
@@ -174,7 +175,7 @@ impl Asker {
         if by_http.as_ref().is_ok_and(|agent| agent.log_end.is_some()) {
             return by_http;
         }
-        // The server port tells the end of the log without a token.
+        // The RPC port reports the last log index without a token.
         if link.rpc_identity.is_none() {
             link.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
         }
@@ -222,8 +223,9 @@ impl Asker {
     }
 }
 
-/// Asks through the tunnel of the previous view, or else through a new one of each kind. Keeps
-/// the tunnel that works. An agent that is too slow would be so through any other.
+/// Queries the agent through the cached tunnel, or else through a new tunnel of each kind, and
+/// caches the one that works. Gives up after a timeout, because a slow agent would be slow on any
+/// tunnel.
 async fn reach(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,
@@ -262,10 +264,10 @@ async fn reach(
             },
         }
     }
-    Err(why.unwrap_or(format!("nothing answers at port {port}")))
+    Err(why.unwrap_or(format!("no response on port {port}")))
 }
 
-/// Notes the name, node ID and address by which the other servers know this one.
+/// Records the node name, node ID and address by which peers identify this server.
 fn identify(server: &mut Server) {
     let (settings, agent) = (&server.settings, server.agent.get());
     server.node_id = agent
@@ -287,11 +289,11 @@ fn identify(server: &mut Server) {
     }
 }
 
-/// Returns the settings of a container that cannot be asked: its flags, and the names of its ports.
+/// Infers the config from the container's flags and named ports, for when `kubectl exec` fails.
 fn of_manifest(container: &Container) -> Settings {
     let words = words(container);
     let mut settings = Settings::read(words.split_whitespace(), []);
-    // The manifest can have variables.
+    // The manifest's value may be an unexpanded variable.
     settings.node_name = None;
     match (port(container, "http"), port(container, "https")) {
         (Some(port), _) => settings.api_port = port,
@@ -308,8 +310,8 @@ fn port(container: &Container, name: &str) -> Option<u16> {
     port.container_port.try_into().ok()
 }
 
-/// Returns where the proxy finds convene. StatefulSets that an earlier `convene inject` made do not
-/// declare the port, but have the variable, which may have an address too.
+/// Returns convene's `POD:PORT` for the API server proxy. Earlier versions of `convene inject`
+/// declare no container port and only set `CONVENE_PROBE_PORT`, which may include an address.
 fn convene_port(server: &Server, container: &Container) -> Option<String> {
     let port = port(container, "convene").or_else(|| {
         let mut variables = container.env.iter().flatten();

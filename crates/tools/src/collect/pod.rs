@@ -1,4 +1,4 @@
-//! What a server's Pod says about it.
+//! Derives a server's state from its Pod.
 
 use crate::cluster::{PodState, Server};
 use crate::zones::ZONE;
@@ -10,20 +10,22 @@ use kube::ResourceExt;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// How long a new Pod may wait for a node, for example while its volume is created.
+/// How long a new Pod may normally remain unscheduled, for example while its volume is provisioned.
 const SCHEDULING: SignedDuration = SignedDuration::from_secs(15);
 /// How long Kubernetes may need to start a Pod's container.
 const STARTING: SignedDuration = SignedDuration::from_secs(120);
-/// How long after the end of its grace period a kubelet has certainly ended a Pod.
+/// How long after the grace period a working kubelet has certainly terminated a Pod.
 const STOPPING: SignedDuration = SignedDuration::from_secs(30);
-/// The exit codes of an agent that a rescue has ended, by SIGQUIT or by SIGKILL.
+/// The exit codes of an agent that a rescue killed with SIGQUIT or SIGKILL.
 const ENDED_BY_RESCUE: [i32; 2] = [2, 137];
-/// An agent that cannot start ends within this time.
+/// An agent that fails at startup exits within this time.
 const CRASHING: SignedDuration = SignedDuration::from_secs(5);
-/// How far the end of an agent can be from the last note of the rescue that ended it.
+/// The maximum time between an agent's exit and a rescue's last step for the exit to be attributed
+/// to that rescue.
 const SAME_RESCUE: SignedDuration = SignedDuration::from_secs(120);
 
-/// Fills in the plain facts of `server.pod`. `container` is the name of Consul's container.
+/// Fills in the fields that derive from `server.pod`. `container` is the name of the Consul
+/// container.
 pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Timestamp) {
     let Some(pod) = &server.pod else {
         server.state = PodState::Missing;
@@ -70,8 +72,8 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
     ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
-/// Notes that a container only waits for the kubelet, if a rescue has ended its agent. `noted` is
-/// the time of that rescue's last step.
+/// Marks a container as restarting instead of crashed if a rescue killed its agent. `noted` is the
+/// time of the rescue's last step.
 pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
     let is_by_rescue = last_end(server, container).is_some_and(|ended| {
         let times = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
@@ -83,11 +85,12 @@ pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
             })
     });
     if is_by_rescue && matches!(server.state, PodState::Down(_)) {
-        server.state = PodState::Changing("restarts, since a rescue has ended its agent".into());
+        server.state =
+            PodState::Changing("is restarting, because a rescue stopped its agent".into());
     }
 }
 
-/// Returns how a container of a server's Pod ended the last time.
+/// Returns the most recent termination of a container in a server's Pod.
 pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a ContainerStateTerminated> {
     let statuses = server.pod.as_ref()?.status.as_ref()?;
     let mut statuses = statuses.container_statuses.iter().flatten();
@@ -97,11 +100,11 @@ pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a Container
         .find_map(|state| state.as_ref()?.terminated.as_ref())
 }
 
-/// Returns the name of the init container that has started, and keeps Consul's container waiting.
+/// Returns the name of the init container that has started and is blocking the Consul container.
 pub fn unfinished_init(server: &Server) -> Option<String> {
     let pod = server.pod.as_ref()?;
     unmet(pod, "Initialized")?;
-    // They start one after the other. An earlier one that still runs is a sidecar.
+    // Init containers start in order, so an earlier one that is still running is a sidecar.
     let mut statuses = pod
         .status
         .as_ref()?
@@ -124,14 +127,14 @@ fn responds(node: &Node) -> bool {
         .any(|one| one.type_ == "Ready" && one.status == "Unknown")
 }
 
-/// Whether the Pod itself shows that its kubelet is gone. Then Kubernetes marks the Pod as not
-/// ready, but not its containers.
+/// Whether the Pod's status shows that its kubelet is gone. In that case Kubernetes marks the Pod
+/// as not ready, but not its containers.
 fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
     let has_gates = pod
         .spec
         .as_ref()
         .is_some_and(|spec| spec.readiness_gates.is_some());
-    // With fast failover, the leader marks a Pod in the same way, also if its node works.
+    // With fast failover, the leader marks a Pod the same way even if its node is healthy.
     let is_marked_by_leader = unmet(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
@@ -143,11 +146,11 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
 
 fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() {
-        return PodState::Changing("terminates".to_owned());
+        return PodState::Changing("is terminating".to_owned());
     }
     if let Some(condition) = unmet(pod, "PodScheduled").filter(|_| age > SCHEDULING) {
         let why = condition.message.as_deref().unwrap_or_default();
-        // What follows is about other Pods, which Kubernetes could end.
+        // The rest of the message is about preempting other Pods.
         let why = why.split(" preemption:").next().unwrap_or_default();
         return PodState::Unscheduled(format!("finds no node: {why}"));
     }
@@ -162,7 +165,7 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
         return PodState::Running;
     }
     if let Some(ended) = state.terminated {
-        let why = format!("ended with exit code {}", ended.exit_code);
+        let why = format!("exited with code {}", ended.exit_code);
         return match status.map(|status| status.restart_count) {
             Some(0) if phase == Some("Running") => PodState::Changing(why),
             _ => PodState::Down(why),
@@ -170,7 +173,7 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
     }
     match state.waiting.and_then(|waiting| waiting.reason).as_deref() {
         None | Some("ContainerCreating" | "PodInitializing") if age < STARTING => {
-            PodState::Changing("starts".to_owned())
+            PodState::Changing("is starting".to_owned())
         }
         reason => PodState::Down(format!("is in {}", reason.unwrap_or("Pending"))),
     }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
 
-/// Finds Pods with annotations for Consul on nodes where neither `sync` nor katalog-sync runs.
+/// Finds Pods with Consul service annotations on nodes that run neither `sync` nor katalog-sync.
 pub fn not_synced(view: &ClusterView) -> Option<Finding> {
     let node = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
     let pods = || {
@@ -35,9 +35,10 @@ pub fn not_synced(view: &ClusterView) -> Option<Finding> {
         first.namespace().unwrap_or_default(),
         first.name_any(),
     );
-    let details = format!("{count} Pods may be missing in Consul, such as {namespace}/{name}");
-    let fix = "run clients with deploy/components/sync on these nodes. If the nodes have a taint, \
-        add a toleration to the DaemonSet of the clients";
+    let details =
+        format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
+    let fix = "run clients with deploy/components/sync on these nodes. If the nodes are tainted, add a \
+     toleration to the client DaemonSet";
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
 }
 

@@ -25,11 +25,11 @@ pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
         if runs || success >= Some(scheduled) {
             return None;
         }
-        // An earlier CronJob may have left backups.
+        // Backups from an earlier CronJob may still exist.
         let last = success.map_or("this CronJob has saved no backup yet".to_owned(), |time| {
             format!("the last backup is from {time}")
         });
-        // The last line of a log says why that step failed.
+        // The last log line of each container explains why its step failed.
         let logs = "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \
                     --all-containers --ignore-errors --prefix --tail=1";
         Some(Finding::new(
@@ -40,14 +40,15 @@ pub fn backup_overdue(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// Finds backups on a volume that goes with its claim. No annotation keeps `kubectl` from pruning.
+/// Finds backups on a volume that would be deleted with its PVC. No annotation prevents `kubectl`
+/// from pruning the PVC.
 pub fn backups_prunable(view: &ClusterView) -> Option<Finding> {
     let volume = view.objects.prunable.as_ref()?;
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let name = volume.name_any();
     let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     let fix = format!(
-        "# keep the volume, even if its claim is deleted\n{} patch pv {name} -p '{retain}'",
+        "# retain the volume even if its PVC is deleted\n{} patch pv {name} -p '{retain}'",
         view.plain_kubectl()
     );
     (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))
@@ -67,7 +68,7 @@ pub(super) mod tests {
         (
             "BackupOverdue",
             |view| backup(view, json!({})),
-            // This run has not ended yet.
+            // The Job is still running.
             |view| backup(view, json!({"active": [{"name": "consul-backup-1"}]})),
         ),
         (
@@ -80,12 +81,12 @@ pub(super) mod tests {
                     .unwrap()
                     .suspend = Some(true);
             },
-            // The first run is still to come.
+            // The first run has not been scheduled yet.
             |view| backup(view, json!({"lastScheduleTime": null})),
         ),
     ];
 
-    /// A CronJob for backups whose last run began just now.
+    /// Adds a backup CronJob whose last run has just started.
     fn backup(view: &mut ClusterView, status: Value) {
         let mut backup = typed(json!({
             "metadata": {"name": "consul-backup"},

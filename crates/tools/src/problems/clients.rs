@@ -1,4 +1,4 @@
-//! Finds Consul's clients that crash. The servers never hear of a client that does not start.
+//! Finds crash-looping client agents. A client that never starts is invisible to the servers.
 
 use super::check::Finding;
 use super::setup::sources;
@@ -8,7 +8,7 @@ use convene_kubernetes::pod::{is_over, is_terminating};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
 
-/// The labels by which charts tell their releases apart.
+/// The labels that Helm charts use to identify a release.
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 
 pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
@@ -29,14 +29,15 @@ pub fn clients_crash(view: &ClusterView) -> Option<Finding> {
         crashing.len()
     );
     let fix = format!(
-        "# the last lines of the log say why\n{} -n {namespace} logs {name} -c {container} --tail=20",
+        "# the last log lines show the cause\n\
+         {} -n {namespace} logs {name} -c {container} --tail=20",
         view.plain_kubectl()
     );
     Some(Finding::new(format!("pod/{name}"), details, fix))
 }
 
-/// Returns the name of Consul's container, if the Pod is a client of these servers: it is of their
-/// namespace and release, or joins a name in their namespace.
+/// Returns the name of the Consul container if the Pod is a client of these servers: it shares
+/// their namespace and release, or joins a DNS name in their namespace.
 fn client_container(view: &ClusterView, pod: &Pod) -> Option<String> {
     let pod_spec = pod.spec.clone()?;
     let objects = Objects {
@@ -63,7 +64,8 @@ fn client_container(view: &ClusterView, pod: &Pod) -> Option<String> {
     is_ours.then_some(objects.container.name)
 }
 
-/// Between two waits of a crash loop, Kubernetes shows the container as terminated.
+/// Whether a container is crash-looping. Between backoff periods, Kubernetes reports it as
+/// terminated.
 fn is_in_crash_loop(status: &ContainerStatus) -> bool {
     status.state.as_ref().is_some_and(|state| {
         let waits = (state.waiting.iter())
@@ -96,7 +98,7 @@ pub(super) mod tests {
         ),
     ];
 
-    /// A client that joins `name`, and whose container has restarted into this state.
+    /// Adds a client that joins `name`, and whose container has restarted and is now in `state`.
     fn client(view: &mut ClusterView, namespace: &str, name: &str, state: Value) {
         let args = json!(["agent", format!("-retry-join={name}")]);
         known(&mut view.objects.all_pods).push(typed(json!({

@@ -1,4 +1,4 @@
-//! Why a container has ended: for want of memory, or for a reason that its last lines name.
+//! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
 use super::diagnosis::probe_kills_servers;
@@ -12,16 +12,16 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
 
-/// For this long, an end for want of memory is not over. The kubelet forgets a crash after the same
+/// How long an OOM kill is still reported. The kubelet resets its crash backoff after the same
 /// time.
 const REMEMBERED: SignedDuration = SignedDuration::from_mins(10);
-/// How many lines of a log are quoted at most.
+/// The maximum number of log lines to quote.
 const LINES: usize = 4;
-/// What an agent logs if it does not start although its data is intact, and what that means.
+/// Startup errors that leave the data intact, each with its explanation.
 const HARMLESS: [(Logged, &str); 3] = [
     (Logged::NoSpace, "its disk is full"),
-    (Logged::FileForbidden, "it may not open a file"),
-    (Logged::BadSetting, "Consul refuses a setting"),
+    (Logged::FileForbidden, "it lacks permission to open a file"),
+    (Logged::BadSetting, "Consul rejects its configuration"),
 ];
 
 pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
@@ -32,7 +32,7 @@ pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
         Some((more, limit)) => (
             format!("OOMKilled, with a memory limit of {limit}"),
             format!(
-                "# twice the memory may not be enough: {advice}\n{}",
+                "# doubling the memory may not be enough: {advice}\n{}",
                 view.patch_container("resources", &json!({"limits": {"memory": more}}))
             ),
         ),
@@ -46,7 +46,7 @@ pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// Whether the kernel has ended the server's container for want of memory, and that is not over.
+/// Whether the server was OOM-killed, either recently or without running again since.
 pub(super) fn lacks_memory(view: &ClusterView, server: &Server) -> bool {
     last_end(server, &view.objects.container.name).is_some_and(|ended| {
         let is_recent = (ended.finished_at.iter()).any(|end| view.is_within(REMEMBERED, end.0));
@@ -54,7 +54,7 @@ pub(super) fn lacks_memory(view: &ClusterView, server: &Server) -> bool {
     })
 }
 
-/// Says why a server does not answer, if that is known, and has nothing to do with its data.
+/// Returns why a server is down, if the cause is known and unrelated to its data.
 pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> {
     if server.agent.get().is_some() {
         return None;
@@ -66,7 +66,7 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
         return Some("its -node-id has changed");
     }
     if server.waits_because(Reason::ClusterMarkerRefused) {
-        return Some("Kubernetes refuses the cluster marker");
+        return Some("the Kubernetes API rejects the cluster marker");
     }
     if let Some(cause) = why_not_started(view, server) {
         return Some(cause);
@@ -83,10 +83,10 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     }
     let mut events = server.events.seen().iter();
     let is_probed = events.any(|event| event.reason.as_deref() == Some("Unhealthy"));
-    (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe ends it")
+    (is_probed && probe_kills_servers(view).is_some()).then_some("its liveness probe kills it")
 }
 
-/// Says what Kubernetes waits for before it starts a server's container, unless that may be the
+/// Returns what keeps Kubernetes from starting a server's container, unless the cause may be the
 /// server's disk.
 fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> {
     match &server.state {
@@ -100,9 +100,9 @@ fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> 
             && !why.to_lowercase().contains("volume"))
         .then_some("no node has room for its Pod"),
         PodState::Down(_) if server.starts == 0 => match &server.init {
-            // convene holds back a server whose disk is empty.
+            // `convene init` deliberately blocks a server whose disk is empty.
             Some(init) if init.runs_convene => None,
-            Some(_) => Some("an init container does not end"),
+            Some(_) => Some("an init container has not completed"),
             None => server.events.seen().iter().rev().find_map(why_not_set_up),
         },
         _ => None,
@@ -112,19 +112,20 @@ fn why_not_started(view: &ClusterView, server: &Server) -> Option<&'static str> 
 fn why_not_set_up(event: &Event) -> Option<&'static str> {
     let message = event.message.as_deref()?;
     if missing_object(event).is_some() || message.contains("references non-existent") {
-        return Some("its Pod waits for a Secret or a ConfigMap");
+        return Some("its Pod is waiting for a Secret or a ConfigMap");
     }
-    (event.reason.as_deref() == Some("FailedCreatePodSandBox")).then_some("its Pod gets no network")
+    (event.reason.as_deref() == Some("FailedCreatePodSandBox"))
+        .then_some("its Pod network cannot be set up")
 }
 
-/// Returns the lines of a container's log that say why it has ended, as one line.
+/// Extracts the log lines that explain why a container exited, joined into one line.
 pub(super) fn last_words(log: &str) -> String {
     let lines: Vec<_> = log
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
-    // A long trace of the stack follows a panic.
+    // Skip the long stack trace that follows a panic.
     if let Some(panic) = lines.iter().rfind(|line| Logged::is_panic(line)) {
         return (*panic).to_owned();
     }
@@ -134,7 +135,7 @@ pub(super) fn last_words(log: &str) -> String {
     let Some((first, rest)) = last.and_then(|at| lines.get(at..)?.split_first()) else {
         return lines.rchunks(3).next().unwrap_or_default().join(" ");
     };
-    // An error can continue on further lines, each after a bar or a star.
+    // An error's continuation lines start with `|`, `*` or `error=`.
     let rest = rest
         .iter()
         .take_while(|line| line.starts_with(['|', '*']) || line.starts_with("error="));
@@ -157,7 +158,7 @@ pub(super) mod tests {
         |view| killed(view, "2026-01-01T11:40:00Z"),
     )];
 
-    /// A server that runs again, after the kernel has killed it.
+    /// Marks a running server as previously OOM-killed at `time`.
     fn killed(view: &mut ClusterView, time: &str) {
         let end = json!({"exitCode": 137, "reason": "OOMKilled", "finishedAt": time});
         container(view, json!({"running": {}}), json!({"terminated": end}));

@@ -1,4 +1,5 @@
-//! Why servers that have their data do not work. Each check shows its evidence, and needs no token.
+//! Checks for why servers with intact data are failing. Each check quotes its evidence and works
+//! without a token.
 
 use super::check::Finding;
 use super::fixes::{commented_out, doubled};
@@ -16,18 +17,19 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// How long before its end a server's certificate is reported: at least, and at most. The alert
-/// `ConsulCertificateExpires` has the longer time.
+/// Bounds on how long before expiry a server certificate is reported. The
+/// `ConsulCertificateExpires` alert uses the upper bound.
 const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
 const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// A disk is nearly full from here on, in per cent.
+/// The disk usage, in percent, at which a disk is reported as nearly full.
 const NEARLY_FULL: u8 = 90;
-/// How long after a container's start its server port is certainly open. This includes Raft's own
-/// timeout of 10 s, after which it logs a connection that it began before.
+/// How long after a container starts its RPC port is certainly open. Includes Raft's 10 s timeout,
+/// because a failed dial is logged that long after it began.
 const PORT_OPEN: SignedDuration = SignedDuration::from_secs(20);
-/// For this long, a failed liveness probe explains a restart. The kubelet can wait five minutes.
+/// How long a failed liveness probe can explain a restart. The kubelet's backoff can be five
+/// minutes.
 const PROBE_FAILED: SignedDuration = SignedDuration::from_mins(6);
-/// After so many failures of a liveness probe, Kubernetes restarts a container by default.
+/// Kubernetes' default `failureThreshold` for probes.
 const FAILURE_THRESHOLD: i32 = 3;
 
 pub fn disk_full(view: &ClusterView) -> Option<Finding> {
@@ -37,7 +39,8 @@ pub fn disk_full(view: &ClusterView) -> Option<Finding> {
 }
 
 fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
-    // The log tries only once to begin its next file, so only the disk shows what is true now.
+    // The Raft log tries to create its next segment only once, so the error may be stale. Check the
+    // current free space.
     let line = view.latest(server, Logged::NoSpace);
     let is_over =
         |line: &&LogLine| Logged::LogSealed.is_in(&line.text) && has_room(server) == Some(true);
@@ -48,25 +51,25 @@ fn why_full(view: &ClusterView, server: &Server) -> Option<String> {
         return Some("the disk is 100% full".to_owned());
     }
     let lacks_room = why_sealed(view, server).is_some() && has_room(server) == Some(false);
-    lacks_room.then(|| format!("the next file of the Raft log needs {} MiB", SEGMENT >> 20))
+    lacks_room.then(|| format!("the next Raft log segment needs {} MiB", SEGMENT >> 20))
 }
 
 fn has_room(server: &Server) -> Option<bool> {
     server.disk.get()?.has_room()
 }
 
-/// Returns the line that says that the log of the agent that runs now refuses writes.
+/// Returns the log line showing that the running agent's Raft log is sealed and rejects writes.
 fn why_sealed<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a LogLine> {
     server.agent.get()?;
     let lines = server.log.seen().iter().rev();
     lines
         .take_while(|line| !Logged::Started.is_in(&line.text))
         .find(|line| Logged::LogSealed.is_in(&line.text))
-        // Without a leader, a server tries to write only when it has won an election.
+        // Without a leader, a server attempts a write only after it wins an election.
         .filter(|line| view.is_recent(line.time) || !view.accepts_writes())
 }
 
-/// Returns the servers whose disks were full, and that write again only after a restart.
+/// Returns the servers whose disks were full, and that need a restart before they can write again.
 pub fn sealed(view: &ClusterView) -> Vec<&Server> {
     (view.servers.iter())
         .filter(|server| why_sealed(view, server).is_some() && why_full(view, server).is_none())
@@ -77,8 +80,8 @@ pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
     let servers = sealed(view);
     let line = why_sealed(view, servers.first()?)?;
     let fix = format!(
-        "# this saves the data, and restarts the agents. With convene run, they restart by \
-         themselves\n{}",
+        "# this backs up the data and restarts the agents. Under convene run, they restart \
+         automatically\n{}",
         view.rescue_command()
     );
     Some(view.finding(format!("{}: {}", names(servers), line.text), fix))
@@ -86,21 +89,21 @@ pub fn log_sealed(view: &ClusterView) -> Option<Finding> {
 
 pub fn not_storing(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
-        // After a start, the leader can pause for 10 s before it sends its log.
+        // After a server restarts, the leader's backoff can delay replication by 10 s.
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
         let is_explained = why_full(view, server).is_some() || why_sealed(view, server).is_some();
         let details = match server.disk_wait {
             Some(seconds) if server.disk_hangs() => {
-                format!("a write to its disk has not returned for {seconds} s")
+                format!("a disk write has been pending for {seconds} s")
             }
             _ if server.is_stalled && !has_just_started && !is_explained => {
-                "its log stands still behind the leader's".to_owned()
+                "its Raft log is stalled behind the leader's".to_owned()
             }
             _ => return None,
         };
         let fix = format!(
-            "# stop no other server. A server that loads a large snapshot goes on by itself. \
-             Otherwise repair its disk: docs/runbook.md#a-disk-hangs\n{}",
+            "# do not stop any other server. A server that is loading a large snapshot recovers \
+             automatically. Otherwise repair its disk: docs/runbook.md#a-disk-hangs\n{}",
             view.kubectl(&format!("describe pod {}", server.name))
         );
         Some((details, fix))
@@ -122,13 +125,16 @@ pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// A snapshot needs space on the same disk, but an export of the keys does not.
+/// Returns the fix for a full disk. It backs up with a KV export, because a snapshot would need
+/// space on the same disk.
 fn more_space(view: &ClusterView, server: &Server) -> String {
     let (name, data) = (view.answering(), view.objects.data_path());
     let save = format!(
-        "# first save the keys and the data, and delete no Pod while its disk is full. Once there is space, \
-         an agent may need a restart: docs/runbook.md#the-disk-is-full\n{} >{name}-keys.json\n{} \
-         >{name}.tar && tar tf {name}.tar >/dev/null",
+        "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
+         is full. Once there is space, the agent may need a restart: \
+         docs/runbook.md#the-disk-is-full\n\
+         {} >{name}-keys.json\n\
+         {} >{name}.tar && tar tf {name}.tar >/dev/null",
         view.manage(name, "consul kv export -stale"),
         view.exec(name, &format!("tar c -h -C {data} raft")),
     );
@@ -152,14 +158,14 @@ fn more_space(view: &ClusterView, server: &Server) -> String {
         let then = if server.keeps_data() {
             "then free space on this volume"
         } else {
-            "then give the StatefulSet a larger volume. The new Pods have no data, so import the keys: \
-             consul kv import @FILE"
+            "then give the StatefulSet a larger volume. The new Pods start empty, so import the \
+             KV entries: consul kv import @FILE"
         };
         return format!("{save}\n# {then}");
     };
     let larger = json!({"spec": {"resources": {"requests": {"storage": size}}}});
     let enlarge = view.kubectl(&format!("patch pvc {} -p '{larger}'", claim.name_any()));
-    format!("{save}\n# then enlarge the claims: docs/operate.md#larger-disks\n{enlarge}")
+    format!("{save}\n# then expand the PVCs: docs/operate.md#larger-disks\n{enlarge}")
 }
 
 pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
@@ -167,7 +173,7 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
     if wrong_datacenter(view).is_some() {
         return None;
     }
-    // While certificates are renewed, a cluster that works can log this for a moment.
+    // A healthy cluster can log this briefly during certificate rotation.
     let line = match view.writes() {
         Writes::Accepted => view.repeated(|line| Logged::CertificateRejected.is_in(line)),
         _ => view.servers.iter().find_map(|server| {
@@ -184,7 +190,10 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
             .get()?
             .certificate_end
             .filter(|end| *end < view.now)?;
-        Some(format!("the certificate of {} ended at {end}", server.name))
+        Some(format!(
+            "the certificate of {} expired at {end}",
+            server.name
+        ))
     });
     let details: Vec<_> = ended.as_deref().into_iter().chain(line).collect();
     details.first()?;
@@ -194,17 +203,19 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
              --field-selector metadata.name=consul-server-tls",
         );
         format!(
-            "# if the Secret consul-server-tls is your own, write a valid certificate into it\n\
-             # otherwise consul-secure creates a new certificate within a minute, and the servers \
-             load it\n{delete}\n\
-             # if this does not help: consul-secure says here what it waits for\n{}",
+            "# if you manage the Secret consul-server-tls yourself, put a valid certificate into \
+             it\n\
+             # otherwise consul-secure issues a new certificate within a minute, and the servers \
+             reload it\n\
+             {delete}\n\
+             # if this does not help, check what consul-secure is waiting for\n{}",
             view.secure_log()
         )
     } else {
         let suspects = suspects(view);
         format!(
-            "# put a valid certificate into {}, from an authority that all servers trust. With \
-             its files at hand, this makes one: consul tls cert create -server\n\
+            "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
+             have the CA files, create one with: consul tls cert create -server\n\
              # then restart the servers that use it\n{}",
             certificate_places(view, &suspects),
             view.delete_pods_of(&suspects)
@@ -213,8 +224,8 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details.join("\n"), fix))
 }
 
-/// Returns the servers whose certificates may be wrong. Beside a leader, these are the ones that it
-/// does not reach.
+/// Returns the servers whose certificates may be invalid: those with an expired certificate or
+/// without a leader, or else all servers.
 fn suspects(view: &ClusterView) -> Vec<&Server> {
     let suspects: Vec<_> = view
         .servers
@@ -241,7 +252,7 @@ fn certificate_places(view: &ClusterView, servers: &[&Server]) -> String {
     Vec::from_iter(places).join(", ")
 }
 
-/// Names the file of a server's certificate, and its Secret.
+/// Describes where a server's certificate is stored: its file, and its Secret if any.
 fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
     let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
@@ -267,8 +278,8 @@ fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
     ))
 }
 
-/// Finds a certificate in the last quarter of its life. cert-manager renews one when a third is
-/// left, so a short life alone is no finding.
+/// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
+/// left, so short-lived certificates alone do not trigger this.
 pub fn certificate_ends(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
         let disk = server.disk.get()?;
@@ -279,7 +290,7 @@ pub fn certificate_ends(view: &ClusterView) -> Option<Finding> {
             "renew {}: docs/security.md#a-new-certificate-or-agents-token",
             certificate_places(view, &[server])
         );
-        (end.duration_since(view.now) < warning).then(|| (format!("it ends at {end}"), fix))
+        (end.duration_since(view.now) < warning).then(|| (format!("it expires at {end}"), fix))
     })
 }
 
@@ -291,8 +302,8 @@ pub fn authority_ends(view: &ClusterView) -> Option<Finding> {
         .min()
         .filter(|end| end.duration_since(view.now) < AUTHORITY_WARNING)?;
     Some(view.finding(
-        format!("it ends at {end}"),
-        "replace it while it is valid: docs/security.md#a-new-certificate-authority",
+        format!("it expires at {end}"),
+        "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
     ))
 }
 
@@ -300,7 +311,7 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
     if view.accepts_writes() {
         return None;
     }
-    // Only a line about the present address of a server that runs counts.
+    // Consider only errors about the current address of a running server.
     let (line, port) = (view.servers.iter().flat_map(Server::unsolved).rev())
         .filter(|line| view.is_recent(line.time) && Logged::VoteNotDelivered.is_in(&line.text))
         .find_map(|line| {
@@ -348,7 +359,7 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(line, fix))
 }
 
-/// Returns the command after which a policy lets the servers reach each other.
+/// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
 fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
@@ -367,7 +378,7 @@ fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
     )
 }
 
-/// Returns the line that says that an agent may not open its data.
+/// Returns the log line showing that an agent lacks permission to open its data.
 pub fn forbidden_data<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
     let data = view.objects.data_path();
     let mut lines = server.unsolved().iter().map(|line| line.text.as_str());
@@ -388,7 +399,7 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
         .security_context
         .clone()
         .unwrap_or_default();
-    // Without a setting, this is the user of Consul's image.
+    // The default is the UID that Consul's image uses.
     let user = own.run_as_user.or(pod.run_as_user).unwrap_or(100);
     let chown = json!({
         "name": "own-data",
@@ -399,7 +410,8 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
         "resources": objects.container.resources.clone().unwrap_or_default(),
     });
     let fix = format!(
-        "# an init container gives the files to this user. Remove it when all servers work\n{}",
+        "# this init container changes the owner of the files. Remove it once all servers are \
+         healthy\n{}",
         view.patch_pods(&json!({"spec": {"initContainers": [chown]}}))
     );
     view.each("pod", |server| {
@@ -409,7 +421,7 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
-    // A probe that needs a leader fails in each outage, and works again after it.
+    // A probe that needs a leader fails during every outage, so it is a symptom and not the cause.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
     let liveness = view.objects.container.liveness_probe.as_ref()?;
     let threshold = liveness.failure_threshold.unwrap_or(FAILURE_THRESHOLD);
@@ -421,8 +433,8 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
         .find_map(|server| {
             server.events.seen().iter().rev().find_map(|event| {
                 let (said, time) = (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
-                // A server that hangs deserves its restart. But then its probe does not fail while
-                // it answers.
+                // Restarting a hung server is correct. The probe is at fault only if it fails while
+                // the agent responds.
                 let fails_again = server.agent.get().is_some()
                     && Some(time) > server.started
                     && view.is_recent(time);
@@ -440,8 +452,9 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     let mut fix = String::new();
     if Logged::Denied.is_in(said) {
         fix = format!(
-            "# ACLs refuse the probes. If nobody has a token yet, create the first one, and keep \
-             it\n{}\n",
+            "# ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial \
+             management token and store it safely\n\
+             {}\n",
             view.consul_cli("acl bootstrap")
         );
         container
@@ -453,8 +466,8 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(said.trim(), fix))
 }
 
-/// Returns the nodes to which the volume of a Pod without a node is tied, if another server's is
-/// too.
+/// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the
+/// same affinity and Pod anti-affinity blocks scheduling.
 pub fn shared_nodes<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a String> {
     let PodState::Unscheduled(why) = &server.state else {
         return None;
@@ -470,12 +483,16 @@ pub fn volumes_on_one_node(view: &ClusterView) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     let patch = view.patch_pods(&json!({"spec": {"affinity": rule}}));
     let fix = format!(
-        "# let the servers share the node. Later, move one at a time: \
-         docs/runbook.md#a-disk-or-node-is-gone-for-ever\n{patch}"
+        "# allow the servers to share the node. Later, move them one at a time: \
+         docs/runbook.md#a-disk-or-node-is-gone-for-ever\n\
+         {patch}"
     );
     view.each("pod", |server| {
         let nodes = shared_nodes(view, server)?;
-        Some((format!("its volume needs a node with {nodes}"), fix.clone()))
+        Some((
+            format!("its volume requires a node with {nodes}"),
+            fix.clone(),
+        ))
     })
 }
 
@@ -484,13 +501,15 @@ pub fn data_diverged(view: &ClusterView) -> Option<Finding> {
         let (own, leaders) = (server.log_end()?, view.leader()?.log_end()?);
         let give_up = format!("{} --lost={}", view.rescue_command(), server.name);
         let fix = format!(
-            "# save its keys, and compare them with those of the leader\n{} >{}-keys.json\n\
-             # only then give up its data\n{}",
+            "# export its KV entries and compare them with those on the leader\n\
+             {} >{}-keys.json\n\
+             # only then discard its data\n{}",
             view.manage(&server.name, "consul kv export -stale"),
             server.name,
             commented_out(&give_up)
         );
-        let details = format!("its log ends at (term, index) {own:?}, the leader's at {leaders:?}");
+        let details =
+            format!("its last log entry is (term, index) {own:?}, but the leader's is {leaders:?}");
         view.has_diverged(server).then_some((details, fix))
     })
 }

@@ -1,4 +1,4 @@
-//! Checks whether Consul accepts requests without a token from outside of the Kubernetes cluster.
+//! Checks whether Consul accepts unauthenticated requests from outside the Kubernetes cluster.
 
 use super::check::Finding;
 use super::manifests::selects;
@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde_json::json;
 
-/// Parts of the annotations by which an Ingress asks for a login, or admits only some networks.
+/// Substrings of the Ingress annotations that require authentication or restrict source networks.
 const GUARDS: [&str; 7] = [
     "auth",
     "whitelist",
@@ -21,9 +21,9 @@ const GUARDS: [&str; 7] = [
     "client-ca",
 ];
 const SECURE: &str =
-    "# or let ACLs deny requests without a token: docs/security.md#turn-on-security";
+    "# or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
 
-/// Finds a way in that admits everybody who reaches it.
+/// Finds a Service or Ingress that exposes the API without any restriction.
 pub fn open_api(view: &ClusterView) -> Option<Finding> {
     open_service(view, |spec| !limits_networks(spec)).or_else(|| open_ingress(view))
 }
@@ -47,10 +47,9 @@ fn open_service(view: &ClusterView, counts: fn(&ServiceSpec) -> bool) -> Option<
         })
     })?;
     let object = format!("service/{}", service.name_any());
-    // A server may advertise the address of the load balancer that has its name.
+    // A server may advertise the address of its per-Pod load balancer.
     let close = if view.server(&service.name_any()).is_some() {
-        "# the servers may need this load balancer, so let only your own networks reach it"
-            .to_owned()
+        "# the servers may need this load balancer, so restrict it to your own networks".to_owned()
     } else {
         let inside =
             json!({"type": "ClusterIP", "externalIPs": null, "loadBalancerSourceRanges": null});
@@ -65,8 +64,9 @@ fn open_ingress(view: &ClusterView) -> Option<Finding> {
         let is_guarded = annotations.any(|key| GUARDS.iter().any(|guard| key.contains(guard)));
         !is_guarded && backends(ingress).any(|backend| is_open(view, backend))
     })?;
-    let fix =
-        format!("# let this Ingress ask for a login, or remove its rule for Consul\n{SECURE}");
+    let fix = format!(
+        "# require authentication on this Ingress, or remove its rule for Consul\n{SECURE}"
+    );
     let object = format!("ingress/{}", ingress.name_any());
     Some(Finding::new(object, "", fix))
 }
@@ -92,7 +92,7 @@ fn is_open(view: &ClusterView, backend: &IngressServiceBackend) -> bool {
         })
 }
 
-/// Returns the ports of a Service behind which a request without a token may do everything.
+/// Returns the Service ports that give full access without a token.
 fn open_ports<'a>(
     view: &'a ClusterView,
     service: &'a Service,
@@ -110,7 +110,7 @@ fn open_ports<'a>(
         if selects_servers(view, service) {
             tuning.ports_without_certificate.contains(&target)
         } else {
-            // Only Consul uses this port, and its clients pass each request on to the servers.
+            // This port is specific to Consul, and client agents forward requests to the servers.
             target == HTTP_PORT
         }
     })
@@ -122,7 +122,7 @@ fn selects_servers(view: &ClusterView, service: &Service) -> bool {
     selector.is_some() && pods.any(|pod| selects(&selector, pod.labels()))
 }
 
-/// Returns the Pod's port to which a Service's port leads.
+/// Resolves a Service port to its container port.
 pub(super) fn target(view: &ClusterView, port: &ServicePort) -> Option<u16> {
     let mut declared = view.objects.container.ports.iter().flatten();
     let number = match &port.target_port {

@@ -1,7 +1,7 @@
-//! The commands of which fixes are made.
+//! Builds the commands that fixes consist of.
 //!
-//! A comment is always a line of its own, and has no quotes. Otherwise zsh, which knows no comments
-//! by default, would take its words for arguments of the command.
+//! A shell comment must be on its own line and contain no quotes. Interactive zsh does not
+//! recognize comments by default, and would pass a trailing one to the command as arguments.
 
 use super::check::Finding;
 use super::logged::LASTING;
@@ -15,11 +15,10 @@ use k8s_openapi::api::core::v1::Container;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// The comment of each command that changes a setting.
+/// The comment that precedes every patch command.
 pub const IN_MANIFEST: &str = "change your manifest too, or the next kubectl apply may undo this";
 
-/// Puts a `#` in front of each command. Use this for commands that can destroy data, so that
-/// nothing happens if somebody pastes a whole fix.
+/// Comments out each line. Use this for destructive commands, so that pasting a whole fix is safe.
 pub fn commented_out(commands: &str) -> String {
     commands
         .lines()
@@ -28,15 +27,15 @@ pub fn commented_out(commands: &str) -> String {
         .join("\n")
 }
 
-/// Returns twice a quantity of Kubernetes, such as `1.5Gi`.
+/// Doubles a Kubernetes quantity, such as `1.5Gi`.
 pub fn doubled(quantity: &str) -> Option<String> {
     let unit = quantity.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
     let number: f64 = quantity.strip_suffix(unit)?.parse().ok()?;
     Some(format!("{}{unit}", 2.0 * number))
 }
 
-/// Returns the command by which the user calls this program. A server's container has no `kubectl`,
-/// so its program is needed on the user's machine.
+/// Returns the command that the user invokes convene with. Inside a Pod this is plain `convene`:
+/// the container has no `kubectl`, so the command must be run on the user's workstation.
 fn program() -> String {
     let called = std::env::args().next().unwrap_or_default();
     if Path::new(&called).ends_with("kubectl-convene") {
@@ -53,7 +52,7 @@ impl ClusterView {
         Finding::new(self.object(), details, fix)
     }
 
-    /// Returns one finding for all servers for which `problem` returns details and a fix.
+    /// Runs `problem` for each server, and merges the resulting details and fixes into one finding.
     pub(super) fn each(
         &self,
         kind: &str,
@@ -135,19 +134,18 @@ impl ClusterView {
         )
     }
 
-    /// Returns the command that runs Consul's CLI in a server's Pod. Chooses a server whose agent
-    /// answers.
+    /// Returns the command that runs the Consul CLI in the Pod of a reachable server.
     pub(super) fn consul_cli(&self, arguments: &str) -> String {
         self.manage(self.answering(), &format!("consul {arguments}"))
     }
 
-    /// Returns the name of the server that knows most, or else of any that answers.
+    /// Returns the name of the most up-to-date server, or else of any reachable one.
     pub(super) fn answering(&self) -> &str {
         let server = self.best().or(self.agents().next());
         server.map_or("POD", |(server, _)| &server.name)
     }
 
-    /// Returns the command that prints a plan, by which Consul accepts writes again.
+    /// Returns the `convene rescue` command that prints a recovery plan.
     pub fn rescue_command(&self) -> String {
         let (flags, namespace) = (self.cluster_flags(), &self.kubectl.namespace);
         format!(
@@ -157,12 +155,12 @@ impl ClusterView {
         )
     }
 
-    /// Returns the fix for servers on whose Pods Kubernetes is still working.
+    /// Returns the fix for Pods that Kubernetes is still starting.
     pub(super) fn wait_for(&self, slow: &[&Server]) -> String {
         let pods: Vec<_> = slow.iter().map(|server| server.name.as_str()).collect();
         format!(
-            "# wait: a new node, a disk or an image can take {} minutes. If the Pod still waits \
-             then, run this check again\n{}",
+            "# wait: provisioning a node, attaching a disk or pulling an image can take {} \
+             minutes. If the Pod is still pending after that, run this check again\n{}",
             SLOW_POD_TIMEOUT.as_mins(),
             self.kubectl(&format!("describe pod {}", pods.join(" ")))
         )
@@ -190,7 +188,7 @@ impl ClusterView {
     }
 
     pub(super) fn logs(&self, pod: &str) -> String {
-        // Show all containers, since convene may wait in an init container.
+        // Include all containers, because convene may be waiting in an init container.
         self.kubectl(&format!(
             "logs {pod} --all-containers --ignore-errors --tail=20"
         ))
@@ -211,16 +209,16 @@ impl ClusterView {
         scale
     }
 
-    /// Returns the command after which no claim is deleted with its server.
+    /// Returns the command that sets the StatefulSet's PVC retention policy to `Retain`.
     pub(super) fn keep_claims(&self) -> String {
         let policy = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
         let change = json!({"spec": {"persistentVolumeClaimRetentionPolicy": policy}});
         self.patch(&self.object(), &change)
     }
 
-    /// Returns the command that changes an object in Kubernetes.
+    /// Returns a `kubectl patch` command, preceded by a reminder to update the manifest.
     pub(super) fn patch(&self, object: &str, change: &Value) -> String {
-        // A single quote would end the shell's word, and JSON allows this way to write it.
+        // A single quote would end the shell quoting, so use its JSON escape.
         let change = change.to_string().replace('\'', "\\u0027");
         let patch = self.kubectl(&format!("patch {object} -p '{change}'"));
         format!("# {IN_MANIFEST}\n{patch}")
@@ -233,8 +231,8 @@ impl ClusterView {
         )
     }
 
-    /// Returns the commands that save all data of a server, and copy it to the user's machine.
-    /// Without `-stale`, Consul would ask the leader, which may be that of another cluster.
+    /// Returns the commands that take a snapshot on a server and download it. Without `-stale`, the
+    /// request would go to the leader, which may belong to another cluster.
     pub(super) fn save(&self, server: &str) -> String {
         let (file, container) = (format!("{server}.snap"), &self.objects.container.name);
         format!(
@@ -248,7 +246,9 @@ impl ClusterView {
         let patch = self.patch(&self.object(), &json!({"spec": {"template": change}}));
         if !self.objects.keeps_data() {
             return commented_out(&format!(
-                "# first save a snapshot: the servers lose their data with their Pods\n{patch}"
+                "# save a snapshot first: the servers lose their data when their Pods are \
+                 replaced\n\
+                 {patch}"
             ));
         }
         let works =
@@ -257,8 +257,9 @@ impl ClusterView {
             return patch;
         }
         format!(
-            "{patch}\n# restart the servers: a rollout would wait for the first one, which needs \
-             the others\n{}",
+            "{patch}\n\
+             # restart all servers: a rollout would block on the first one, which cannot become \
+             ready without the others\n{}",
             self.delete_pods()
         )
     }
@@ -267,12 +268,13 @@ impl ClusterView {
         self.delete_pods_of(&Vec::from_iter(&self.servers))
     }
 
-    /// Returns the command that replaces these Pods. While Consul works, it replaces only one, and
-    /// not the leader. Only a comment if the Pods have the data.
+    /// Returns the command that deletes these Pods. Unless Consul is known to be down, it deletes
+    /// only one, preferring a follower. Returns only a comment if the data would be lost with the
+    /// Pods.
     pub(super) fn delete_pods_of(&self, servers: &[&Server]) -> String {
         if !self.objects.keeps_data() {
-            return "# restart the agents in their containers. Do not delete the Pods, since they \
-                have the data"
+            return "# restart the agents inside their containers. Do not delete the Pods, because the \
+             data would be lost"
                 .to_owned();
         }
         let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
@@ -282,7 +284,7 @@ impl ClusterView {
         let leader = self.leader().map(|leader| leader.name.as_str());
         names.sort_by_key(|name| Some(*name) == leader);
         format!(
-            "# one at a time, each when the previous one votes again: {}\n{}",
+            "# one at a time, waiting until the previous one is a voter again: {}\n{}",
             names.join(", "),
             self.kubectl(&format!("delete pod {}", names.first().unwrap_or(&"POD")))
         )
@@ -317,8 +319,8 @@ impl ClusterView {
         self.patch_container(key, &json!(new))
     }
 
-    /// Returns the command that deletes a server's data, so that it joins the cluster as an empty
-    /// server.
+    /// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty
+    /// disk.
     pub(super) fn empty(&self, server: &str) -> String {
         let volume = self.objects.data_volume(&self.objects.pod_spec_of(server));
         let claim = volume.and_then(|(_, volume)| own_claim(&volume, server));
@@ -330,7 +332,7 @@ impl ClusterView {
         self.objects.label("chart") == Some("consul-helm")
     }
 
-    /// The fix as a value of HashiCorp's Helm chart, if this chart installed the servers: `helm
+    /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
     /// upgrade` would undo a patch.
     pub(super) fn chart_value_or(&self, value: &str, otherwise: String) -> String {
         let release = self.objects.label("release");

@@ -1,5 +1,5 @@
-//! Finds Raft peers that are Pods of another cluster. Consul joins the addresses that it remembers,
-//! so two clusters merge if their Pods get each other's addresses.
+//! Finds Raft peers that belong to another cluster. Consul rejoins the addresses that it remembers,
+//! so two clusters can merge when Pod IPs are reused.
 
 use super::check::Finding;
 use super::setup::sources;
@@ -10,8 +10,8 @@ use convene_kubernetes::pod::{addresses, is_over};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-/// A cluster can have servers in several StatefulSets, or on machines. So only a Pod of another
-/// namespace counts, and only if neither manifest looks beyond its own namespace.
+/// A cluster can legitimately span several StatefulSets or VMs. So this reports only Pods in
+/// another namespace, and only if neither manifest discovers servers outside its own namespace.
 pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
     let own = &view.objects;
     let service = own.stateful_set.service_name.as_deref();
@@ -35,9 +35,9 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
         }
     }
     details.first()?;
-    let fix = "first save the data of each server. Then separate the clusters, and give each one a \
-               gossip key or a datacenter name of its own: docs/runbook.md#two-clusters-have-merged\n\
-               to keep one cluster on purpose, name the other namespace in retry_join or --discover";
+    let fix = "first back up the data of each server. Then separate the clusters, and give each its own \
+     gossip key or datacenter name: docs/runbook.md#two-clusters-have-merged\n\
+     to run them as one cluster on purpose, add the other namespace to retry_join or --discover";
     Some(view.finding(details.join("\n"), fix))
 }
 
@@ -64,7 +64,7 @@ fn stays_in_namespace(objects: &Objects, namespace: &str, service: Option<&str>)
 }
 
 fn is_local(source: &str, namespace: &str, service: Option<&str>) -> bool {
-    // A variable or a provider's further words can name anything.
+    // A variable or a cloud auto-join provider can resolve to anything.
     if source.contains('$') || source.contains("provider=") {
         return false;
     }
@@ -102,8 +102,8 @@ pub(super) mod tests {
         |view| merge_with(view, "statefulset", "-retry-join=consul.default.svc"),
     )];
 
-    /// Three Pods of the namespace `other` become Raft peers. These servers have `--discover=own`, and
-    /// the other ones have `flag`.
+    /// Adds three Pods in the namespace `other` as Raft peers. `own` is this cluster's `--discover`
+    /// value, and `flag` is passed to the other servers.
     fn merge_with(view: &mut ClusterView, own: &str, flag: &str) {
         set_variable(view, "CONVENE_DISCOVER", own);
         for number in 10..13 {

@@ -1,4 +1,4 @@
-//! Checks of the names and node IDs that the user gives the servers.
+//! Checks of user-configured node names and node IDs.
 
 use super::check::Finding;
 use super::fixes::commented_out;
@@ -8,14 +8,14 @@ use crate::kubectl::quoted;
 use convene_consul::log::Logged;
 use convene_report::Reason;
 
-const REMOVE_ID: &str = "remove -node-id or node_id from the settings of Consul";
+const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
 
 pub fn waits_with_new_id(view: &ClusterView) -> Option<Finding> {
     let waiting = view.names(|server| server.waits_because(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
         format!("the data of {} is untouched", waiting.join(", ")),
-        format!("{REMOVE_ID}, and then delete the Pods that wait"),
+        format!("{REMOVE_ID}, and then delete the waiting Pods"),
     ))
 }
 
@@ -26,7 +26,7 @@ pub fn started_with_new_id(view: &ClusterView) -> Option<Finding> {
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
     started.first()?;
-    let fix = format!("{REMOVE_ID}: each volume keeps the ID of its server");
+    let fix = format!("{REMOVE_ID}: each server already stores its node ID on its volume");
     Some(view.finding(started.join(", "), fix))
 }
 
@@ -40,7 +40,7 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
             .filter_map(|server| forget_id(view, server))
             .collect();
         fix.push(removal.unwrap_or(format!(
-            "{REMOVE_ID}, and restart the servers that do not vote"
+            "{REMOVE_ID}, and restart the servers that are not voters"
         )));
         let details = format!("-node-id or node_id is the same on {}", names(configured));
         return Some(view.finding(details, fix.join("\n")));
@@ -48,18 +48,18 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
     let (name, line) = refused_member(view, Logged::SameNodeId)?;
     let fix = removal.unwrap_or_else(|| {
         commented_out(&format!(
-            "# with -disable-host-node-id=false, servers on one node get the same ID: first \
-             remove that flag\n\
-             # only if the other server still has its data: this server then joins as an empty \
-             one\n{}",
+            "# with -disable-host-node-id=false, servers on the same node get the same ID, so \
+             remove that flag first\n\
+             # only if the other server still has its data: this server then rejoins with an \
+             empty disk\n{}",
             view.empty(name)
         ))
     });
     Some(view.finding(line, fix))
 }
 
-/// convene saves a configured ID on the volume, where it would outlast the flag. Returns the command
-/// that deletes it there, if the server was never part of a cluster.
+/// Returns the command that deletes a server's `node-id` file, if the server has never been part of
+/// a cluster. convene persists a configured ID there, so removing the flag is not enough.
 fn forget_id(view: &ClusterView, server: &Server) -> Option<String> {
     let is_saved = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
@@ -71,12 +71,12 @@ pub fn same_node_name(view: &ClusterView) -> Option<Finding> {
     servers.first()?;
     Some(view.finding(
         format!("-node or node_name is the same on {}", names(servers)),
-        "remove that setting, so that each server has the name of its Pod. Then restart the \
-         servers that do not vote",
+        "remove that setting, so that each server uses its Pod name. Then restart the servers \
+         that are not voters",
     ))
 }
 
-/// Returns the servers that have the same value of a setting as another server.
+/// Returns the servers that share the value of `setting` with another server.
 fn sharing(view: &ClusterView, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
     view.servers
         .iter()
@@ -110,7 +110,7 @@ pub(super) mod tests {
         (
             "NodeIdChanged",
             |view| all_waiting(view, Reason::NodeIdChanged),
-            // The wait is over.
+            // The server has since started.
             |view| view.servers[0].events = Known::Is(vec![convene_warns(Reason::NodeIdChanged)]),
         ),
         (

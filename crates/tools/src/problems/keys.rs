@@ -1,4 +1,5 @@
-//! Servers with a gossip key beside servers without one. No command of Consul lets them meet.
+//! Detects clusters in which only some servers have a gossip key. No Consul command can reconnect
+//! the two groups.
 
 use crate::cluster::{ClusterView, Server, names};
 use convene_consul::quorum::is_majority;
@@ -24,8 +25,8 @@ impl<'a> KeySplit<'a> {
         })
     }
 
-    /// Returns the servers whose key only remains from a change that was taken back: no setting has
-    /// a key, and the servers without one accept writes by themselves.
+    /// Returns the servers whose key is left over from a reverted change: no server has a key
+    /// configured, and the servers without one have a quorum on their own.
     pub fn left_over(&self) -> &[&'a Server] {
         let is_set = self
             .view
@@ -48,9 +49,10 @@ impl<'a> KeySplit<'a> {
         )
     }
 
-    /// Says what a person can do. A key on the wrong side would shut the clients out.
+    /// Returns the manual fix. It is not automated, because the wrong choice would lock out the
+    /// clients.
     pub fn advice(&self) -> &'static str {
-        "give the key to all servers as the setting encrypt, or remove that setting and the files \
-         serf/*.keyring from all: docs/runbook.md#a-gossip-key-on-some-servers"
+        "either set encrypt to the key on all servers, or remove that setting and the \
+         serf/*.keyring files from all of them: docs/runbook.md#a-gossip-key-on-some-servers"
     }
 }

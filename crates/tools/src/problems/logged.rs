@@ -1,4 +1,5 @@
-//! Searches the servers' logs for problems that are not over, and says since when a server has one.
+//! Helpers for finding ongoing problems in the servers' logs, and for telling how long they have
+//! lasted.
 
 use crate::cluster::{ClusterView, Server};
 use convene_consul::log::Logged;
@@ -7,17 +8,16 @@ use convene_kubernetes::pod::unmet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-/// How long a problem must last, since a healthy server can have the same problem for a short time:
-/// while it starts or stops, or until Consul tries again. Consul does so every 30 s.
+/// How long a problem must persist before it is reported. Healthy servers show the same symptoms
+/// briefly during startup or shutdown, or until Consul's next retry, which comes every 30 s.
 pub const LASTING: SignedDuration = SignedDuration::from_secs(60);
 
-/// Returns the time since which a Pod is not ready.
+/// Returns when a Pod became not ready.
 pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
     Some(unmet(pod, "Ready")?.last_transition_time.as_ref()?.0)
 }
 
-/// Returns the last error that each server has logged since it last worked, after the server's
-/// name.
+/// Returns each server's latest unresolved error, prefixed with the server's name.
 pub fn last_errors(view: &ClusterView) -> Vec<String> {
     view.servers
         .iter()
@@ -44,8 +44,8 @@ impl ClusterView {
             .is_some_and(|time| self.is_recent(time))
     }
 
-    /// Returns the servers that started or failed less than a minute ago. Many checks wait for this
-    /// time, since a healthy server can look the same.
+    /// Returns the servers that started or failed less than a minute ago. Many checks hold off
+    /// during that time, because a healthy server can look the same.
     pub(super) fn changing(&self) -> Vec<&str> {
         self.names(|server| !(server.is_ready && server.has_data()) && self.has_changed(server))
     }
@@ -55,7 +55,8 @@ impl ClusterView {
         servers.map(|server| server.name.as_str()).collect()
     }
 
-    /// Returns a server's last line of a kind, if that is from the last minute, and not solved.
+    /// Returns a server's latest log line of this kind, if it is unresolved and from the last
+    /// minute.
     pub(super) fn latest<'a>(&self, server: &'a Server, kind: Logged) -> Option<&'a LogLine> {
         let line = server
             .unsolved()
@@ -64,8 +65,8 @@ impl ClusterView {
         self.is_recent(line.time).then_some(line)
     }
 
-    /// Returns the last line of a server's log for which `is` returns true, if the server has
-    /// repeated such a line for over a minute and still does. Otherwise, the problem is over.
+    /// Returns the latest log line that matches `is`, if a server has been repeating it for over a
+    /// minute and still is.
     pub(super) fn repeated(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
         self.servers.iter().find_map(|server| {
             let mut lines = server.unsolved().iter().rev().filter(|line| is(&line.text));
@@ -76,8 +77,9 @@ impl ClusterView {
         })
     }
 
-    /// The same for a line that says why an agent cannot join. Consul may log it only once, or with
-    /// long pauses. So it also counts if one of the agents' Pods has not been ready since.
+    /// Like [`Self::repeated`], for join errors. Consul may log these only once or at long
+    /// intervals, so a line also counts if one of the Pods in `agents` has not been ready since it
+    /// was logged.
     pub(super) fn refused<'a>(
         &self,
         agents: impl IntoIterator<Item = &'a Pod>,
@@ -91,8 +93,8 @@ impl ClusterView {
         })
     }
 
-    /// The same if the agent is a server. Without a readiness probe, a Pod is always ready. So
-    /// while a server knows no leader, each line counts that Consul wrote since it last worked.
+    /// Like [`Self::refused`], for the servers. A Pod without a readiness probe is always ready, so
+    /// while any server reports no leader, every unresolved line counts.
     pub(super) fn refused_server(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
         if self.agents().all(|(server, _)| server.sees_leader()) {
             return self.refused(self.servers.iter().flat_map(|server| &server.pod), is);

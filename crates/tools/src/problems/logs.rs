@@ -1,5 +1,5 @@
-//! Checks that search the logs of the servers' agents. They find mistakes that neither Kubernetes
-//! nor Consul's API reports.
+//! Checks that search the servers' logs for misconfigurations that neither Kubernetes nor Consul's
+//! API reports.
 
 use super::check::Finding;
 use super::keys::KeySplit;
@@ -17,15 +17,16 @@ use std::net::IpAddr;
 pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
     let (_, line) = refused_member(view, Logged::WrongDatacenter)?;
     let fix = format!(
-        "{}\n# if the servers never had the same datacenter: set the original name on all, since \
-         Consul cannot rename a datacenter",
+        "{}\n\
+         # if the servers never shared a datacenter name, set the original name on all of them, \
+         because Consul cannot rename a datacenter",
         view.rescue_command()
     );
     Some(view.finding(line, fix))
 }
 
-/// Returns a server that the others refuse for this reason, and the line that says so. Ignores
-/// clients, which do not endanger the quorum.
+/// Returns a server that its peers reject for `reason`, and the log line that shows it. Ignores
+/// clients, which do not affect quorum.
 pub(super) fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
         let line = view.refused_server(|line| {
@@ -40,7 +41,7 @@ fn is_server(view: &ClusterView, address: IpAddr) -> bool {
 }
 
 pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
-    // This finding says more.
+    // This finding is more specific.
     if key_shuts_out(view).is_some() {
         return None;
     }
@@ -53,14 +54,14 @@ pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
     let fix = match split.left_over() {
         [] => split.advice().to_owned(),
         _ => format!(
-            "# the key remains in serf/*.keyring from an earlier setting\n{}",
+            "# the key in serf/*.keyring is left over from an earlier configuration\n{}",
             view.rescue_command()
         ),
     };
     Some(view.finding(format!("{}\n{line}", split.text()), fix))
 }
 
-/// Finds clients that cannot join, since the servers cannot read their messages.
+/// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
 pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
     let (mut objects, mut copies, mut restarts) = (Vec::new(), BTreeSet::new(), Vec::new());
     for address in refused_clients(view) {
@@ -78,8 +79,9 @@ pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
         objects.push(format!("pod/{name}"));
         if has_no_secret(view, pod) {
             restarts.push(format!(
-                "# {name} mounts no Secret. Give its agent the gossip key, and with TLS and ACLs \
-                 the authority and a token, as in deploy/examples/sidecar-secure"
+                "# {name} mounts no Secret. Give its agent the gossip key, plus the CA \
+                 certificate and a token if you use TLS and ACLs, as in \
+                 deploy/examples/sidecar-secure"
             ));
             continue;
         }
@@ -91,14 +93,15 @@ pub fn clients_gossip_key(view: &ClusterView) -> Option<Finding> {
     objects.first()?;
     let fixes: Vec<_> = copies.into_iter().chain(restarts).collect();
     let fix = format!(
-        "{}\n# if this does not help, the servers still use an older key than their Secret has: \
-         see docs/security.md#a-new-gossip-key",
+        "{}\n\
+         # if this does not help, the servers still use an older key than the one in their \
+         Secret: see docs/security.md#a-new-gossip-key",
         fixes.join("\n")
     );
     Some(Finding::new(objects.join(" "), "", fix))
 }
 
-/// Returns the addresses of agents that are no servers and have another gossip key.
+/// Returns the addresses of non-server agents with a mismatched gossip key.
 fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
     let mut senders: BTreeSet<_> = view
         .servers
@@ -112,14 +115,15 @@ fn refused_clients(view: &ClusterView) -> BTreeSet<IpAddr> {
         let line = view.refused(pod, |line| {
             is_about_gossip_key(line) && sender(line) == Some(*from)
         });
-        // Report such a client at once, since waiting gives it no key.
+        // Report such a client immediately, because it will never get a key by waiting.
         let lacks_secret = pod.is_some_and(|pod| !is_ready(pod) && has_no_secret(view, pod));
         !is_server(view, *from) && (line.is_some() || lacks_secret)
     });
     senders
 }
 
-/// Whether the servers have their gossip key from a Secret, and this client's Pod uses none at all.
+/// Whether the servers get their gossip key from a Secret, while this client's Pod uses no Secret
+/// at all.
 fn has_no_secret(view: &ClusterView, client: &Pod) -> bool {
     let spec = json!(client.spec).to_string();
     mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
@@ -141,14 +145,14 @@ fn client_at(view: &ClusterView, address: IpAddr) -> Option<&Pod> {
 
 fn copy_gossip_secret(view: &ClusterView, namespace: &str) -> String {
     let read = view.kubectl(&format!("get secret {GOSSIP_SECRET} -o yaml"));
-    // With these three fields, the API server would refuse the copy.
+    // The API server would reject a copy that has these three fields.
     let drop = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
     let kubectl = view.plain_kubectl();
     format!("{read} | {drop} | {kubectl} -n {namespace} apply --server-side --force-conflicts -f -")
 }
 
 pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
-    // A server that has not joined the others knows no tokens at all.
+    // A server that has not joined the cluster has no tokens at all.
     if view.agents().any(|(_, agent)| agent.leader.is_none()) {
         return None;
     }
@@ -158,9 +162,9 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
     let fix = if view.objects.secure.is_some() {
         let restart = view.kubectl(&format!("rollout restart {}", view.object()));
         format!(
-            "# consul-secure creates this token in Consul, and says here what it waits for\n\
+            "# consul-secure creates this token in Consul. Check what it is waiting for\n\
              {}\n\
-             # if Consul does not know the token of consul-secure either\n\
+             # if the token of consul-secure is also missing from Consul\n\
              {restart}",
             view.secure_log()
         )
@@ -171,16 +175,15 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
              consul acl token create -policy-name=consul-server -secret=\"$(cat {file})\" >/dev/null"
         );
         format!(
-            "# this creates the token of the servers again. deploy/policies/server.hcl has its \
-             policy\n{}",
+            "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",
             view.exec(
                 &format!("-it {}", view.answering()),
                 &format!("sh -c '{create}'")
             )
         )
     } else {
-        "give the servers a token that Consul knows, as acl.tokens.agent. After you restore a \
-         snapshot, these are only the tokens in that snapshot"
+        "set acl.tokens.agent to a token that Consul knows. After a snapshot restore, only the \
+         tokens in that snapshot exist"
             .to_owned()
     };
     Some(view.finding(line, fix))

@@ -1,4 +1,4 @@
-//! Checks whether the servers really use the Secrets that they have.
+//! Checks that the servers' Secrets are valid and actually in use.
 
 use super::check::Finding;
 use crate::cluster::{ClusterView, Server, names};
@@ -8,14 +8,14 @@ use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
 
-/// The Secret of deploy/components/gossip-encryption. Its key `gossip.json` has the agents' setting
-/// `encrypt`.
+/// The Secret of deploy/components/gossip-encryption. Its `gossip.json` entry holds the agents'
+/// `encrypt` setting.
 pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
-/// `consul-secure` repeats a warning in each round, which takes two minutes at most.
+/// `consul-secure` repeats a warning on every reconciliation, at least every two minutes.
 const REPEATED: SignedDuration = SignedDuration::from_secs(150);
 
-/// Quotes what `consul-secure` says about an object. It ends with the same reason if the servers
-/// cannot start.
+/// Reports a `SecretUnusable` warning from the log of `consul-secure`, which exits with the same
+/// reason if the problem keeps the servers from starting.
 pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
     let (pod, reason) = (
         view.objects.secure.as_ref()?,
@@ -24,7 +24,7 @@ pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
     let mut log = view.objects.secure_log.iter();
     let line = log.rfind(|line| line.text.contains(&reason))?;
     let fix = format!(
-        "# correct the object as the message says. consul-secure then reads it again\n{}",
+        "# correct the object as described in the message. consul-secure then reads it again\n{}",
         view.secure_log()
     );
     (!is_ready(pod) || view.is_within(REPEATED, line.time))
@@ -36,14 +36,14 @@ pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
     volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
 }
 
-/// Finds servers that mount the Secret for gossip, and have no key. Consul ignores each file whose
-/// name ends neither with `.json` nor with `.hcl`.
+/// Finds servers that mount the gossip Secret but have no key. Consul ignores config files without
+/// a `.json` or `.hcl` extension.
 pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
     view.agents().next()?;
     let has_no_key = view
         .agents()
         .all(|(server, _)| server.has_gossip_key() == Some(false));
-    // While encryption is turned on, the Pods that run do not have the Secret yet.
+    // During the rollout that enables encryption, some Pods do not mount the Secret yet.
     let is_mounted = view
         .agents()
         .all(|(server, _)| (server.pod.iter().flat_map(|pod| &pod.spec)).any(mounts_gossip_secret));
@@ -51,13 +51,13 @@ pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
         Finding::new(
             format!("secret/{GOSSIP_SECRET}"),
             "",
-            "write the key into this Secret as the file gossip.json. Running servers need three \
-             steps for that: docs/security.md#your-own-secrets",
+            "store the key in this Secret as gossip.json. On running servers, this takes three \
+             steps: docs/security.md#your-own-secrets",
         )
     })
 }
 
-/// Finds a key in the settings that the servers ignore, since their volumes have another one.
+/// Finds a configured key that the servers ignore, because their volumes hold a different one.
 pub fn key_not_used(view: &ClusterView) -> Option<Finding> {
     stale_keys(view).filter(|_| !is_shut_out(view))
 }
@@ -95,11 +95,11 @@ fn stale_keys(view: &ClusterView) -> Option<Finding> {
             view.kubectl(install)
         )
     } else {
-        "make all agents use the key of the setting encrypt, by consul keyring -install and \
-         consul keyring -use. Or write the key of serf/local.keyring into that setting"
+        "switch all agents to the key in the encrypt setting, with consul keyring -install and \
+         consul keyring -use. Or set encrypt to the key in serf/local.keyring"
             .to_owned()
     };
-    Some(view.finding(format!("old key on {}", names(stale)), fix))
+    Some(view.finding(format!("stale gossip key on {}", names(stale)), fix))
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ pub(super) mod tests {
         |view| secure_warns(view, LONG_AGO),
     )];
 
-    /// `consul-secure` is ready, and has warned at this time.
+    /// Adds a ready `consul-secure` Pod that logged a warning at `time`.
     fn secure_warns(view: &mut ClusterView, time: &str) {
         secure(view);
         view.objects.secure_log = vec![LogLine {
@@ -143,7 +143,7 @@ pub(super) mod tests {
             server.settings.gossip_key = None;
         }
         assert_eq!(reasons(&view), ["SecretUnusable"]);
-        // The rollout that brings the Secret has not reached this server.
+        // The rollout that adds the Secret has not reached this server.
         pod(&mut view, 0, json!({"spec": {"volumes": []}}));
         assert_eq!(reasons(&view), [""; 0]);
     }

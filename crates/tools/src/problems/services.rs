@@ -1,4 +1,4 @@
-//! Checks of the Services by which the servers find and reach each other.
+//! Checks of the Services through which the servers discover and reach each other.
 
 use super::check::Finding;
 use super::exposure::target;
@@ -34,7 +34,7 @@ enum Lookup {
     /// The manifest leaves it to a default, a variable or a file. These usually mean the
     /// StatefulSet's own Service.
     Likely,
-    /// The servers ask the Kubernetes API or a cloud, or have names of no Service.
+    /// The servers use the Kubernetes API, a cloud provider, or names that belong to no Service.
     NoService,
 }
 
@@ -51,7 +51,8 @@ fn lookup(view: &ClusterView) -> Lookup {
                 .find_map(|kind| source.strip_prefix(kind));
             hosts.unwrap_or(source).split(',')
         });
-    // A name is `[POD.]SERVICE[.NAMESPACE…]`. That of an SRV record begins with a port and a protocol.
+    // A name has the form `[POD.]SERVICE[.NAMESPACE…]`. An SRV name starts with a port and
+    // protocol.
     let mut named = names.filter_map(|name| {
         name.split(['.', ':'])
             .find(|label| !label.starts_with('_') && view.server(label).is_none())
@@ -71,7 +72,7 @@ fn lookup(view: &ClusterView) -> Lookup {
     }
 }
 
-/// Whether the Service with this name selects the servers. A Service of other Pods can lead to
+/// Whether the named Service selects the servers. A Service that selects other Pods may belong to
 /// another StatefulSet of the same cluster.
 fn selects_servers(view: &ClusterView, name: &str) -> bool {
     let labels = view.objects.pod_labels();
@@ -117,16 +118,16 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
         Some(service) if is_headless(service) => (
             "",
             format!(
-                "# if applications use this Service, first give them one of their own\n{}",
+                "# if applications use this Service, first create a separate one for them\n{}",
                 view.publish_not_ready(name)
             ),
         ),
-        // Applications use such a Service, and it must not send them to servers that are not ready.
+        // Applications use this Service, so it must not route to servers that are not ready.
         Some(_) if matches!(lookup, Lookup::Named(_)) => (
-            "this Service is not headless, and leads only to servers that are ready",
+            "this Service is not headless, and routes only to ready servers",
             format!(
-                "leave this Service to your applications. Create another one, {headless}, and let \
-                 the servers join its name"
+                "keep this Service for your applications. Create another one, {headless}, and \
+                 use its name as the join address"
             ),
         ),
         Some(_) => return None,
@@ -145,30 +146,31 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
                 server.name
             ));
             let fix = format!(
-                "# correct the selector. If you use namePrefix of kustomize, use a namespace \
-                 instead\n{show}"
+                "# correct the selector. If you use namePrefix in kustomize, use a namespace \
+                 instead\n\
+                 {show}"
             );
             let details = "the Service's selector does not match the labels of the server's Pod";
             return Some((details.to_owned(), fix));
         }
-        let details = "the Service hides a server that is not ready, but a server becomes ready \
-                       only if the other servers can reach it";
+        let details = "the Service does not publish not-ready addresses, but a server can become ready only if \
+         its peers can reach it";
         (!shows_not_ready(service))
             .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
     })
 }
 
-/// Finds a Service that has not followed a port of the servers.
+/// Finds a Service that still targets a default port that the servers no longer listen on.
 pub fn moved_port(view: &ClusterView) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     let moved = &server.settings.moved_ports;
-    // A proxy beside the agent may listen at the usual port.
+    // A sidecar proxy may be listening on the default port.
     if view.objects.pod_spec.containers.len() > 1 {
         return None;
     }
     view.objects.services.seen().iter().find_map(|service| {
         let name = service.name_any();
-        // Through a headless Service, a caller chooses the port itself.
+        // With a headless Service, callers choose the port themselves.
         if is_headless(service) || !selects_servers(view, &name) && name != server.name {
             return None;
         }
@@ -182,10 +184,10 @@ pub fn moved_port(view: &ClusterView) -> Option<Finding> {
             (!is_used && !targets.contains(&(*port, protocol))).then_some((usual, port))
         })?;
         let fix = format!(
-            "# lead this Service to port {port}, also in your manifest\n{}",
+            "# set targetPort to {port}, here and in your manifest\n{}",
             view.kubectl(&format!("edit service {name}"))
         );
-        let details = format!("port {usual} has moved to {port}");
+        let details = format!("the servers listen on port {port} instead of {usual}");
         Some(Finding::new(format!("service/{name}"), details, fix))
     })
 }
@@ -202,11 +204,11 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
         _ if servers.len() < view.servers.len() => {
-            "give each of these servers a Service with the name of its Pod, as the other servers \
-             have"
+            "give each of these servers a per-Pod Service, named after its Pod, like the other \
+             servers have"
                 .to_owned()
         }
-        // convene lets such a server leave the cluster, and join again at its new address.
+        // convene makes such a server leave the cluster and rejoin at its new address.
         _ if setup::convene_stops(&view.objects) => return None,
         _ => "add convene leave as the preStop hook, as in \
               deploy/examples/init-container-selector.yaml"
@@ -216,7 +218,8 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(objects.join(" "), "", fix))
 }
 
-/// Asks the Raft peers, which an agent shows without a token.
+/// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
+/// list, which needs no token.
 pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
     if Setup::of(&view.objects) == Setup::Plain {
         return None;
@@ -231,8 +234,8 @@ pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
         }
         let advertised = addresses(pod).into_iter().find(is_peer)?;
         let fix = format!(
-            "# if the Service is newer than the Pod, restart the server. Otherwise its log says \
-             why, with the reason ServiceUnreachable or SettingOverridden\n{}",
+            "# if the Service is newer than the Pod, restart the server. Otherwise look for \
+             ServiceUnreachable or SettingOverridden in its log\n{}",
             view.kubectl(&format!("logs {} --all-containers", server.name))
         );
         Some((format!("advertises {advertised}"), fix))
@@ -240,8 +243,8 @@ pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
 }
 
 fn add_convene(view: &ClusterView) -> String {
-    // Older versions of HashiCorp's chart start Consul without the image's entrypoint. But that
-    // entrypoint starts convene.
+    // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
+    // convene.
     let is_old = words(&view.objects.container).contains("exec /bin/consul agent");
     let upgrade = if is_old {
         ". First upgrade the chart to 0.33.0 or newer"
@@ -253,7 +256,7 @@ fn add_convene(view: &ClusterView) -> String {
             "set server.image to an image that contains convene, as in \
             docs/migrate.md#hashicorps-chart{upgrade}"
         ),
-        "run the servers with convene, and give each a Service: \
+        "run the servers with convene, and give each a per-Pod Service: \
          docs/migrate.md#your-own-statefulset"
             .to_owned(),
     )
@@ -263,7 +266,7 @@ pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
     let leaves = hook.contains("consul leave") && keep_addresses(view) && has_quorum(view);
     let fix = if Setup::of(&view.objects).ends_early() {
-        "replace consul leave by convene leave, as in \
+        "replace consul leave with convene leave, as in \
          deploy/examples/init-container-selector.yaml"
             .to_owned()
     } else {

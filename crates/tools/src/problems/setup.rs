@@ -1,4 +1,4 @@
-//! How a StatefulSet uses convene, and checks of that.
+//! Detects how a StatefulSet uses convene, and checks that setup.
 
 use super::check::Finding;
 use super::fixes::commented_out;
@@ -12,17 +12,17 @@ use kube::ResourceExt;
 use serde_json::{Map, json};
 use std::path::Path;
 
-/// The variables from which convene takes its token.
+/// The environment variables from which convene reads its ACL token.
 const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
-/// The name that a fix gives to the Secret with that token, and to its volume.
+/// The name that the suggested fix uses for the token's Secret and volume.
 const TOKEN_SECRET: &str = "convene-token";
-/// The default of `--grace-period`, in seconds. Each leave fits into it.
+/// The default of `--grace-period`, in seconds, which is enough for any leave.
 const GRACE_PERIOD_S: u64 = 30;
 
-/// How convene starts the servers, as far as the manifest shows it.
+/// How convene starts the servers, as inferred from the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Setup {
-    /// The manifest does not show convene.
+    /// The manifest does not mention convene.
     Plain,
     /// `convene run`, which also stops the agent.
     Run,
@@ -53,7 +53,7 @@ impl Setup {
         Self::Plain
     }
 
-    /// Whether convene ends before the agent starts. Then it answers no HTTP probes, and needs a
+    /// Whether convene exits before the agent starts. If so, it serves no HTTP probes and needs a
     /// preStop hook.
     pub fn ends_early(self) -> bool {
         matches!(self, Self::Exec | Self::Init)
@@ -79,7 +79,8 @@ fn calls(words: &[String], subcommand: &str) -> bool {
     })
 }
 
-/// Returns the container of `convene init`. convene's own image needs no program in its command.
+/// Returns the container that runs `convene init`. With convene's image, the command omits the
+/// binary.
 fn init_container(objects: &Objects) -> Option<&Container> {
     let mut containers = objects.pod_spec.init_containers.iter().flatten();
     containers.find(|container| {
@@ -97,7 +98,7 @@ pub fn is_convenes_init(objects: &Objects, container: &str) -> bool {
 fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     let mut variables = container.env.iter().flatten();
     let variable = variables.rfind(|variable| variable.name == name)?;
-    // Name a value from another object as a command would, so that it counts as a variable there.
+    // Represent `valueFrom` as a shell variable, so that callers treat the value as unknown.
     let unknown = variable.value_from.as_ref().map(|_| "$VALUE");
     variable.value.as_deref().or(unknown)
 }
@@ -125,7 +126,7 @@ fn values_in(words: &[String], flag: &str) -> Vec<String> {
     values
 }
 
-/// Returns the values of one of convene's flags, or else of its variable.
+/// Returns the values of a convene flag, or else of its environment variable.
 pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
     let container = init_container(objects).unwrap_or(&objects.container);
     let given = values(container, flag);
@@ -140,8 +141,8 @@ pub fn option(objects: &Objects, flag: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns where the manifest tells a server to look for the others. Empty if only a file or a
-/// default says that.
+/// Returns the discovery sources in the manifest. Empty if they come only from a config file or a
+/// default.
 pub fn sources(objects: &Objects) -> Vec<String> {
     let mut sources = option(objects, "discover");
     if sources.is_empty() {
@@ -151,12 +152,12 @@ pub fn sources(objects: &Objects) -> Vec<String> {
     sources
 }
 
-/// Whether convene decides what a server does when its Pod stops.
+/// Whether convene handles the server's shutdown.
 pub fn convene_stops(objects: &Objects) -> bool {
     match Setup::of(objects) {
         Setup::Plain => false,
         Setup::Run => true,
-        // A script of the user's may call `convene leave`.
+        // A custom script may call `convene leave`.
         Setup::Exec | Setup::Init => pre_stop(objects)
             .is_some_and(|hook| calls(&split(&hook), "leave") || hook.ends_with(".sh")),
     }
@@ -168,7 +169,8 @@ pub fn pre_stop(objects: &Objects) -> Option<String> {
     Some(hook.exec.as_ref()?.command.as_ref()?.join(" "))
 }
 
-/// Returns the names of Consul's variables that `envFrom` may have set. `None` if they are unknown.
+/// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set. `None` if
+/// they are unknown.
 fn inherited(view: &ClusterView) -> Option<&[String]> {
     if view.objects.container.env_from.iter().flatten().count() == 0 {
         return Some(&[]);
@@ -177,8 +179,8 @@ fn inherited(view: &ClusterView) -> Option<&[String]> {
     Some(&disk.variables)
 }
 
-/// Returns the Service that gives a server an address of its own. A server without convene does not
-/// use a Service that selects convene's label, nor any Service if it advertises its Pod's address.
+/// Returns a server's per-Pod Service, if the server uses it. A server without convene does not use
+/// a Service that selects convene's label, nor any Service if it advertises its Pod IP.
 pub fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
@@ -196,7 +198,7 @@ pub fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Ser
     (!is_unused).then_some(service)
 }
 
-/// Whether the address of each server stays the same when the server restarts.
+/// Whether every server keeps its address across restarts.
 pub fn keep_addresses(view: &ClusterView) -> bool {
     view.servers
         .iter()
@@ -205,11 +207,10 @@ pub fn keep_addresses(view: &ClusterView) -> bool {
 
 pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
     let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
-    // No command does this, since a rollout with other settings can split the cluster.
-    let fix = "remove these variables, or write their settings as flags or into a configuration \
-               file. The servers do not have these settings yet: another datacenter or data \
-               directory would break the cluster, and ACLs, TLS and gossip encryption need several \
-               steps";
+    // Offer no command, because a rollout with different settings can split the cluster.
+    let fix = "remove these environment variables, or move their settings to flags or a config file. These \
+     settings are not in effect yet: changing the datacenter or data directory would break the \
+     cluster, and enabling ACLs, TLS or gossip encryption takes several steps";
     (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
 }
 
@@ -218,7 +219,7 @@ pub fn bootstrap_flag(view: &ClusterView) -> Option<Finding> {
     if Setup::of(&view.objects) != Setup::Init || replicas < 2 {
         return None;
     }
-    // Read the command as it is, which keeps the text of `-hcl` whole, and also as a script.
+    // Parse the command both as given, which keeps an `-hcl` value intact, and as a shell script.
     let container = &view.objects.container;
     let whole = container.command.iter().chain(&container.args).flatten();
     let script = arguments(container);
@@ -247,7 +248,8 @@ pub fn grace_period(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(format!("{actual} s instead of {assumed} s"), fix))
 }
 
-/// Whether convene shows that it has a right for Pods: it labels them, or finds servers by them.
+/// Whether convene evidently has RBAC permissions for Pods: it labels them or uses them for
+/// discovery.
 fn reads_pods(view: &ClusterView) -> bool {
     let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
     pods.any(|pod| pod.labels().contains_key(REACHABLE))
@@ -256,7 +258,8 @@ fn reads_pods(view: &ClusterView) -> bool {
             .any(|source| source.starts_with("k8s:"))
 }
 
-/// Returns the seconds of `--grace-period` for the stop. `None` if the manifest does not tell.
+/// Returns the `--grace-period` that applies to shutdown, in seconds. `None` if the manifest does
+/// not reveal it.
 fn assumed_grace_period(objects: &Objects) -> Option<u64> {
     let command = if Setup::of(objects).ends_early() {
         split(&pre_stop(objects)?)
@@ -308,23 +311,25 @@ pub fn token_missing(view: &ClusterView) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
-    let mut details = "without operator:write, a leader cannot transfer its leadership and so \
-                       leaves last, and convene cannot remove the Raft peer of a lost server\n\
-                       without operator:read, convene cannot see whether a server votes\n\
-                       without agent:write, convene cannot make a server join the others again"
+    let mut details = "without operator:write, a leader cannot transfer leadership and therefore leaves last, and \
+     convene cannot remove a lost server from the Raft configuration\n\
+     without operator:read, convene cannot check whether a server is a voter\n\
+     without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
     let mut fix = give_token(view);
     if Setup::of(&view.objects).ends_early() {
-        details += "\nwithout agent:write, a server leaves by SIGINT. That leave can break off, and \
-                    after init or run --exec, no convene runs that completes it. A scale-down can \
-                    then end without a leader";
-        fix += "\n# without a token, convene run completes a leave: start the agent as in \
-                deploy/examples/entrypoint-dns.yaml";
+        details += "\n\
+         without agent:write, a server leaves on SIGINT. That leave can be interrupted, and with \
+         init or run --exec, no convene process remains to complete it. A scale-down can then \
+         leave the cluster without a leader";
+        fix += "\n\
+         # convene run can complete a leave without a token: start the agent as in \
+         deploy/examples/entrypoint-dns.yaml";
     }
     Some(view.finding(details, fix))
 }
 
-/// Returns the commands after which each container with convene reads a token from a Secret.
+/// Returns the commands that mount a token Secret into every container that runs convene.
 fn give_token(view: &ClusterView) -> String {
     let with_token = |container: &Container| {
         json!([{
@@ -344,12 +349,13 @@ fn give_token(view: &ClusterView) -> String {
     spec.insert("volumes".into(), json!([volume]));
     let patch = view.patch_pods(&json!({ "spec": spec }));
     format!(
-        "# first create a token with the rules of deploy/policies/server.hcl, for the names of your \
-         servers, and write it into the file token: docs/security.md#tokens\n{}\n{}",
+        "# first create a token with the policy in deploy/policies/server.hcl, adapted to your \
+         server names, and save it in a file named token: docs/security.md#tokens\n\
+         {}\n{}",
         view.kubectl(&format!(
             "create secret generic {TOKEN_SECRET} --from-file=token"
         )),
-        commented_out(&format!("# only when this Secret exists\n{patch}"))
+        commented_out(&format!("# only once this Secret exists\n{patch}"))
     )
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether the loss of one zone would cost the quorum, and which rules spread the servers.
+//! Checks whether a zone failure would lose quorum, and inspects the rules that spread the servers.
 
 use super::check::Finding;
 use crate::cluster::{ClusterView, Server};
@@ -9,12 +9,13 @@ use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// The labels of the nodes by which Kubernetes spreads Pods.
+/// The topology key for spreading Pods across nodes.
 pub const HOST: &str = "kubernetes.io/hostname";
-/// With fewer zones, one of them always has a majority of the servers or half of them.
+/// With fewer zones, one of them always holds at least half of the servers.
 const ENOUGH_ZONES: usize = 3;
 
-/// Whether the Pods prefer nodes that differ in this label, but can also run without such a node.
+/// Whether the Pods have a topology spread constraint or a preferred anti-affinity for this
+/// topology key.
 pub fn prefers_spread(pod: &PodSpec, label: &str) -> bool {
     let mut constraints = pod.topology_spread_constraints.iter().flatten();
     let rules = pod
@@ -31,7 +32,7 @@ pub fn prefers_spread(pod: &PodSpec, label: &str) -> bool {
         || preferred.any(|rule| rule.pod_affinity_term.topology_key == label)
 }
 
-/// Whether any rule spreads the Pods by this label.
+/// Whether any rule, required or preferred, spreads the Pods by this topology key.
 pub fn spreads(pod: &PodSpec, label: &str) -> bool {
     let affinity = pod.affinity.as_ref();
     let required = affinity
@@ -45,7 +46,7 @@ pub fn spreads(pod: &PodSpec, label: &str) -> bool {
         || required.is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == label))
 }
 
-/// Returns a node or a zone whose loss would cost the quorum, with its servers.
+/// Returns a node or zone whose failure would lose quorum, and the servers in it.
 pub fn crowded(
     view: &ClusterView,
     place_of: fn(&Server) -> Option<&String>,
@@ -54,7 +55,8 @@ pub fn crowded(
     view.servers.iter().filter_map(place_of).find_map(|place| {
         let servers = view.names(|server| place_of(server) == Some(place));
         let here = servers.len();
-        // If half of an even number is too many, moving a server may not help: see `EvenServers`.
+        // With exactly half of the servers in one place, moving one may not help: see
+        // `EvenServers`.
         let is_too_many =
             here > 1 && 2 * here != replicas && !is_majority(replicas - here, replicas);
         is_too_many.then_some((place, servers))
@@ -75,8 +77,8 @@ pub fn same_zone(view: &ClusterView) -> Option<Finding> {
     }
     let (zone, servers) = crowded(view, |server| server.zone.as_ref())?;
     let rule = constraint(&view.objects.stateful_set.selector);
-    let move_one = "# a volume stays in its zone. While all servers work, replace the volume of \
-        one server in this zone: docs/runbook.md#a-disk-or-node-is-gone-for-ever";
+    let move_one = "# a volume cannot move between zones. While all servers are healthy, replace the volume of \
+     one server in this zone: docs/runbook.md#a-disk-or-node-is-gone-for-ever";
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
         move_one.to_owned()
     } else {
@@ -91,7 +93,8 @@ pub fn same_zone(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-/// Whether the servers could run on a node. Nodes with a taint are for other Pods.
+/// Whether the servers could be scheduled on a node. Tainted nodes are assumed to be reserved for
+/// other workloads.
 fn accepts(view: &ClusterView, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
     let selector = view.objects.pod_spec.node_selector.iter().flatten();
@@ -117,12 +120,12 @@ pub(super) mod tests {
         (
             "SameZone",
             |view| zones(view, &["a", "a", "a", "b", "c"]),
-            // With two zones, one always has most servers.
+            // With two zones, one always holds a majority.
             |view| zones(view, &["a", "a", "b"]),
         ),
     ];
 
-    /// Nodes in these zones. The servers run on the first ones.
+    /// Adds one node per entry in `zones`, and places the servers on the first ones.
     fn zones(view: &mut ClusterView, zones: &[&str]) {
         let node = |(number, zone): (usize, &&str)| {
             let labels = json!({"kubernetes.io/os": "linux", "topology.kubernetes.io/zone": zone});

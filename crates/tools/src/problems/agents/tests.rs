@@ -1,4 +1,4 @@
-//! Tries the checks that use the agents' answers.
+//! Tests the checks that are based on agent state.
 
 use crate::problems::fixtures::*;
 
@@ -23,7 +23,7 @@ pub const CASES: &[Case] = &[
     }),
     (
         "NoLeader",
-        // The others could not be asked, and may run.
+        // The other servers are unreachable, but may be running.
         |view| {
             lose_leader(view);
             view.servers[1].agent = Known::default();
@@ -155,7 +155,7 @@ fn never_bootstrapped(view: &mut ClusterView, expect: u32) {
     view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
 }
 
-/// A server whose Pod has not started.
+/// Makes a server's Pod pending.
 fn down(view: &mut ClusterView, number: usize) {
     pod(view, number, json!({"status": {"phase": "Pending"}}));
     view.servers[number].agent = Known::default();

@@ -1,4 +1,4 @@
-//! Tries the checks for the causes of an outage.
+//! Tests the checks for the root causes of an outage.
 
 use crate::problems::fixtures::*;
 
@@ -93,7 +93,7 @@ pub const CASES: &[Case] = &[
     (
         "DataNotReadable",
         |view| crash(view, "open /consul/data/node-id: permission denied"),
-        // An agent that works logs this about a file that it does not need.
+        // A healthy agent logs this about a file that it does not need.
         |view| {
             log(
                 view,
@@ -104,7 +104,7 @@ pub const CASES: &[Case] = &[
     (
         "ProbeKillsServers",
         |view| probe_fails(view, JUST_NOW),
-        // The server hung, and works since its restart.
+        // The server hung, and has been healthy since its restart.
         |view| probe_fails(view, "2026-01-01T11:57:50Z"),
     ),
     (
@@ -125,7 +125,7 @@ pub const CASES: &[Case] = &[
     (
         "DataDiverged",
         |view| _ = agent(view, 1).raft.as_mut().unwrap().pop(),
-        // This server only lacks the last change of the voters.
+        // This server only lacks the latest Raft configuration change.
         |view| {
             agent(view, 1).raft.as_mut().unwrap().pop();
             agent(view, 1).log_end = Some((2, 99));
@@ -158,7 +158,7 @@ pub const FIXES: &[Fix] = &[
     ),
 ];
 
-/// A candidate's line about its connection to an address. All servers have run for long.
+/// Logs a failed vote request to `to`, in a cluster whose servers all started long ago.
 fn vote_fails(view: &mut ClusterView, to: &str) {
     lose_leader(view);
     view.servers
@@ -172,7 +172,7 @@ fn vote_fails(view: &mut ClusterView, to: &str) {
     log_at(view, &[JUST_NOW], &line);
 }
 
-/// A server whose liveness probe has failed since its container started, or before.
+/// Records repeated liveness probe failures for server 1, the last one at `time`.
 fn probe_fails(view: &mut ClusterView, time: &str) {
     let server = &mut view.servers[1];
     (server.starts, server.started) = (3, TWO_MINUTES_AGO.parse().ok());
@@ -260,7 +260,7 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
 }
 
-/// A server's certificate has this much of its lifetime left.
+/// Gives server 1 a certificate that expires after `rest`, out of a total `lifetime`.
 fn certificate(view: &mut ClusterView, rest: &str, lifetime: &str) {
     let rest: k8s_openapi::jiff::SignedDuration = rest.parse().unwrap();
     disk(view, 1).certificate_end = Some(view.now + rest);

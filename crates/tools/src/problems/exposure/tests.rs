@@ -1,4 +1,4 @@
-//! Tries the checks for Services and Ingresses that open Consul.
+//! Tests the checks for Services and Ingresses that expose Consul.
 
 use crate::problems::Severity::{self, Error, Warning};
 use crate::problems::fixtures::*;
@@ -14,7 +14,7 @@ fn load_balancer(view: &mut ClusterView) {
     merge(service, &json!({"spec": {"type": "LoadBalancer"}}));
 }
 
-/// Servers without ACLs whose API is at the port 9501, and a Service with this specification.
+/// Builds a cluster without ACLs whose API is on port 9501, plus a Service with this spec.
 fn with_service(mut spec: Value) -> ClusterView {
     let mut view = deploy_server(3);
     for agent in agents(&mut view) {
@@ -58,7 +58,7 @@ fn a_service_is_judged_by_the_port_that_it_reaches() {
             json!({"type": balancer, "ports": api, ranges: ["10.0.0.0/8"]}),
             &[Warning],
         ),
-        // This Service leads to clients.
+        // This Service selects client agents.
         (
             json!({"type": balancer, "ports": [{"port": 8500}], "selector": web}),
             &[Error],

@@ -1,4 +1,4 @@
-//! Tries the checks that read the servers' logs.
+//! Tests the checks that read the servers' logs.
 
 use crate::problems::fixtures::*;
 
@@ -14,7 +14,7 @@ pub const CASES: &[Case] = &[
     (
         "GossipKeyDiffers",
         |view| log(view, &refused("10.244.0.2")),
-        // The server with the other key has got the right one.
+        // The mismatched key has since been corrected.
         |view| log_at(view, &[LONG_AGO, TWO_MINUTES_AGO], &refused("10.244.0.2")),
     ),
     (
@@ -120,20 +120,20 @@ fn client_with_other_key(view: &mut ClusterView) {
     log(view, &refused("10.244.9.9"));
 }
 
-/// What a server logs if it cannot read the message of an agent.
+/// The line that a server logs when it cannot decrypt a gossip message.
 fn refused(address: &str) -> String {
     format!(
         "memberlist: failed to receive: No installed keys could decrypt the message from={address}:35278"
     )
 }
 
-/// The second server refuses a member of another datacenter.
+/// Makes server 1 reject a member of another datacenter.
 fn other_datacenter(view: &mut ClusterView, member: &str) {
     let error = format!("Member '{member}' part of wrong datacenter 'dc1'");
     log(view, &format!("couldn't join: error={error:?}"));
 }
 
-/// The second server refuses a member that has its node ID.
+/// Makes server 1 reject a member with a conflicting node ID.
 fn same_id(view: &mut ClusterView, member: &str) {
     let error = format!("Member '{member}' has conflicting node ID 'a' with this agent's ID");
     log(view, &format!("Failed push/pull merge: {error}"));

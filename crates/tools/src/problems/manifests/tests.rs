@@ -1,4 +1,4 @@
-//! Tries the checks of the StatefulSet and its PodDisruptionBudget.
+//! Tests the checks of the StatefulSet and its PodDisruptionBudget.
 
 use crate::problems::Severity::{self, Error, Warning};
 use crate::problems::fixtures::*;
@@ -72,7 +72,7 @@ pub const CASES: &[Case] = &[
     (
         "DataNotPersistent",
         |view| image(view, "example.org/mirror/consul@sha256:0123", "/data"),
-        // This image has another directory.
+        // This image uses a different data directory.
         |view| image(view, "example.org/mirror/consul:1.21.4", "/bitnami/consul"),
     ),
     (
@@ -176,7 +176,7 @@ fn volume(view: &mut ClusterView, volume: Value) {
         .push(typed(volume));
 }
 
-/// Another image of Consul, with the volume for its data at `path`.
+/// Switches to another Consul image, with the data volume mounted at `path`.
 fn image(view: &mut ClusterView, image: &str, path: &str) {
     args(view, &["agent", "-server"]);
     view.objects.container.image = Some(image.to_owned());
@@ -184,7 +184,7 @@ fn image(view: &mut ClusterView, image: &str, path: &str) {
     view.objects.container.volume_mounts = Some(vec![typed(mount)]);
 }
 
-/// Puts convene in front of the agent, with an HTTP probe and these variables.
+/// Runs the agent under `convene run`, with an HTTP probe and these environment variables.
 fn probes_by_http(view: &mut ClusterView, variables: &Value) {
     let command = ["convene", "run", "--", "consul", "agent", "-server"];
     merge(
@@ -266,7 +266,7 @@ fn data_beside_a_persistent_volume_is_an_error() {
         );
     }
 
-    // A file sets the directory, so only the agent shows it.
+    // A config file sets the directory, so it is known only from the running agent.
     let mut view = deploy_server(3);
     view.objects.data_dir = Some("/tmp/consul".to_owned());
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
@@ -278,7 +278,7 @@ fn data_beside_a_persistent_volume_is_an_error() {
     ));
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
 
-    // Without a claim, the data may be meant to go.
+    // Without a PVC, ephemeral data may be intentional.
     let mut view = deploy_server(3);
     volume(&mut view, json!({"name": "data", "emptyDir": {}}));
     assert_eq!(severities(&view, "DataNotPersistent"), [Warning]);

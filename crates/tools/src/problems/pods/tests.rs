@@ -1,4 +1,4 @@
-//! Tries the checks of the servers' Pods.
+//! Tests the checks of the servers' Pods.
 
 use crate::problems::fixtures::*;
 
@@ -162,7 +162,7 @@ pub const FIXES: &[Fix] = &[
     ),
 ];
 
-/// A Pod whose container waits for its volumes, with an Event of kubelet.
+/// Makes server 1 wait for a volume mount, with the kubelet's Event.
 fn mounts(view: &mut ClusterView, said: &str) {
     container_waits(view, "ContainerCreating");
     let message = format!("MountVolume.SetUp failed for volume \"tls\" : {said}");
@@ -204,7 +204,7 @@ fn sidecar(view: &mut ClusterView, name: &str) {
     pod(view, 0, json!({"spec": {"containers": [{"name": name}]}}));
 }
 
-/// convene has warned that it cannot read the settings of the second server.
+/// Records a `ConfigurationUnclear` Event for server 1.
 fn unclear(view: &mut ClusterView) {
     view.servers[1].events = Known::Is(vec![convene_warns(Reason::ConfigurationUnclear)]);
 }
@@ -246,7 +246,7 @@ fn a_claim_without_a_volume_is_told_by_its_storage_class() {
         (class("true"), json!(null)),
         (class("false"), json!("local-path")),
         (class("false"), json!("")),
-        // The user may not read them.
+        // RBAC forbids listing StorageClasses.
         (json!(null), json!(null)),
         (json!(null), json!("fast")),
     ] {
