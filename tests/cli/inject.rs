@@ -257,6 +257,9 @@ fn manifests_that_need_manual_edits_are_refused() {
         refused(&format!("{server}\n---\n{service}")),
         Reason::ServiceExists
     );
+    let mut unnamed = plain();
+    unnamed["metadata"]["name"] = Value::Null;
+    assert_eq!(refused(&unnamed.to_string()), Reason::InvalidConfiguration);
     for manifest in ["a: b: c", "a:\n\tb: c", "a: {{ .Values.a }}\n"] {
         assert_eq!(
             refused(manifest),

@@ -119,6 +119,24 @@ fn init_form_without_install_gets_the_binary() {
 }
 
 #[test]
+fn init_form_needs_the_acl_token_in_both_containers() {
+    let acls = json!(["-hcl=acl { default_policy = \"deny\" }"]);
+    let token = json!([{"name": "CONSUL_HTTP_TOKEN_FILE", "value": "/token"}]);
+    for (lists, warning_count) in [
+        (&[][..], 1),
+        (&["containers"], 1),
+        (&["initContainers"], 1),
+        (&["containers", "initContainers"], 0),
+    ] {
+        let mut set = init_form(json!({"args": acls}));
+        for list in lists {
+            set["spec"]["template"]["spec"][*list][0]["env"] = token.clone();
+        }
+        assert_eq!(warnings(&set.to_string()).len(), warning_count, "{lists:?}");
+    }
+}
+
+#[test]
 fn client_in_the_init_form_is_left_alone() {
     let client = init_form(json!({})).to_string().replace(",\"-server\"", "");
     assert_eq!(inject(&client).manifest, client);

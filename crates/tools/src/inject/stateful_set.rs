@@ -91,6 +91,12 @@ impl<'a> ServerSet<'a> {
 
     /// Rejects servers that convene cannot run safely.
     fn check(&self) -> Result<(), Failure> {
+        if name(self.set).is_empty() {
+            return Err(Failure::new(
+                Reason::InvalidConfiguration,
+                "the StatefulSet has no metadata.name",
+            ));
+        }
         let container = self.container();
         let (name, image) = (
             &container["name"],

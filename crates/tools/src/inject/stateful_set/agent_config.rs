@@ -74,7 +74,17 @@ impl ServerSet<'_> {
     /// Whether ACLs deny by default while the manifest gives convene no token.
     pub fn lacks_token(&self) -> bool {
         let known = self.normalized_config();
-        known.contains("default_policy=deny") && !known.contains("consul_http_token")
+        // `convene init` and the hook run in different containers, and both need the token.
+        let has_token = |container: &Value| container.to_string().contains("CONSUL_HTTP_TOKEN");
+        let is_partial = self.init_container().is_some_and(|init| {
+            [(init, self.container()), (self.container(), init)]
+                .iter()
+                .any(|(one, other)| {
+                    has_token(one) && !has_token(other) && other["envFrom"].is_null()
+                })
+        });
+        known.contains("default_policy=deny")
+            && (is_partial || !known.contains("consul_http_token"))
     }
 
     /// Whether the servers join the WAN pool and advertise their LAN address there.

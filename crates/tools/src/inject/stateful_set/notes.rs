@@ -124,11 +124,16 @@ impl ServerSet<'_> {
     }
 
     fn missing_token(&self) -> Option<String> {
+        let containers = match self.form {
+            Form::Init => " in both the init container and the agent's container,",
+            Form::Entrypoint | Form::Exec => "",
+        };
         self.lacks_token().then(|| {
-            "ACLs are enabled, but this manifest has no ACL token for convene. Without one, writes \
-             pause when the leader restarts: set CONSUL_HTTP_TOKEN_FILE as in \
-             docs/security.md#tokens"
-                .to_owned()
+            format!(
+                "ACLs are enabled, but this manifest has no ACL token for convene. Without one, \
+                 writes pause when the leader restarts: set CONSUL_HTTP_TOKEN_FILE{containers} as \
+                 in docs/security.md#tokens"
+            )
         })
     }
 
