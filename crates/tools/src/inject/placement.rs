@@ -31,7 +31,7 @@ pub enum Placement {
     /// The container already uses convene, and its command needs no change.
     Present,
     /// The container already uses convene, but its script lacked `exec`.
-    Exec(ScriptEdit),
+    AddExec(ScriptEdit),
     /// These arguments are prepended to the container's command.
     Command(Vec<&'static str>),
     /// convene goes in front of the agent in the inline script.
@@ -62,7 +62,7 @@ impl Placement {
         if command.iter().any(|word| is_convene(word)) {
             return Some(Self::Present);
         }
-        if let Some(found) = Self::in_script(container, script::exec_convene, Self::Exec) {
+        if let Some(found) = Self::in_script(container, script::exec_convene, Self::AddExec) {
             return Some(found);
         }
         if form == Form::Init {
@@ -79,7 +79,7 @@ impl Placement {
 
     /// Recognizes the agent's container in a Pod whose init container runs `convene init`.
     fn after_init(container: &Value, command: &[&str]) -> Option<Self> {
-        if let Some(found) = Self::in_script(container, script::exec_agent, Self::Exec) {
+        if let Some(found) = Self::in_script(container, script::exec_agent, Self::AddExec) {
             return Some(found);
         }
         let is_agent = calls(pre_stop(container), "leave")
@@ -136,7 +136,7 @@ impl Placement {
                 let command = words.iter().copied().chain(strings(&container["command"]));
                 container["command"] = command.collect();
             }
-            Self::Script(edit) | Self::Exec(edit) => {
+            Self::Script(edit) | Self::AddExec(edit) => {
                 container[edit.field][edit.index] = json!(edit.text);
             }
             Self::Bitnami => {
