@@ -15,6 +15,7 @@ use crate::server::monitor::observer::Probe;
 use crate::server::run::probes::ProbePort;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
 use clap::builder::{BoolishValueParser, Resettable};
+use clap::parser::ValueSource;
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use convene_report::log::LogFormat;
@@ -175,6 +176,9 @@ pub struct InitArgs {
     /// preStop hook and probes can call convene
     #[arg(long, env = "CONVENE_INSTALL", value_name = "DIR")]
     pub install: Option<PathBuf>,
+    /// Whether `--expect` is on the command line, and not only in the environment.
+    #[arg(skip)]
+    pub has_expect_flag: bool,
     /// The agent's command. In the agent's own container, add
     /// -config-file=DATA_DIR/convene/agent.json to the same command
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -285,7 +289,12 @@ fn subcommand(arguments: &[OsString]) -> Option<String> {
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let command = command().bin_name(program(&arguments));
-    Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
+    let matches = command.try_get_matches_from(arguments)?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    if let (Command::Init(args), Some((_, init))) = (&mut cli.command, matches.subcommand()) {
+        args.has_expect_flag = init.value_source("expect") == Some(ValueSource::CommandLine);
+    }
+    Ok(cli)
 }
 
 /// Returns what a person types to run this program.

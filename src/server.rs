@@ -35,6 +35,7 @@ pub mod quorum;
 pub mod rejoin;
 pub mod thread;
 pub mod view;
+pub mod wiring;
 
 #[doc(hidden)]
 pub mod cluster;

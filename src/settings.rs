@@ -22,6 +22,7 @@ use convene_consul::variable;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::this_pod::{is_in_pod, is_on_host_network};
 use convene_network::dns::Dns;
+use convene_report::Failure;
 use nix::sys::signal::Signal;
 use nix::unistd::gethostname;
 use ring::digest::{SHA256, digest};
@@ -103,6 +104,8 @@ pub struct Config {
     pub container: Container,
     /// What to do with a volume that belongs to another server.
     pub adopt_volume: Option<AdoptVolume>,
+    /// Set if the running agent does not use what `convene init` prepared.
+    pub init_mistake: Option<Failure>,
     /// What could not be read or found out: one line each.
     pub warnings: Vec<String>,
 }
@@ -221,6 +224,7 @@ impl Config {
             has_wrapper: false,
             container: Container::OfAgent,
             adopt_volume: None,
+            init_mistake: None,
             has_unread_files: false,
             overrides: AgentConfig::default(),
             agent,

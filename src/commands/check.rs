@@ -4,7 +4,7 @@
 //! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock,
 //! and records that the server is ready (`server::cluster::confirm`). It does that after each
 //! start, and then every five minutes. If a server sees no leader, `check ready` makes it join the
-//! others (`server::rejoin`).
+//! others (`server::rejoin`), and logs any wiring mistake that it finds (`server::wiring`).
 
 use super::started;
 use crate::cli::CheckArgs;
@@ -16,6 +16,7 @@ use crate::server::observe::disk::Disk;
 use crate::server::observe::{Local, REPLICATION_TIME, catch_up, port};
 use crate::server::rejoin::join_running_servers;
 use crate::server::view::{DiskView, Position, Servers};
+use crate::server::wiring;
 use crate::settings::{Config, Role};
 use crate::volume::{DataDir, State};
 use convene_kubernetes::pod;
@@ -60,6 +61,9 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Err(failure) if failure.reason == Reason::AgentNotLocal => Err(failure),
         Err(failure) => {
             print_line!("{}: {failure}", failure.reason);
+            if let Some(mistake) = &config.init_mistake {
+                warn!(reason = %mistake.reason, "{mistake}");
+            }
             if args.what == Probe::Ready
                 && failure.reason == Reason::NoLeader
                 && state.is_some_and(|state| state.server && state.discovery.is_some())
@@ -132,8 +136,11 @@ async fn rejoin(config: Config) {
     for failure in &discovery.failures {
         warn!(reason = %Reason::DiscoveryFailed, failure, "could not find all servers");
     }
-    for hint in discovery.hints(&context.config) {
-        warn!(reason = %Reason::NoServerFound, "{hint}");
+    if discovery.failures.is_empty()
+        && let Some(cause) =
+            wiring::diagnose(&context.config, &discovery, context.state().in_cluster).await
+    {
+        warn!(reason = %cause.reason, "{cause}");
     }
 }
 

@@ -1,14 +1,15 @@
 //! `convene discover`: prints the other servers as a table or as JSON. Exit code 0, or 1 if none
-//! was found.
+//! was found. Next to a running agent, it also prints wiring mistakes, which `convene doctor` reads.
 
 use super::{find_agent, warn_of};
 use crate::cli::{DiscoverArgs, Output};
 use crate::server::kubernetes::KubeApi;
-use crate::server::peers::{self, Peer};
-use crate::settings::Config;
-use crate::volume::DataDir;
+use crate::server::peers::{self, Discovery, Peer};
+use crate::server::wiring;
+use crate::settings::{Config, Role};
+use crate::volume::{DataDir, State};
 use convene_kubernetes::Kube;
-use convene_report::{Code, Failure};
+use convene_report::{Code, Failure, Reason};
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -16,6 +17,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let (data_dir, running) = find_agent(&args.data_dir);
     let state = DataDir::open(&data_dir).and_then(|data| data.state());
     let state = state.ok().flatten();
+    let has_agent = running.is_some();
     let config = Config::for_discovery(&args.discovery, running, state.as_ref(), &data_dir);
     warn_of(&config);
     let kube = KubeApi(Kube::new(config.namespace.as_deref(), true).await.ok());
@@ -28,21 +30,41 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .chain(service.addresses)
         .collect();
     let mut found = peers::discover(&config, &kube, &own).await;
+    let mut problems = Vec::from_iter(config.init_mistake.clone());
+    // The state file has the agent's discovery settings, unless flags replace them.
+    if let Some(state) = state.filter(|state| state.discovery.is_some())
+        && has_agent
+        && args.discovery.discover.is_empty()
+    {
+        problems.extend(diagnose_agent(&config, &kube, &found, &state).await);
+    }
     peers::merge_by_pod(&config, &kube, &mut found).await;
     let hints = found.hints(&config);
     match args.output {
         Output::Table => {
             print_table(&found.peers);
             for line in found.failures.iter().chain(&hints) {
-                print_line!("{line}");
+                if !problems.iter().any(|it| it.message.contains(line)) {
+                    print_line!("{line}");
+                }
+            }
+            for problem in &problems {
+                print_line!("{}: {problem}", problem.reason);
             }
         }
         Output::Json => {
             let peers: Vec<_> = found.peers.iter().map(as_json).collect();
-            print_line!(
-                "{:#}",
-                json!({ "peers": peers, "failures": found.failures, "hints": hints })
-            );
+            let problems: Vec<_> = problems
+                .iter()
+                .map(|it| json!({"reason": it.reason.to_string(), "message": it.message}))
+                .collect();
+            let all = json!({
+                "peers": peers,
+                "failures": found.failures,
+                "hints": hints,
+                "problems": problems,
+            });
+            print_line!("{all:#}");
         }
     }
     let code = if found.peers.is_empty() {
@@ -51,6 +73,32 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         Code::Done
     };
     Ok(code.into())
+}
+
+/// Looks for wiring mistakes in the setup of the agent that runs here.
+async fn diagnose_agent(
+    config: &Config,
+    kube: &KubeApi,
+    found: &Discovery,
+    state: &State,
+) -> Vec<Failure> {
+    let mut problems = Vec::new();
+    if config.role == Role::Server {
+        problems.extend(wiring::api_unavailable(config, kube).await);
+    }
+    if let Ok(Some(_)) = config.agent_client.leader().await {
+        return problems;
+    }
+    if config.role == Role::Client && config.expect.is_some() && !found.peers.iter().any(Peer::runs)
+    {
+        problems.push(Failure::new(
+            Reason::NotAServer,
+            "this agent has --expect, but runs as a client, and finds no server: if it should be \
+             a server, add -server to Consul's command",
+        ));
+    }
+    problems.extend(wiring::diagnose(config, found, state.in_cluster).await);
+    problems
 }
 
 /// Prints a header and one line for each server. Prints nothing if there is no server.

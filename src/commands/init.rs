@@ -10,12 +10,13 @@ use crate::server::run::{stand_in, until_stopped};
 use crate::server::start::overrides::add_bootstrap_flag_of_pod;
 use crate::server::start::prepare;
 use crate::settings::{Config, Container, Role};
-use convene_consul::agent_command::AgentCommand;
+use convene_consul::agent_command::{AgentCommand, RENDERED_CONFIG, check_pod};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::timeout;
+use tracing::info;
 
 /// How long a client waits for its Pod, which it needs only for warnings.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,15 +46,33 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         ));
     }
     let config = Config::read(&args.start, &command, Container::Init);
+    // Clients may inherit CONVENE_EXPECT from an environment that they share with the servers.
+    if config.role == Role::Client && args.start.expect.is_some() && args.has_expect_flag {
+        return Err(Failure::new(
+            Reason::NotAServer,
+            "--expect is for servers, but the init container's command describes a client. Add \
+             -server to that command. If a config file sets `server = true`, you can instead \
+             mount it in the init container, and add its -config-dir or -config-file. For a \
+             client, remove --expect",
+        ));
+    }
     warn_of(&config);
     let mut context = Context::new(config).await?;
     let prepared = async {
         if let Some(pod) = read_this_pod(&context).await {
             add_bootstrap_flag_of_pod(&mut context, &pod);
             variables::warn_of_pod(&pod);
+            if let Some(mistake) = pod.spec.as_ref().and_then(check_pod) {
+                context.events.warn(mistake.reason, &mistake.message).await;
+            }
         }
         let _prepared = prepare(&context).await?;
         stand_in::report_absence(&context.config);
+        info!(
+            role = ?context.config.role,
+            "the agent's command must end with -config-file={}",
+            context.data.path.join(RENDERED_CONFIG).display()
+        );
         archive_log_if_at_risk(&context).await
     };
     match until_stopped(&mut signals, prepared).await {

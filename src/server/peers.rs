@@ -49,6 +49,8 @@ pub struct Discovery {
     pub replicas: Option<u32>,
     /// Whether `retry_join` names a server outside of this server's StatefulSet.
     pub has_outsider: bool,
+    /// Whether a source returned this server too. That proves its name or selector to be correct.
+    pub includes_self: bool,
 }
 
 /// Finds the other servers and queries them, and their Raft peers too. `own` has this server's
@@ -139,7 +141,9 @@ pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery
 }
 
 fn why_empty(source: &Source) -> String {
-    const SERVICE: &str = "Check the name. A headless Service needs publishNotReadyAddresses: true";
+    const SERVICE: &str = "Check the name. The Service needs publishNotReadyAddresses: true, and a \
+                           selector that matches the servers. New Pods take a few seconds to \
+                           appear in DNS";
     match source {
         Source::StatefulSet => "the StatefulSet has no other server".to_owned(),
         Source::Pods(_) => format!(
@@ -152,7 +156,7 @@ fn why_empty(source: &Source) -> String {
         Source::Hosts(hosts) => {
             let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
             format!(
-                "no other server has an address at {}. {SERVICE}",
+                "DNS has no address of another server for {}. {SERVICE}",
                 hosts.join(", ")
             )
         }
@@ -191,6 +195,13 @@ impl Discovery {
         if config.sources.is_empty() {
             return vec![
                 "there is nowhere to look for servers: set --discover or retry_join".into(),
+            ];
+        }
+        if self.includes_self && self.replicas.is_none() {
+            return vec![
+                "discovery works, but returns only this server. If Kubernetes has not created the \
+                 other Pods, set podManagementPolicy: Parallel in the StatefulSet"
+                    .into(),
             ];
         }
         config.sources.iter().map(why_empty).collect()

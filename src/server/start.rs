@@ -31,6 +31,7 @@ use crate::server::cluster::record::{read_marker, record_on, remember};
 use crate::server::cluster::remove::remove_predecessor;
 use crate::server::context::Context;
 use crate::server::peers::find_for_client;
+use crate::server::wiring;
 use crate::settings::{Config, Container, Role};
 use crate::volume::START_NOW;
 use advertise::Advertised;
@@ -165,6 +166,7 @@ async fn wait_for_start<'a>(
             }
         };
         let obstacle = identity::explain(obstacle, &context.config, &facts);
+        progress.set_cause(find_cause(context, &facts, obstacle.reason).await);
         if helps_to_start_now(&facts, &obstacle) {
             progress.wait_or_start_now(obstacle).await;
         } else {
@@ -179,6 +181,16 @@ fn replaces_predecessor(decision: &Decision) -> bool {
         Decision::RemovePredecessor { .. } => true,
         Decision::Start(start) => start.rule == Rule::Join || start.archive,
         Decision::Wait(_) | Decision::Refuse(_) => false,
+    }
+}
+
+/// Looks for a wiring mistake behind a wait.
+async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
+    let Context { config, kube, .. } = context;
+    match reason {
+        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(config, kube).await,
+        Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
+        _ => None,
     }
 }
 

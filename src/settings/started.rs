@@ -41,6 +41,10 @@ impl Config {
         let is_command_known = running
             .as_ref()
             .is_some_and(|running| running.is_in_force && running.unclear.is_empty());
+        let by_init = state.is_some_and(|state| state.by_init);
+        let init_mistake = running
+            .as_ref()
+            .and_then(|running| running.check_prepared(data_dir, by_init));
         let saved = state.filter(|state| !(state.by_init && is_command_known));
         // Only a server has a state file that convene did not write at a start.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
@@ -50,6 +54,7 @@ impl Config {
         };
         let mut config = Self::new(args, agent);
         config.has_unread_files = has_unread_files;
+        config.init_mistake = init_mistake;
         config.data_dir = data_dir.to_owned();
         config.keep_family_of_virtual_ips();
         let Some(state) = state else { return config };

@@ -23,3 +23,4 @@ mod symlinks;
 mod sync;
 mod usage;
 mod variables;
+mod wiring;

@@ -1,8 +1,10 @@
 //! The agent's command line: its flags, and the configuration that results from them and from the
 //! files that they name.
 
+mod init_container;
 mod running;
 
+pub use init_container::check_pod;
 pub use running::{RunningAgent, running_agent};
 
 use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute, parse_bool};
@@ -31,6 +33,8 @@ pub struct AgentCommand {
     pub flags: AgentConfig,
     /// The files and directories from which `config` was read.
     pub files: Vec<PathBuf>,
+    /// The file [`RENDERED_CONFIG`] that the command loads, if any.
+    pub rendered: Option<PathBuf>,
     /// Whether this is the command of a running agent, and no file has changed since its start.
     pub is_in_force: bool,
     /// Whether the command starts an agent that keeps data. convene starts any other command
@@ -191,8 +195,11 @@ impl AgentCommand {
             let is_rendered = path
                 .as_ref()
                 .is_some_and(|path| path.ends_with(RENDERED_CONFIG));
-            if is_rendered && rendered == Rendered::Skip {
-                continue;
+            if is_rendered {
+                self.rendered.clone_from(&path);
+                if rendered == Rendered::Skip {
+                    continue;
+                }
             }
             let read = path
                 .ok_or_else(|| io::Error::other("the agent's working directory is unknown"))
@@ -273,6 +280,12 @@ impl AgentCommand {
             if let Some((_, content)) = local.filter(|(local, _)| *local == file) {
                 self.merge(LOCAL_CONFIG, content.as_bytes(), Format::Json);
                 continue;
+            }
+            if file == path && !file.try_exists()? {
+                return Err(io::Error::other(
+                    "the path does not exist in this container. Correct it, or mount the \
+                     configuration there",
+                ));
             }
             // Of a link in a directory, the name of its target counts.
             if path.is_dir() {
@@ -532,6 +545,14 @@ mod tests {
                 "{words:?}: {:?}",
                 command.unclear
             );
+        }
+    }
+
+    #[test]
+    fn missing_config_path_is_not_blamed_on_its_extension() {
+        for flag in ["-config-dir=/missing", "-config-file=/missing.json"] {
+            let unclear = read_words(&["consul", "agent", "-data-dir=/tmp", flag]).unclear;
+            assert!(unclear[0].contains("does not exist"), "{unclear:?}");
         }
     }
 

@@ -108,6 +108,16 @@ reasons! {
     /// The agent has no leader, and convene found no server for it to join. To do: Correct
     /// `retry_join` or `--discover`, or start a server.
     NoServerFound => TryAgain,
+    /// Discovery works, but returns fewer servers than a new cluster needs. To do: Set
+    /// `podManagementPolicy: Parallel`, look for Pending Pods, and make `--expect` match the
+    /// StatefulSet's replicas.
+    TooFewServers => TryAgain,
+    /// Discovery returns other servers, but none of them responds at the server port. To do: Allow
+    /// TCP port 8300 between the servers in your NetworkPolicy or firewall.
+    PeerUnreachable => TryAgain,
+    /// The agent cannot join the other servers at their gossip port. To do: Remove the port from
+    /// `--discover` or `retry_join`, or allow TCP and UDP port 8301 between the servers.
+    GossipUnreachable => TryAgain,
     /// The volume is empty, but the cluster marker records an existing cluster, so this server does
     /// not bootstrap a new one. To do: Start a server that has the cluster's data. If all data is
     /// permanently lost, see [no volume has data](../runbook.md#no-volume-has-data).
@@ -245,6 +255,15 @@ reasons! {
     /// An agent flag overrides one of convene's settings, because `convene init` can only write a
     /// config file. To do: Remove the flag from the commands of both containers.
     SettingOverridden => Usage,
+    /// The agent does not load the config file that `convene init` wrote. To do: Add
+    /// `-config-file=DATA_DIR/convene/agent.json` as the last flag of the agent's command.
+    ConfigNotLoaded => Usage,
+    /// The agent's command in the init container differs from the real one in `-server` or in its
+    /// data directory. To do: Use the same command and volume mounts in both containers.
+    InitMismatch => Usage,
+    /// convene has `--expect`, but the agent's command describes a client. To do: Add `-server` to
+    /// the command that convene gets. For a client, remove `--expect`.
+    NotAServer => Usage,
     /// ACLs are enabled, and convene has no token. The message lists what convene cannot do without
     /// one. To do: Give convene [a token](../security.md#tokens).
     TokenMissing => Usage,

@@ -8,6 +8,7 @@
 //! | is a Pod only slow? | `slow.rs` |
 //! | are these two clusters? | `split.rs` |
 
+mod diagnosis;
 mod known;
 pub mod loss;
 
@@ -22,6 +23,7 @@ pub use crate::agent::settings::{KeyId, Settings};
 pub use crate::agent::stored::Stored;
 pub use crate::agent::{Agent, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
+pub use diagnosis::Diagnosis;
 pub use known::Known;
 pub use raft::{RaftRole, Voter, Writes};
 pub use server::{Claim, Disk, InitContainer, PodState, Server, Storage, names};

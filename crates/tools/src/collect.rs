@@ -14,6 +14,7 @@ use convene_consul::variable;
 use convene_kubernetes::Kube;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
+use files::Shell;
 use futures_util::future::join_all;
 use inside::{Asker, Link};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
@@ -124,6 +125,7 @@ impl Collector {
         let (view, more) = tokio::join!(self.collect(), kubernetes::read_more(&kube));
         let mut view = view?;
         self.find_stalled(&mut view).await;
+        self.read_diagnoses(&mut view).await;
         let objects = &mut view.objects;
         (objects.services, objects.budgets, objects.backups) =
             (more.services, more.budgets, more.backups);
@@ -131,6 +133,24 @@ impl Collector {
         objects.prunable = kubernetes::read_prunable(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
         Ok(view)
+    }
+
+    /// Collects convene's own diagnosis from each Pod with a running agent.
+    async fn read_diagnoses(&self, view: &mut ClusterView) {
+        let container = &view.objects.container;
+        let running = view.servers.iter_mut().filter(|server| {
+            let has_convene = server.uses_convene() || convene_program(container) != "convene";
+            has_convene && server.disk.get().is_some() && !server.lacks_agent
+        });
+        join_all(running.map(async |server| {
+            let shell = Shell {
+                kubectl: &self.asker.kubectl,
+                pod: &server.name,
+                container: &container.name,
+            };
+            server.diagnoses = shell.diagnoses(container).await;
+        }))
+        .await;
     }
 
     /// Asks the servers that are behind the leader again, and notes those whose logs stand still.

@@ -25,6 +25,7 @@ mod secrets;
 mod services;
 mod setup;
 mod table;
+mod wiring;
 mod zones;
 
 pub use agents::untracking;

@@ -13,6 +13,7 @@ use crate::server::context::Context;
 use crate::server::observe::{answer_of, is_leaving};
 use crate::server::peers::discover;
 use crate::server::rejoin::join;
+use crate::server::wiring;
 use crate::settings::Role;
 use convene_consul::Error;
 use convene_consul::agent_config::AgentConfig;
@@ -60,13 +61,6 @@ impl Monitor {
             return;
         }
         let addresses = discovery.join_addresses(config);
-        if addresses.is_empty() {
-            let failures = [discovery.hints(config), discovery.failures].concat();
-            warn!(
-                reason = %Reason::NoServerFound, failures = failures.join("; "),
-                "found no server to join; searching again later"
-            );
-        }
         // All addresses count, since one may be a Service that leads back to this server.
         for result in join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await {
             match result {
@@ -81,6 +75,22 @@ impl Monitor {
                 }
                 _ => {}
             }
+        }
+        let cause = match leader {
+            Ok(Some(_)) => None,
+            _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,
+        };
+        let failures = [discovery.hints(config), discovery.failures].concat();
+        let failures = failures.join("; ");
+        if let Some(cause) = cause {
+            // This reason always has the field, with or without a diagnosis.
+            let failures = (cause.reason == Reason::NoServerFound).then_some(failures);
+            warn!(reason = %cause.reason, failures, "{cause}");
+        } else if addresses.is_empty() {
+            warn!(
+                reason = %Reason::NoServerFound, failures,
+                "found no server to join; searching again later"
+            );
         }
     }
 }

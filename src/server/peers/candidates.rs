@@ -51,6 +51,7 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>
         } else if is_outside(&found.peers, &inside) {
             all.has_outsider = true;
         }
+        all.includes_self |= found.includes_self;
         all.peers.extend(found.peers);
         all.names.extend(found.names);
         for failure in found.failures {
@@ -112,6 +113,7 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
             let (start, count) = ordinals(&stateful_set);
             (first, api) = (start, kube);
             found.replicas = Some(count);
+            found.includes_self = true;
         }
         Ok(None) => {}
         Err(error) => reason = format!(" ({error})"),
@@ -299,8 +301,18 @@ fn pod_host(config: &Config, pod: &str) -> Option<String> {
 /// Finds the Pods that match a selector.
 async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
     let mut found = Discovery::default();
-    match pods(config, kube, selector).await {
-        Ok(peers) => found.peers = peers,
+    match pods(kube, selector).await {
+        Ok(pods) => {
+            let namespace = selector.namespace.as_ref().or(config.namespace.as_ref());
+            let is_own_namespace = namespace.is_some() && namespace == config.namespace.as_ref();
+            for pod in &pods {
+                if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
+                    found.includes_self = true;
+                } else if !is_over(pod) && !is_terminating(pod) {
+                    found.peers.push(peer_of(pod, selector.host_network));
+                }
+            }
+        }
         Err(cause) => found.failures.push(cause.to_string()),
     }
     // Consul's own search finds only Pods that are ready, and by default in the namespace
@@ -315,27 +327,22 @@ async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Disco
     found
 }
 
-async fn pods(config: &Config, kube: &KubeApi, selector: &Selector) -> Result<Vec<Peer>, AnyError> {
-    let kube = kube.client()?;
+async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError> {
+    let kube = kube.client().map_err(|error| {
+        format!("{error}, which a selector needs: set automountServiceAccountToken: true")
+    })?;
     let kube = selector
         .namespace
         .as_ref()
         .map_or_else(|| kube.clone(), |namespace| kube.in_namespace(namespace));
-    let pods: Vec<Pod> = match kube.list(&selector.labels, &selector.fields).await {
+    match kube.list(&selector.labels, &selector.fields).await {
         Err(error) if error.is_forbidden() => {
             let namespace = &kube.namespace;
             let fix = format!("give the ServiceAccount a Role in namespace {namespace}");
-            return Err(format!("{error}; {fix} with the rule {LIST_RULE}").into());
+            Err(format!("{error}; {fix} with the rule {LIST_RULE}").into())
         }
-        pods => pods?,
-    };
-    let is_own_namespace = config.namespace.as_ref() == Some(&kube.namespace);
-    Ok(pods
-        .iter()
-        .filter(|pod| !is_over(pod) && !is_terminating(pod))
-        .filter(|pod| !is_own_namespace || pod.metadata.name.as_ref() != Some(&config.pod_name))
-        .map(|pod| peer_of(pod, selector.host_network))
-        .collect())
+        pods => Ok(pods?),
+    }
 }
 
 /// Returns the server in a Pod. With `host_network`, its address is that of the Pod's node.
@@ -400,8 +407,10 @@ async fn at_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Di
         // A name that all servers share does no harm: if it leads here, later servers find this
         // one.
         let leads_only_here = !addresses.is_empty() && addresses.is_subset(own);
-        let is_own = host.name.split('.').next() == config.pod_name.split('.').next()
-            || hosts.len() > 1 && leads_only_here;
+        let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
+        let is_own = is_pod_name || hosts.len() > 1 && leads_only_here;
+        // The Pod's own name is in /etc/hosts, so it resolves even without a Service.
+        found.includes_self |= !is_pod_name && !addresses.is_disjoint(own);
         if !is_address && !is_own {
             found.names.push(host.to_string());
         }

@@ -324,10 +324,13 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
 }
 
 /// Whether to offer [`start_now`]. Without a leader, an empty server helps only if it completes a
-/// majority, in its predecessor's place.
+/// majority, in its predecessor's place. It cannot help a cluster that has not formed yet.
 pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
     let helps = match obstacle.reason {
         Reason::ClusterMarkerExists => false,
+        Reason::PeerUnknown | Reason::DiscoveryFailed => {
+            facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
+        }
         Reason::NoLeader => takes_old_vote(facts) && vote::completes_majority(facts),
         _ => true,
     };

@@ -8,6 +8,7 @@ use convene_report::log::Limit;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use tracing::field::display;
 use tracing::warn;
 
 /// How often a waiting server tries again.
@@ -23,6 +24,8 @@ pub(super) struct Progress<'a> {
     /// Why the server waits now, and since when.
     reason: Option<Reason>,
     since: Instant,
+    /// The wiring mistake behind the obstacle, if there is one.
+    cause: Option<Failure>,
     log: Limit,
     next_event: Instant,
 }
@@ -34,9 +37,20 @@ impl<'a> Progress<'a> {
             context,
             reason: None,
             since: now,
+            cause: None,
             log: Limit::default(),
             next_event: now,
         }
+    }
+
+    /// Sets the cause that is reported with the following obstacles. A new one is logged without
+    /// delay.
+    pub(super) fn set_cause(&mut self, cause: Option<Failure>) {
+        let reason = |cause: &Option<Failure>| cause.as_ref().map(|it| it.reason);
+        if reason(&cause) != reason(&self.cause) {
+            self.log = Limit::default();
+        }
+        self.cause = cause;
     }
 
     /// Reports an obstacle, and waits until it is time for the next try.
@@ -87,7 +101,10 @@ impl<'a> Progress<'a> {
         }
     }
 
-    async fn wait_with(&mut self, failure: Failure, way_out: &str) {
+    async fn wait_with(&mut self, mut failure: Failure, way_out: &str) {
+        if let Some(cause) = &self.cause {
+            failure.message = format!("{cause}. Still {failure}");
+        }
         self.context.obstacle.send_replace(Some(failure.clone()));
         let Failure { reason, message } = failure;
         let message = message + self.hint(reason) + way_out;
@@ -99,7 +116,8 @@ impl<'a> Progress<'a> {
             self.next_event = now + EVENT_AFTER;
         }
         if self.log.allows() {
-            warn!(%reason, waited_s = self.since.elapsed().as_secs(), "{message}");
+            let cause = self.cause.as_ref().map(|it| display(it.reason));
+            warn!(%reason, waited_s = self.since.elapsed().as_secs(), cause, "{message}");
         }
         if now >= self.next_event {
             self.next_event = now + EVENT_INTERVAL;

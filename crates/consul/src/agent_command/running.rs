@@ -86,10 +86,11 @@ impl AgentCommand {
         // Read the files only once, since this happens in each exec probe.
         if let Some((last, others)) = words.split_last()
             && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
-            && let Some((directory, agent)) = read(others)
+            && let Some((directory, mut agent)) = read(others)
             && let Ok(added) = fs::read(directory.join(RENDERED_CONFIG))
             && as_json(&added) == Some(last)
         {
+            agent.rendered = Some(directory.join(RENDERED_CONFIG));
             return Some((directory, agent));
         }
         read(&words)

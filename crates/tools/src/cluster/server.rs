@@ -1,5 +1,6 @@
 //! One server: its Pod, its disk, and what its agent says.
 
+use super::diagnosis::Diagnosis;
 use super::known::Known;
 use crate::agent::Agent;
 use crate::agent::settings::{KeyId, Settings};
@@ -58,6 +59,8 @@ pub struct Server {
     pub init: Option<InitContainer>,
     /// What convene answers to the readiness probe, if the server is not ready.
     pub probe: Option<String>,
+    /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
+    pub diagnoses: Option<Vec<Diagnosis>>,
     /// Whether convene started the agent's command unchanged, according to convene's metrics.
     pub is_unprotected: Option<bool>,
     /// For how many seconds a write to the volume has been waiting, according to the same metrics.

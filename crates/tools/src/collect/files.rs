@@ -1,6 +1,6 @@
 //! Reads files in a server's container, by a few short commands of its shell.
 
-use crate::cluster::{Disk, KeyId, Settings};
+use crate::cluster::{Diagnosis, Disk, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::access::{Secret, Tls};
 use convene_consul::survivors::{CGROUP, MEMBERS_FILE, MEMORY_FILES, Memory, remembered};
@@ -81,6 +81,19 @@ impl Shell<'_> {
         let (certificate, key) = (&tls?.cert_file, &tls?.key_file);
         let [certificate, key] = self.run([&cat(certificate), &cat(key)]).await.ok()?;
         Some(Secret(format!("{}\n{}\n", certificate?, key?)))
+    }
+
+    /// Runs `convene discover`, which changes nothing, and returns the problems that it reports.
+    /// `None` if that fails, or if the Pod's convene is too old to report any.
+    pub async fn diagnoses(&self, container: &Container) -> Option<Vec<Diagnosis>> {
+        // The exit code is 1 if no peer was found. The state file has the value of the variable.
+        let command = format!(
+            "CONVENE_DISCOVER= {} discover --output=json; true",
+            quoted(convene_program(container))
+        );
+        let [output] = self.run([&command]).await.ok()?;
+        let mut output: serde_json::Value = serde_json::from_str(&output?).ok()?;
+        serde_json::from_value(output.get_mut("problems")?.take()).ok()
     }
 
     pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<Disk> {

@@ -5,6 +5,7 @@ use super::identity::waits_with_new_id;
 use super::logged::last_errors;
 use super::pods::{marker_refused, volumes_empty};
 use super::setup::{self, keep_addresses};
+use super::wiring::has_not_formed;
 use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
 use convene_consul::quorum::{is_majority, needed};
@@ -63,6 +64,13 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.disk_hangs();
     if view.servers.iter().any(hangs) {
         return None;
+    }
+    if has_not_formed(view) {
+        let fix = format!(
+            "# fix any findings above first. Otherwise wait 30 s, and then read the log\n{}",
+            view.logs(&view.servers.first()?.name)
+        );
+        return Some(view.finding("no cluster has formed yet", fix));
     }
     let mut details = last_errors(view);
     details.extend(
@@ -138,12 +146,14 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
     }
     let error = view.refused_server(|line| Logged::JoinFailed.is_in(line));
     let (count, error) = (view.agents().count(), error.unwrap_or_default());
+    let hint = if count < replicas {
+        "a new cluster forms only when all servers run"
+    } else {
+        "all servers run, but they have not bootstrapped. Fix any findings above first"
+    };
     Some(view.finding(
         format!("{count} of {replicas} servers answer. {error}"),
-        format!(
-            "# a new cluster forms only when all servers run\n{}",
-            view.logs(&server.name)
-        ),
+        format!("# {hint}\n{}", view.logs(&server.name)),
     ))
 }
 

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::{IN_MANIFEST, commented_out};
-use super::setup::{Setup, keep_addresses, lacks_token};
+use super::setup::{Setup, keep_addresses, lacks_token, option};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{is_temporary, words};
 use crate::kubectl::quoted;
@@ -150,6 +150,15 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
     let IntOrString::Int(port) = get.port else {
         return None;
     };
+    // The value may include an address.
+    let opened = option(&view.objects, "probe-port").pop();
+    let opened = opened.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
+    if let Some(opened) = opened.filter(|opened| asks_convene && *opened != port) {
+        return Some(view.finding(
+            format!("the probe uses port {port}, but --probe-port is {opened}"),
+            "use the same port in the probes and in --probe-port",
+        ));
+    }
     // Any of these can set the port.
     let settings = ["CONVENE_PROBE_PORT", "--probe-port", "envFrom"];
     let manifest = json!(view.objects.container).to_string();

@@ -17,7 +17,16 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 /// Parts of the messages of Kubernetes and of crashed containers, each with the fix.
-const KNOWN_ERRORS: [(&str, &str); 7] = [
+const KNOWN_ERRORS: [(&str, &str); 9] = [
+    (
+        "config: Open failed",
+        "correct the path of -config-file or -config-dir, or mount the configuration there. \
+         convene init writes its file to DATA_DIR/convene/agent.json",
+    ),
+    (
+        "advertise_reconnect_timeout can only be used on a client",
+        "convene init has prepared a client: add -server to the command of the init container",
+    ),
     (
         "ImagePull",
         "set an image that the node can pull, such as the previous one",

@@ -4,7 +4,7 @@ use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::logged::LASTING;
 use super::{
     Problem, agents, applications, auto_repair, backups, clients, crashes, diagnosis, exposure,
-    foreign, identity, logs, manifests, pods, secrets, services, setup, zones,
+    foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -57,6 +57,29 @@ checks! {
         "Servers wait, since `-node-id` is not the ID of their data.";
     ClusterMarkerRefused Error Cause [Events] pods::marker_refused,
         "Servers wait, since Kubernetes refuses to write the cluster marker.";
+    NotAServer Error Related [Files] wiring::not_a_server,
+        "The agents run as clients, because their command lacks `-server`.";
+    ConfigNotLoaded Error Related [] wiring::config_not_loaded,
+        "The agents do not load the config file that `convene init` writes.";
+    InitMismatch Error Related [] wiring::init_mismatch,
+        "The init container and the agent differ in `-server` or in their data directory.";
+    KubernetesUnavailable Error Related [Logs] wiring::api_unavailable,
+        "The servers cannot reach the Kubernetes API, which delays or blocks their start.";
+    OrderedStart Error Related [] wiring::ordered_start,
+        "With `podManagementPolicy: OrderedReady`, Kubernetes waits for the first server to be \
+         ready, but that server needs the others.";
+    DiscoveryFailed Error Related [Logs] wiring::discovery_failed,
+        "The servers cannot look each other up, because DNS or the Kubernetes API returns an error.";
+    NoServerFound Error Related [Logs] wiring::no_server_found,
+        "The DNS name or selector for discovery does not lead to the servers.";
+    GossipUnreachable Error Related [Logs] wiring::gossip_unreachable,
+        "The servers cannot join each other at their gossip port.";
+    PeerUnreachable Error Related [Logs] wiring::peer_unreachable,
+        "The servers find each other, but get no response at the server port.";
+    TooFewServers Error Related [Logs] wiring::too_few_servers,
+        "Discovery returns fewer servers than a new cluster needs.";
+    ExpectUnknown Error Related [Logs] wiring::expect_unknown,
+        "No server has `--expect` or `bootstrap_expect`, so no cluster forms.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "So few voters answer that they cannot elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,
@@ -127,13 +150,16 @@ checks! {
     TokenMissing Warning Later [Token, Variables] setup::token_missing,
         "Consul has ACLs, but convene has no token. Servers still start and leave, but with less \
          protection.";
+    KubernetesUnavailable Warning Related [Files] wiring::api_unavailable_while_healthy,
+        "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
+         restart lock.";
     HeadlessService Warning Related [Services] services::headless_service,
         "The servers cannot find each other through their Service before they are ready.";
     ReadinessProbe Warning Later [] manifests::readiness_probe,
         "During a rollout, Kubernetes restarts a server before the previous one votes again.";
     HostNetworkDns Warning Related [] manifests::host_network_dns,
         "Servers with `hostNetwork` cannot resolve the names of Services.";
-    OrderedStart Warning Related [] manifests::ordered_start,
+    OrderedStart Warning Related [] wiring::ordered_start_risk,
         "Kubernetes starts the servers one after another, but the first one cannot become ready \
          without the others.";
     LivenessProbe Warning Related [] manifests::liveness_probe,
@@ -202,6 +228,13 @@ checks! {
         "A low CPU limit throttles the leader, which then loses its leadership.";
 }
 
+/// The findings that follow from any mistake in a new StatefulSet.
+const SYMPTOMS: [Problem; 3] = [
+    Problem::NoLeader,
+    Problem::NotBootstrapped,
+    Problem::PodNotReady,
+];
+
 #[derive(Debug, Default)]
 pub struct Report {
     pub findings: Vec<(&'static Check, Finding)>,
@@ -231,6 +264,10 @@ pub fn examine(view: &ClusterView) -> Report {
     // During an outage, advice for later only distracts.
     if findings.iter().any(|(check, _)| check.kind == Kind::Outage) {
         findings.retain(|(check, _)| check.kind != Kind::Later);
+    }
+    // If no cluster has formed yet, any other finding is more likely to be the cause.
+    if wiring::has_not_formed(view) {
+        findings.sort_by_key(|(check, _)| SYMPTOMS.contains(&check.problem));
     }
     // While there are two clusters, each restart can destroy data.
     if findings

@@ -110,6 +110,7 @@ fn each_check_finds_its_case_and_no_other() {
     let mut tried: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
     // This one always comes with an outage, and has a test of its own.
     tried.insert("ServerPortClosed");
+    tried.extend(wiring::tests::REPORTED);
     assert_eq!(tried, CHECKS.iter().map(|check| check.reason).collect());
 }
 

@@ -2,8 +2,8 @@
 
 use crate::problems::fixtures::*;
 
-const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
-const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
+pub const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
+pub const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
 
 /// Texts of a manifest, each with its replacement.
 type Changes<'a> = &'a [(&'a str, &'a str)];
@@ -72,7 +72,7 @@ fn after_init(view: &mut ClusterView, flag: &str) {
     args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
-fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
+pub fn example(manifest: &str, changes: Changes<'_>) -> ClusterView {
     let mut text = manifest.to_owned();
     for (old, new) in changes {
         assert!(text.contains(old), "{old}");

@@ -1,0 +1,207 @@
+//! Checks for mistakes in how a StatefulSet uses convene.
+//!
+//! Only the Pod can tell whether DNS, RBAC and the network work for it. So these checks repeat
+//! convene's own [`Diagnosis`], with the same reason and message as in the Pod's log.
+
+use super::check::Finding;
+use super::diagnosis::server_port_closed;
+use super::logged::not_ready_since;
+use super::manifests;
+use crate::cluster::{ClusterView, Diagnosis, PodState, Server, Storage};
+use convene_consul::agent_command::check_pod;
+use convene_kubernetes::pod::addresses;
+use convene_report::Reason;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+/// convene repeats a warning every 10 s while the problem persists, so an older one is stale.
+const MAX_LOG_AGE: SignedDuration = SignedDuration::from_secs(30);
+/// How long Kubernetes may take to create a StatefulSet's Pods and to publish their addresses.
+const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(15);
+
+/// The checks that explain why the servers have no leader.
+const CAUSES: [fn(&ClusterView) -> Option<Finding>; 11] = [
+    not_a_server,
+    config_not_loaded,
+    init_mismatch,
+    api_unavailable,
+    ordered_start,
+    discovery_failed,
+    no_server_found,
+    gossip_unreachable,
+    peer_unreachable,
+    too_few_servers,
+    expect_unknown,
+];
+
+pub fn not_a_server(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::NotAServer)
+}
+
+pub fn config_not_loaded(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::ConfigNotLoaded).or_else(|| in_manifest(view, Reason::ConfigNotLoaded))
+}
+
+pub fn init_mismatch(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::InitMismatch).or_else(|| in_manifest(view, Reason::InitMismatch))
+}
+
+/// Reports an unavailable Kubernetes API while a server is waiting for it.
+pub fn api_unavailable(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::KubernetesUnavailable).filter(|_| !all_have_leader(view))
+}
+
+/// Reports an unavailable Kubernetes API in a cluster that works without it.
+pub fn api_unavailable_while_healthy(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::KubernetesUnavailable).filter(|_| all_have_leader(view))
+}
+
+/// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.
+pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
+    let (first, others) = view.servers.split_first()?;
+    let is_deadlocked = !has_leader(view)
+        && !first.is_ready
+        && is_past_grace(view, first.created)
+        && others.iter().any(|server| server.pod.is_none());
+    manifests::ordered_start(view).filter(|_| is_deadlocked)
+}
+
+/// Reports `OrderedReady` while it does no harm yet.
+pub fn ordered_start_risk(view: &ClusterView) -> Option<Finding> {
+    manifests::ordered_start(view).filter(|_| ordered_start(view).is_none())
+}
+
+pub fn discovery_failed(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::DiscoveryFailed).filter(|_| !all_have_leader(view))
+}
+
+pub fn no_server_found(view: &ClusterView) -> Option<Finding> {
+    reported_with_all_pods_up(view, Reason::NoServerFound)
+}
+
+pub fn gossip_unreachable(view: &ClusterView) -> Option<Finding> {
+    reported(view, Reason::GossipUnreachable)
+}
+
+pub fn peer_unreachable(view: &ClusterView) -> Option<Finding> {
+    reported_with_all_pods_up(view, Reason::PeerUnreachable)
+        .filter(|_| server_port_closed(view).is_none())
+}
+
+pub fn too_few_servers(view: &ClusterView) -> Option<Finding> {
+    reported_with_all_pods_up(view, Reason::TooFewServers)
+}
+
+pub fn expect_unknown(view: &ClusterView) -> Option<Finding> {
+    reported_with_all_pods_up(view, Reason::ExpectUnknown).filter(|_| !has_leader(view))
+}
+
+/// Whether the cluster has not formed yet, so that `convene rescue` has nothing to repair. No agent
+/// has data, and either all volumes are new, or a wiring mistake explains the missing leader.
+pub fn has_not_formed(view: &ClusterView) -> bool {
+    if view.best().is_some() {
+        return false;
+    }
+    // During a rollout, the previous revision may have worked.
+    let is_rolling_out = view.rollout.current != view.rollout.newest;
+    view.all().all(never_had_data)
+        || !is_rolling_out && CAUSES.iter().any(|cause| cause(view).is_some())
+}
+
+/// Whether the volume is empty, or was created for a Pod that has never been ready.
+fn never_had_data(server: &Server) -> bool {
+    if server.is_empty() {
+        return true;
+    }
+    let (Some(pod), Some(created)) = (&server.pod, server.created) else {
+        return server.storage == Storage::ClaimGone;
+    };
+    let is_at_creation = |time: Timestamp| time.duration_since(created).abs() < STARTUP_GRACE;
+    let was_never_ready = server.starts == 0 || not_ready_since(pod).is_some_and(is_at_creation);
+    let claim = server.claim();
+    was_never_ready && claim.is_some_and(|claim| !claim.has_source && is_at_creation(claim.created))
+}
+
+fn has_leader(view: &ClusterView) -> bool {
+    view.servers.iter().any(Server::sees_leader)
+}
+
+fn all_have_leader(view: &ClusterView) -> bool {
+    view.servers.iter().all(Server::sees_leader)
+}
+
+fn is_past_grace(view: &ClusterView, created: Option<Timestamp>) -> bool {
+    created.is_some_and(|created| !view.is_within(STARTUP_GRACE, created))
+}
+
+/// Returns the current diagnoses of a server: those of `convene discover` if it could be run, or
+/// else the recent warnings in the log.
+fn diagnoses(view: &ClusterView, server: &Server) -> Vec<Diagnosis> {
+    if let Some(diagnoses) = &server.diagnoses {
+        return diagnoses.clone();
+    }
+    if server.sees_leader() {
+        return Vec::new();
+    }
+    let init_log = server.init.iter().flat_map(|init| &init.log);
+    init_log
+        .chain(server.unsolved())
+        .filter(|line| view.is_within(MAX_LOG_AGE, line.time))
+        .filter_map(|line| Diagnosis::from_log_line(&line.text))
+        .collect()
+}
+
+/// Returns one finding for all servers that report `reason`.
+fn reported(view: &ClusterView, reason: Reason) -> Option<Finding> {
+    let reason = reason.to_string();
+    let (servers, messages): (Vec<&Server>, Vec<String>) = view
+        .servers
+        .iter()
+        .filter_map(|server| {
+            let mut all = diagnoses(view, server).into_iter();
+            Some((server, all.rfind(|it| it.reason == reason)?.message))
+        })
+        .unzip();
+    // The servers share a Pod template, so one message is enough.
+    let details = format!("{}: {}", servers.first()?.name, messages.first()?);
+    let pods: Vec<_> = servers
+        .iter()
+        .map(|it| format!("pod/{}", it.name))
+        .collect();
+    Some(Finding::new(pods.join(" "), details, fix(view, &servers)))
+}
+
+/// Like [`reported`], for reasons that a server also reports while other Pods are starting or
+/// down. The wiring is not at fault then.
+fn reported_with_all_pods_up(view: &ClusterView, reason: Reason) -> Option<Finding> {
+    let is_up = |server: &Server| {
+        let has_address = server.pod.iter().any(|pod| !addresses(pod).is_empty());
+        let runs_init = server.init.iter().any(|init| init.runs_convene);
+        has_address
+            && is_past_grace(view, server.created)
+            && (server.state == PodState::Running || runs_init)
+    };
+    reported(view, reason).filter(|_| view.servers.iter().all(is_up))
+}
+
+/// Finds a mistake in the Pod template. This works even if the agent crashes, or has no probe.
+fn in_manifest(view: &ClusterView, reason: Reason) -> Option<Finding> {
+    let failure = check_pod(&view.objects.pod_spec).filter(|it| it.reason == reason)?;
+    let servers = Vec::from_iter(&view.servers);
+    (!has_leader(view) && !servers.is_empty())
+        .then(|| view.finding(failure.message, fix(view, &servers)))
+}
+
+fn fix(view: &ClusterView, servers: &[&Server]) -> String {
+    const APPLY: &str = "# correct the manifest as described above, and apply it";
+    if has_leader(view) {
+        return APPLY.to_owned();
+    }
+    format!(
+        "{APPLY}\n# if you changed the Pod template, replace the Pods: a rollout would wait \
+         forever for the first one\n{}",
+        view.delete_pods_of(servers)
+    )
+}
+
+#[cfg(test)]
+pub(super) mod tests;

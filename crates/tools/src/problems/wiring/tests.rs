@@ -1,0 +1,189 @@
+//! Runs all checks on miswired copies of the example manifests.
+
+use crate::problems::fixtures::*;
+use crate::problems::setup::tests::{INIT, RUN, example};
+
+/// The reasons that `doctor` takes from convene's diagnosis. They come with an outage, so they do
+/// not fit the shared table of cases.
+pub const REPORTED: [&str; 10] = [
+    "ConfigNotLoaded",
+    "DiscoveryFailed",
+    "ExpectUnknown",
+    "GossipUnreachable",
+    "InitMismatch",
+    "KubernetesUnavailable",
+    "NoServerFound",
+    "NotAServer",
+    "PeerUnreachable",
+    "TooFewServers",
+];
+const HALF_A_MINUTE_AGO: &str = "2026-01-01T11:59:30Z";
+
+/// Turns a healthy cluster into one whose Pods were created at `created`, and whose agents are
+/// running but have never bootstrapped.
+fn new_cluster(mut view: ClusterView, created: &str) -> ClusterView {
+    let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
+    for number in 0..view.servers.len() {
+        let change =
+            json!({"metadata": {"creationTimestamp": created}, "status": {"conditions": [ready]}});
+        pod(&mut view, number, change);
+        *agent(&mut view, number) = Agent {
+            commits: Some(false),
+            ..Agent::default()
+        };
+    }
+    view
+}
+
+fn report(view: &mut ClusterView, reason: &str) {
+    for server in &mut view.servers {
+        server.diagnoses = Some(vec![Diagnosis {
+            reason: reason.to_owned(),
+            message: "the fix".to_owned(),
+        }]);
+    }
+}
+
+fn warning_at(time: &str, cause: &str) -> Vec<LogLine> {
+    vec![LogLine {
+        time: time.parse().unwrap(),
+        text: format!("{time}  WARN the fix reason=PeerUnknown waited_s=0 cause={cause}"),
+    }]
+}
+
+#[track_caller]
+fn assert_cause(view: &ClusterView, reason: &str, message: &str) {
+    let findings = findings(view);
+    assert_eq!(findings[0].0.reason, reason, "{findings:?}");
+    assert!(findings[0].1.message.contains(message), "{findings:?}");
+    assert!(!advises(view, "rescue"), "{findings:?}");
+}
+
+#[test]
+fn diagnosis_of_a_running_server_comes_first() {
+    for reason in REPORTED {
+        for created in [HALF_A_MINUTE_AGO, LONG_AGO] {
+            let mut view = new_cluster(example(RUN, &[]), created);
+            report(&mut view, reason);
+            assert_cause(&view, reason, "the fix");
+        }
+    }
+}
+
+#[test]
+fn diagnosis_of_a_waiting_server_is_read_from_its_log() {
+    for (time, is_current) in [(JUST_NOW, true), (TWO_MINUTES_AGO, false)] {
+        let mut run = new_cluster(example(RUN, &[]), LONG_AGO);
+        for server in &mut run.servers {
+            (server.agent, server.lacks_agent) = (Known::default(), true);
+            server.log = Known::Is(warning_at(time, "NoServerFound"));
+        }
+        let mut init = new_cluster(example(INIT, &[]), LONG_AGO);
+        for server in &mut init.servers {
+            (server.agent, server.state) = (Known::default(), PodState::Down(String::new()));
+            server.init = Some(InitContainer {
+                name: "convene".to_owned(),
+                runs_convene: true,
+                log: warning_at(time, "KubernetesUnavailable"),
+            });
+        }
+        for (view, reason) in [(run, "NoServerFound"), (init, "KubernetesUnavailable")] {
+            if is_current {
+                assert_cause(&view, reason, "the fix");
+            } else {
+                assert!(!reasons(&view).contains(&reason));
+            }
+        }
+    }
+}
+
+#[test]
+fn starting_or_missing_pods_are_no_wiring_mistake() {
+    for reason in ["NoServerFound", "PeerUnreachable", "TooFewServers"] {
+        let starting = new_cluster(example(RUN, &[]), JUST_NOW);
+        let mut pending = new_cluster(example(RUN, &[]), LONG_AGO);
+        replace(&mut pending, 1, LONG_AGO, "ContainerCreating", ATTACHES);
+        for mut view in [starting, pending] {
+            report(&mut view, reason);
+            assert!(!reasons(&view).contains(&reason), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
+    let mut view = example(INIT, &[]);
+    report(&mut view, "KubernetesUnavailable");
+    let severities = severities(&view, "KubernetesUnavailable");
+    assert_eq!(severities, [crate::problems::Severity::Warning]);
+    assert!(!advises(&view, "delete pod"));
+}
+
+#[test]
+fn mistakes_in_the_init_form_are_found_in_the_manifest() {
+    for (change, reason, message) in [
+        (
+            (", -config-file=/consul/data/convene/agent.json", ""),
+            "ConfigNotLoaded",
+            "-config-file=/consul/data/convene/agent.json",
+        ),
+        (
+            ("--, consul, agent, -server,", "--, consul, agent,"),
+            "InitMismatch",
+            "-server",
+        ),
+    ] {
+        let view = new_cluster(example(INIT, &[change]), JUST_NOW);
+        assert_cause(&view, reason, message);
+    }
+}
+
+#[test]
+fn ordered_ready_deadlock_comes_first_and_once() {
+    let view = example(RUN, &[("Policy: Parallel", "Policy: OrderedReady")]);
+    let mut view = new_cluster(view, HALF_A_MINUTE_AGO);
+    report(&mut view, "TooFewServers");
+    for server in &mut view.servers[1..] {
+        *server = Server {
+            name: server.name.clone(),
+            ..Server::default()
+        };
+    }
+    assert_cause(&view, "OrderedStart", "");
+    assert_eq!(reasons(&view), ["OrderedStart", "NoLeader"]);
+}
+
+/// The config path does not exist, so all agents crash.
+#[test]
+fn crash_comes_first_unless_the_volumes_may_have_data() {
+    for (claim_created, is_new) in [(TWO_MINUTES_AGO, true), (LONG_AGO, false)] {
+        let mut view = new_cluster(example(RUN, &[]), TWO_MINUTES_AGO);
+        let status = json!({
+            "name": "consul",
+            "restartCount": 2,
+            "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+            "lastState": {"terminated": {"exitCode": 1, "message": "==> config: Open failed on /x"}},
+        });
+        for server in &mut view.servers {
+            change_pod(server, &json!({"status": {"containerStatuses": [status]}}));
+            (server.agent, server.disk) = Default::default();
+            server.storage = Storage::Claim(Claim {
+                created: claim_created.parse().unwrap(),
+                ..Claim::default()
+            });
+        }
+        if is_new {
+            assert_cause(&view, "PodNotRunning", "/x");
+            assert!(advises(&view, "mount"));
+        } else {
+            assert_eq!(reasons(&view), ["NoLeader", "PodNotRunning"]);
+            assert!(advises(&view, "rescue"));
+        }
+    }
+}
+
+#[test]
+fn probe_at_another_port_is_found() {
+    let view = example(RUN, &[("--probe-port=8510", "--probe-port=8511")]);
+    assert_eq!(reasons(&view), ["ProbePort"]);
+}

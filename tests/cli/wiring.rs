@@ -1,0 +1,206 @@
+//! Tests that the log, the probe and `convene discover` name the cause of a wiring mistake.
+
+use crate::common::commands::{begin_init, init};
+use crate::common::fake_agent::{ALONE, RUNS, agent, fake};
+use crate::common::mock_agent::serve_agent;
+use serde_json::{Value, json};
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use support::dns::serve_names;
+use support::kubernetes::Kubernetes;
+use support::rpc::serve_peer;
+use support::server::{Server, new_ip};
+
+fn client(server: &Server) -> Vec<String> {
+    let mut command = agent(server);
+    command.retain(|arg| arg != "-server");
+    command
+}
+
+/// The responses of a server that has never been in a cluster.
+fn not_bootstrapped() -> Value {
+    json!({"/v1/status/leader": "", "/v1/status/peers": []})
+}
+
+/// Starts a process that has the agent's command line, and a mock of its API.
+fn start_leaderless_agent(server: &mut Server, command: &[String]) {
+    // `sh` runs the script that its first argument, `agent`, names.
+    fs::write(server.file("agent"), "sleep 600; exit").unwrap();
+    let mut shell = Command::new("sh");
+    shell.arg0("consul").args(&command[1..]);
+    shell.current_dir(server.file(""));
+    server.spawn(shell);
+    let address = SocketAddr::new(server.ip, 8500);
+    serve_agent(address, not_bootstrapped());
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+}
+
+fn reason(object: &Value) -> String {
+    object["reason"].as_str().unwrap().to_owned()
+}
+
+/// Returns the reasons of the warnings of a failing `convene check ready`.
+fn probe_warnings(server: &Server) -> Vec<String> {
+    let output = server.convene(["check", "ready"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(output.stdout.starts_with(b"NoLeader"), "{output:?}");
+    let log = serde_json::Deserializer::from_slice(&output.stderr).into_iter::<Value>();
+    log.map(Result::unwrap)
+        .filter(|line| line["level"] == "WARN")
+        .map(|line| reason(&line))
+        .collect()
+}
+
+/// Returns the reasons that `convene discover` reports to `convene doctor`.
+fn discovered_problems(server: &Server) -> Vec<String> {
+    let output = server.convene(["discover", "-o", "json"]).output().unwrap();
+    let output: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let problems = output["problems"].as_array().unwrap();
+    problems.iter().map(reason).collect()
+}
+
+#[test]
+fn only_init_with_the_expect_flag_rejects_a_client() {
+    let mut server = fake("");
+    let command = client(&server);
+    for inherited in ["", "3"] {
+        server.set("CONVENE_EXPECT", inherited);
+        assert_eq!(init(&mut server, &["--expect=3"], &command), 64);
+        assert!(server.rendered().is_null());
+    }
+    assert_eq!(server.count_naming("NotAServer", "-server"), 2);
+
+    let mut inherits = fake("");
+    let command = client(&inherits);
+    inherits.set("CONVENE_EXPECT", "3");
+    assert_eq!(init(&mut inherits, &[], &command), 0);
+
+    let mut runs = fake("exit 7");
+    assert_eq!(runs.run_to_end(&["--expect=3"], &client(&runs)), 7);
+    for client in [inherits, runs] {
+        assert_eq!(client.count_naming("ConfigurationUnclear", "-server"), 1);
+    }
+}
+
+#[test]
+fn discover_reports_a_client_that_should_be_a_server() {
+    for (expect, problems) in [("3", &["NotAServer"][..]), ("", &[])] {
+        let mut server = fake("");
+        let command = client(&server);
+        server.set("CONVENE_EXPECT", expect);
+        assert_eq!(init(&mut server, &[], &command), 0);
+        let load = format!("-config-file={}/convene/agent.json", server.data.display());
+        start_leaderless_agent(&mut server, &[command, vec![load]].concat());
+        assert_eq!(discovered_problems(&server), problems);
+    }
+}
+
+#[test]
+fn missing_config_path_is_named_in_both_forms() {
+    let mut server = fake("exit 7");
+    let command = ["consul", "agent", "-config-dir=/missing"].map(str::to_owned);
+    assert_eq!(init(&mut server, &[], &command), 64);
+    assert_eq!(server.run_to_end(&[], &command), 7);
+    for reason in ["InvalidConfiguration", "ConfigurationUnclear"] {
+        assert_eq!(server.count_naming(reason, "/missing"), 1, "{reason}");
+    }
+}
+
+#[test]
+fn first_warning_names_the_cause_and_does_not_offer_start_now() {
+    for (name, cause, setting) in [
+        ("typo.test", "NoServerFound", "typo.test"),
+        // With OrderedReady, the first Pod is alone.
+        ("consul.test", "TooFewServers", "podManagementPolicy"),
+    ] {
+        let mut server = fake(RUNS);
+        let names = serve_names(&[("typo.test", &[]), ("consul.test", &[server.ip])]);
+        let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+        server.in_kubernetes(&kubernetes);
+        server.set("CONVENE_NAMESERVER", &names.to_string());
+        let discover = format!("--discover=dns:{name}");
+        server.run(&["--expect=3", &discover], &agent(&server));
+        let first = server.until("a warning", || {
+            let mut log = server.log().into_iter();
+            log.find(|line| line["level"] == "WARN")
+        });
+        assert_eq!(first["cause"], cause, "{first}");
+        let message = first["message"].as_str().unwrap();
+        assert!(message.contains(setting), "{message}");
+        assert!(!message.contains("start-now"), "{message}");
+    }
+}
+
+#[test]
+fn unreachable_kubernetes_api_is_the_cause_of_the_wait() {
+    let mut kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    // Nothing listens there.
+    kubernetes.address.set_port(6444);
+    let mut server = fake("");
+    server.in_namespace("demo").in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    begin_init(&mut server, &["--expect=3", ALONE[1]], &command);
+    let wait = server.until_logged("ClusterMarkerUnreadable");
+    assert_eq!(wait["cause"], "KubernetesUnavailable");
+}
+
+#[test]
+fn init_warns_if_its_pod_does_not_load_the_rendered_config() {
+    let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
+    let spec = json!({
+        "initContainers": [{"name": "convene", "args": ["init", "--", "consul", "agent"]}],
+        "containers": [{"name": "consul", "command": ["consul", "agent"]}],
+    });
+    kubernetes.apply("pods/consul-server-0", json!({ "spec": spec }));
+    let mut server = fake("");
+    server.in_kubernetes(&kubernetes);
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &ALONE, &command), 0);
+    assert_eq!(server.count_naming("ConfigNotLoaded", "-config-file="), 1);
+}
+
+#[test]
+fn probe_and_discover_report_the_same_cause() {
+    // The mock peer has no gossip port.
+    let peer = new_ip();
+    serve_peer(peer, not_bootstrapped());
+    let discover = format!("--discover=static:{peer}");
+    for (options, loads_config, expected) in [
+        (&ALONE[..], true, &[][..]),
+        (&ALONE, false, &["ConfigNotLoaded"]),
+        (&["--expect=3", &discover], true, &["TooFewServers"]),
+        (&["--expect=2", &discover], true, &["GossipUnreachable"]),
+        (&[&discover], true, &["ExpectUnknown"]),
+        (
+            &["--expect=3", "--discover=k8s:app=consul"],
+            true,
+            &["DiscoveryFailed"],
+        ),
+    ] {
+        let mut server = fake("");
+        let mut command = agent(&server);
+        assert_eq!(init(&mut server, options, &command), 0);
+        let load = format!("-config-file={}/convene/agent.json", server.data.display());
+        command.extend(loads_config.then_some(load));
+        start_leaderless_agent(&mut server, &command);
+        assert_eq!(discovered_problems(&server), expected, "{options:?}");
+        // The probe gives peers only 500 ms, which a busy machine can exceed.
+        server.until("the probe's diagnosis", || {
+            (probe_warnings(&server) == expected).then_some(())
+        });
+    }
+}
+
+#[test]
+fn run_logs_the_cause_while_there_is_no_leader() {
+    let (mut server, peer) = (fake(RUNS), new_ip());
+    serve_peer(peer, not_bootstrapped());
+    let address = SocketAddr::new(server.ip, 8500);
+    serve_agent(address, not_bootstrapped());
+    server.set("CONSUL_HTTP_ADDR", &address.to_string());
+    let discover = format!("--discover=static:{peer}");
+    server.run(&["--expect=3", &discover], &agent(&server));
+    server.until_logged("TooFewServers");
+}
