@@ -37,8 +37,8 @@ pub fn not_synced(view: &ClusterView) -> Option<Finding> {
     );
     let details =
         format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
-    let fix = "run clients with deploy/components/sync on these nodes. If the nodes are tainted, add a \
-     toleration to the client DaemonSet";
+    let fix = "run clients with deploy/components/sync on these nodes. If the nodes are tainted, \
+               add a toleration to the client DaemonSet";
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
 }
 

@@ -273,8 +273,8 @@ impl ClusterView {
     /// Pods.
     pub(super) fn delete_pods_of(&self, servers: &[&Server]) -> String {
         if !self.objects.keeps_data() {
-            return "# restart the agents inside their containers. Do not delete the Pods, because the \
-             data would be lost"
+            return "# restart the agents inside their containers. Do not delete the Pods, because \
+                    the data would be lost"
                 .to_owned();
         }
         let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();

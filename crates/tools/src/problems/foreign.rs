@@ -35,9 +35,10 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
         }
     }
     details.first()?;
-    let fix = "first back up the data of each server. Then separate the clusters, and give each its own \
-     gossip key or datacenter name: docs/runbook.md#two-clusters-have-merged\n\
-     to run them as one cluster on purpose, add the other namespace to retry_join or --discover";
+    let fix = "first back up the data of each server. Then separate the clusters, and give each \
+               its own gossip key or datacenter name: docs/runbook.md#two-clusters-have-merged\n\
+               to run them as one cluster on purpose, add the other namespace to retry_join or \
+               --discover";
     Some(view.finding(details.join("\n"), fix))
 }
 

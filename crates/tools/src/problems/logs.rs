@@ -170,9 +170,9 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
         )
     } else if let Some(file) = file.and_then(|variable| variable.value.as_ref()) {
         let create = format!(
-            "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
-             unset CONSUL_HTTP_TOKEN_FILE; \
-             consul acl token create -policy-name=consul-server -secret=\"$(cat {file})\" >/dev/null"
+            "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; unset \
+             CONSUL_HTTP_TOKEN_FILE; consul acl token create -policy-name=consul-server \
+             -secret=\"$(cat {file})\" >/dev/null"
         );
         format!(
             "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",

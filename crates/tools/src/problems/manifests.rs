@@ -240,8 +240,8 @@ pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
     let (raft, volume, path) = (raft.display(), &claim.name, &claim.mount_path);
     let fix = format!(
         "save the data with consul snapshot save\n\
-         set data_dir or -data-dir to {path}, and mount no other volume below it. In the Helm chart \
-         of convene, remove data_dir from extraConfig and extraArgs\n\
+         set data_dir or -data-dir to {path}, and mount no other volume below it. In the Helm \
+         chart of convene, remove data_dir from extraConfig and extraArgs\n\
          restore the data with consul snapshot restore"
     );
     let details = format!("the data is in {raft}, but the volume {volume} is mounted at {path}");

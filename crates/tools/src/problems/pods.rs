@@ -191,8 +191,8 @@ fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
         None => why.to_owned(),
     };
     let fix = format!(
-        "# wait: consul-secure creates this object as soon as it runs. The kubelet then needs up to \
-         two minutes to notice that\n{}",
+        "# wait: consul-secure creates this object as soon as it runs. The kubelet then needs up \
+         to two minutes to notice that\n{}",
         view.kubectl("describe pod -l app.kubernetes.io/component=secure")
     );
     (details, fix)

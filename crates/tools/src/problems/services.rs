@@ -153,8 +153,8 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
             let details = "the Service's selector does not match the labels of the server's Pod";
             return Some((details.to_owned(), fix));
         }
-        let details = "the Service does not publish not-ready addresses, but a server can become ready only if \
-         its peers can reach it";
+        let details = "the Service does not publish not-ready addresses, but a server can become \
+                       ready only if its peers can reach it";
         (!shows_not_ready(service))
             .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
     })
@@ -254,7 +254,7 @@ fn add_convene(view: &ClusterView) -> String {
     view.chart_value_or(
         &format!(
             "set server.image to an image that contains convene, as in \
-            docs/migrate.md#hashicorps-chart{upgrade}"
+             docs/migrate.md#hashicorps-chart{upgrade}"
         ),
         "run the servers with convene, and give each a per-Pod Service: \
          docs/migrate.md#your-own-statefulset"

@@ -208,9 +208,10 @@ pub fn keep_addresses(view: &ClusterView) -> bool {
 pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
     let ignored = ignored_in(&view.objects.container, inherited(view).unwrap_or_default());
     // Offer no command, because a rollout with different settings can split the cluster.
-    let fix = "remove these environment variables, or move their settings to flags or a config file. These \
-     settings are not in effect yet: changing the datacenter or data directory would break the \
-     cluster, and enabling ACLs, TLS or gossip encryption takes several steps";
+    let fix = "remove these environment variables, or move their settings to flags or a config \
+               file. These settings are not in effect yet: changing the datacenter or data \
+               directory would break the cluster, and enabling ACLs, TLS or gossip encryption \
+               takes several steps";
     (!ignored.is_empty()).then(|| view.finding(ignored.join(", "), fix))
 }
 
@@ -311,20 +312,21 @@ pub fn token_missing(view: &ClusterView) -> Option<Finding> {
     if !lacks_token(view) || view.servers.len() < 2 {
         return None;
     }
-    let mut details = "without operator:write, a leader cannot transfer leadership and therefore leaves last, and \
-     convene cannot remove a lost server from the Raft configuration\n\
-     without operator:read, convene cannot check whether a server is a voter\n\
-     without agent:write, convene cannot make a server rejoin its peers"
+    let mut details = "without operator:write, a leader cannot transfer leadership and therefore \
+                       leaves last, and convene cannot remove a lost server from the Raft \
+                       configuration\n\
+                       without operator:read, convene cannot check whether a server is a voter\n\
+                       without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
     let mut fix = give_token(view);
     if Setup::of(&view.objects).ends_early() {
         details += "\n\
-         without agent:write, a server leaves on SIGINT. That leave can be interrupted, and with \
-         init or run --exec, no convene process remains to complete it. A scale-down can then \
-         leave the cluster without a leader";
+                    without agent:write, a server leaves on SIGINT. That leave can be \
+                    interrupted, and with init or run --exec, no convene process remains to \
+                    complete it. A scale-down can then leave the cluster without a leader";
         fix += "\n\
-         # convene run can complete a leave without a token: start the agent as in \
-         deploy/examples/entrypoint-dns.yaml";
+                # convene run can complete a leave without a token: start the agent as in \
+                deploy/examples/entrypoint-dns.yaml";
     }
     Some(view.finding(details, fix))
 }

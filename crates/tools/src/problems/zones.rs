@@ -77,8 +77,9 @@ pub fn same_zone(view: &ClusterView) -> Option<Finding> {
     }
     let (zone, servers) = crowded(view, |server| server.zone.as_ref())?;
     let rule = constraint(&view.objects.stateful_set.selector);
-    let move_one = "# a volume cannot move between zones. While all servers are healthy, replace the volume of \
-     one server in this zone: docs/runbook.md#a-disk-or-node-is-gone-for-ever";
+    let move_one = "# a volume cannot move between zones. While all servers are healthy, replace \
+                    the volume of one server in this zone: \
+                    docs/runbook.md#a-disk-or-node-is-gone-for-ever";
     let fix = if spreads(&view.objects.pod_spec, ZONE) {
         move_one.to_owned()
     } else {
