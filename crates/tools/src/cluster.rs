@@ -1,12 +1,10 @@
-//! What is known of a Consul cluster on Kubernetes, with or without convene, as plain data. And
-//! what follows from it, each in one place:
+//! A plain-data model of a Consul cluster on Kubernetes, with or without convene, and the
+//! conclusions derived from it:
 //!
-//! | question | file |
-//! |---|---|
-//! | who leads, and who votes? | `raft.rs` |
-//! | when is a disk lost? | `loss.rs` |
-//! | is a Pod only slow? | `slow.rs` |
-//! | are these two clusters? | `split.rs` |
+//! - `raft.rs`: the leader and the voters
+//! - `loss.rs`: whether a server's data is lost
+//! - `slow.rs`: whether a Pod is slow to start rather than stuck
+//! - `split.rs`: whether the servers belong to more than one cluster
 
 mod diagnosis;
 mod known;

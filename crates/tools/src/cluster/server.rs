@@ -1,4 +1,4 @@
-//! One server: its Pod, its disk, and what its agent says.
+//! The state of one server: its Pod, its disk and its agent.
 
 use super::diagnosis::Diagnosis;
 use super::known::Known;
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 
-/// After how many seconds a write to a disk hangs.
+/// A disk is considered hung once a write has been pending for this many seconds.
 const DISK_HANGS_AFTER: u64 = 10;
 
 #[derive(Debug, Clone, Default)]
@@ -24,87 +24,87 @@ pub struct Server {
     /// The server's name in Consul.
     pub node_name: String,
     pub node_id: Option<String>,
-    /// The address that the server advertises, and then those of its Pod and of its own Service.
+    /// The advertised address first, followed by the Pod IPs and the per-Pod Service's IPs.
     pub addresses: Vec<IpAddr>,
 
     pub state: PodState,
     pub is_ready: bool,
     pub node: Option<String>,
     pub zone: Option<String>,
-    /// The revision of the StatefulSet from which the Pod was made.
+    /// The StatefulSet revision that the Pod was created from.
     pub revision: Option<String>,
     /// When the Pod was created.
     pub created: Option<Timestamp>,
-    /// When Consul's container started, if it runs.
+    /// When the Consul container started, if it is running.
     pub started: Option<Timestamp>,
-    /// How often Consul's container has started in this Pod.
+    /// How many times the Consul container has started in this Pod.
     pub starts: i32,
     pub storage: Storage,
 
-    /// What the container says, or else the manifest.
+    /// Read from the running container, or else from the manifest.
     pub settings: Settings,
-    /// Whether the container is known to run without an agent, as while convene waits.
+    /// Whether the container is known to be running without an agent, as while convene waits to
+    /// start it.
     pub lacks_agent: bool,
-    /// Whether the agent is the container's first process, which ignores SIGSTOP and SIGKILL from
-    /// inside of its container.
+    /// Whether the agent is PID 1, which ignores SIGSTOP and SIGKILL from inside its container.
     pub is_first_process: bool,
     pub disk: Known<Disk>,
     pub agent: Known<Agent>,
-    /// What this server's cluster has stored. Only leaders are asked, and only while there are
-    /// several clusters.
+    /// Counts of the user data in this server's cluster. Collected only from leaders, and only if
+    /// there are several clusters.
     pub stored: Option<Stored>,
-    /// What Consul's container logged in the last ten minutes.
+    /// The last ten minutes of the Consul container's log.
     pub log: Known<Vec<LogLine>>,
-    /// The init container for which the Pod waits.
+    /// The init container that is blocking the Pod.
     pub init: Option<InitContainer>,
-    /// What convene answers to the readiness probe, if the server is not ready.
+    /// convene's response to the readiness probe, if the server is not ready.
     pub probe: Option<String>,
     /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
     pub diagnoses: Option<Vec<Diagnosis>>,
     /// Whether convene started the agent's command unchanged, according to convene's metrics.
     pub is_unprotected: Option<bool>,
-    /// For how many seconds a write to the volume has been waiting, according to the same metrics.
+    /// How many seconds the current disk write has been pending, according to convene's metrics.
     pub disk_wait: Option<u64>,
-    /// Whether the log was seen to stand still behind the leader's. Only `doctor` looks for that.
+    /// Whether the Raft log is stalled behind the leader's. Only `doctor` checks this.
     pub is_stalled: bool,
 
-    // Checks and commands read these objects. No decision about data does.
+    // These objects are used for checks and commands, never for deciding whether data is lost.
     pub pod: Option<Pod>,
-    /// The Service with the Pod's name.
+    /// The per-Pod Service.
     pub service: Known<Option<Service>>,
-    /// The warning Events of the Pod, the oldest first.
+    /// The Pod's warning Events, oldest first.
     pub events: Known<Vec<Event>>,
-    /// Its other Events.
+    /// The Pod's normal Events.
     pub notices: Vec<Event>,
 }
 
-/// Whether Consul's container runs. The texts say why not.
+/// Whether the Consul container is running. The strings describe why it is not.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum PodState {
     #[default]
     Missing,
-    /// No node takes the Pod.
+    /// The Pod cannot be scheduled.
     Unscheduled(String),
-    /// The Pod starts or stops. This changes without help.
+    /// The Pod is starting or terminating, which needs no intervention.
     Changing(String),
     Running,
-    /// The container crashes, or cannot be created.
+    /// The container is crashing or cannot be created.
     Down(String),
-    /// The Pod's node does not respond. The container may still run.
+    /// The Pod's node is unreachable. The container may still be running.
     OutOfReach,
 }
 
-/// Where a server's data is.
+/// Where a server's data is stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Storage {
     Claim(Claim),
-    /// The server's own claim does not exist.
+    /// The server's PVC does not exist.
     ClaimGone,
-    /// Another volume that outlives the Pod, such as a directory of the node.
+    /// Another volume that outlives the Pod, such as a hostPath.
     Volume,
-    /// A volume that ends with the Pod, such as an emptyDir.
+    /// A volume that is deleted with the Pod, such as an emptyDir.
     Pod,
-    /// The container's own files, which end with it.
+    /// The container's writable layer, which is lost on restart.
     Container,
     #[default]
     Unknown,
@@ -115,17 +115,17 @@ pub enum Storage {
 pub struct Claim {
     pub name: String,
     pub created: Timestamp,
-    /// Whether the claim was filled from a snapshot or from another claim.
+    /// Whether the PVC was populated from a snapshot or cloned from another PVC.
     pub has_source: bool,
     /// The PersistentVolume, if the claim is bound.
     pub volume: Option<String>,
-    /// The nodes that can mount the volume, as a selector. `None` if all can.
+    /// The volume's node affinity, as a selector. `None` if any node can mount it.
     pub nodes: Known<Option<String>>,
-    /// Whether a new claim of this StorageClass is known to get a volume.
+    /// Whether a new PVC of this StorageClass is known to get a volume.
     pub is_replaceable: bool,
 }
 
-/// What a server's container shows of its files.
+/// The state read from the file system of a server's container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
     pub has_raft: bool,
@@ -133,12 +133,12 @@ pub struct Disk {
     pub raft_size: Option<u64>,
     /// The size of each snapshot in that directory.
     pub snapshot_sizes: Vec<u64>,
-    /// The index at which the newest of them ends.
+    /// The last log index in the newest snapshot.
     pub snapshot_index: Option<u64>,
-    /// What the files of the container's cgroup say.
+    /// The memory statistics of the container's cgroup.
     pub memory: Option<Memory>,
-    /// The keys that gossip has stored. The agent encrypts with the first one, whatever the setting
-    /// `encrypt` says.
+    /// The persisted gossip keyring. The agent encrypts with the first key, regardless of the
+    /// `encrypt` setting.
     pub keyring: Vec<KeyId>,
     /// Whether a rescue has moved earlier data aside.
     pub has_set_aside: bool,
@@ -149,31 +149,31 @@ pub struct Disk {
     /// When the file `node-id` was written, at the first start on this disk.
     pub first_start: Option<Timestamp>,
     pub members: Remembered,
-    /// How full the disk is, in per cent.
+    /// Disk usage in percent.
     pub used: Option<u8>,
-    /// How many more bytes fit onto the disk.
+    /// Free space in bytes.
     pub free: Option<u64>,
-    /// When the server's certificate for calls between servers ends, and its last authority.
+    /// The expiry of the server's RPC certificate. `authority_end` is that of the longest-lived CA.
     pub certificate_end: Option<Timestamp>,
     pub authority_end: Option<Timestamp>,
-    /// The time from that certificate's start to its end.
+    /// The total validity period of the RPC certificate.
     pub certificate_lifetime: Option<SignedDuration>,
-    /// The names of the container's variables that begin with `CONSUL_`.
+    /// The names of the container's environment variables that start with `CONSUL_`.
     pub variables: Vec<String>,
 }
 
-/// An init container that has not done its work.
+/// An init container that has not completed.
 #[derive(Debug, Clone, Default)]
 pub struct InitContainer {
     pub name: String,
     /// Whether it runs `convene init`.
     pub runs_convene: bool,
-    /// The lines of the last ten minutes. Empty if they cannot be read.
+    /// The last ten minutes of its log. Empty if the log cannot be read.
     pub log: Vec<LogLine>,
 }
 
 impl Disk {
-    /// Whether the Raft log can begin its next file.
+    /// Whether there is enough free space for the next Raft log segment.
     pub fn has_room(&self) -> Option<bool> {
         Some(self.free? > SEGMENT)
     }
@@ -183,30 +183,30 @@ impl PodState {
     pub fn text(&self) -> &str {
         match self {
             Self::Missing => "has no Pod",
-            Self::Running => "runs",
-            Self::OutOfReach => "is on a node that does not respond",
+            Self::Running => "is running",
+            Self::OutOfReach => "is on an unreachable node",
             Self::Unscheduled(why) | Self::Changing(why) | Self::Down(why) => why,
         }
     }
 }
 
 impl Server {
-    /// The version of Consul that the agent tells gossip.
+    /// The Consul version from the agent's gossip tags.
     pub fn version(&self) -> Option<&str> {
         self.tag("build")?.split(':').next()
     }
 
-    /// Whether the agent answers, and has been part of a cluster.
+    /// Whether the agent is reachable and has been part of a cluster.
     pub fn has_data(&self) -> bool {
         self.agent.get().is_some_and(Agent::has_data)
     }
 
-    /// Whether the data directory was seen without a cluster's data. The disk may only not be
-    /// mounted.
+    /// Whether the data directory was observed to have no Raft state. The disk may just be
+    /// unmounted.
     pub fn is_empty(&self) -> bool {
         match &self.agent {
             Known::Is(agent) => !agent.has_data(),
-            // Without an agent, only convene's own files show that this is the data directory.
+            // Without an agent, only convene's files confirm that this is the data directory.
             Known::Unknown(_) => self
                 .disk
                 .get()
@@ -214,11 +214,11 @@ impl Server {
         }
     }
 
-    /// Whether the agent certainly does not work. An agent that could not be asked may work.
+    /// Whether the agent is known to be down. An agent that is merely unreachable may be running.
     pub fn is_down(&self) -> bool {
         self.agent.get().is_none()
             && match self.state {
-                // convene answers the probe even while it waits before it starts the agent.
+                // convene serves the probe even while it is waiting to start the agent.
                 PodState::Running => {
                     self.lacks_agent || self.probe.is_some() || self.has_logged(Logged::OffTooLong)
                 }
@@ -238,7 +238,7 @@ impl Server {
         self.disk_wait >= Some(DISK_HANGS_AFTER)
     }
 
-    /// Whether the server is known to store no writes, although it may see a leader.
+    /// Whether the server is known not to persist writes, even if it reports a leader.
     pub fn stores_nothing(&self) -> bool {
         self.is_stalled || self.disk_hangs()
     }
@@ -256,7 +256,7 @@ impl Server {
         Some(!self.disk.get()?.keyring.is_empty() || self.settings.gossip_key.is_some())
     }
 
-    /// Whether the data survives a new Pod.
+    /// Whether the data outlives the Pod.
     pub fn keeps_data(&self) -> bool {
         matches!(self.storage, Storage::Claim(_) | Storage::Volume)
     }
@@ -268,7 +268,7 @@ impl Server {
         }
     }
 
-    /// Returns what the server has logged since it last worked.
+    /// Returns the log lines since the agent last synced successfully.
     pub fn unsolved(&self) -> &[LogLine] {
         let mut parts = self
             .log
@@ -281,14 +281,14 @@ impl Server {
         self.unsolved().iter().any(|line| kind.is_in(&line.text))
     }
 
-    /// Whether this server sees another one alive in gossip, at its present address.
+    /// Whether this server lists `other` as alive in gossip, at its current address.
     pub fn knows(&self, other: &Self) -> Option<bool> {
         let address = other.agent.get().and(other.addresses.first())?.to_string();
         let mut members = self.agent.get()?.members.as_ref()?.iter();
         Some(members.any(|member| member.is_alive() && member.addr == address))
     }
 
-    /// Returns a tag that the server has in gossip.
+    /// Returns one of the server's gossip tags.
     pub fn tag(&self, name: &str) -> Option<&str> {
         let members = self.agent.get()?.members.as_ref()?;
         let own = members.iter().find(|one| one.name == self.node_name)?;
@@ -296,7 +296,7 @@ impl Server {
     }
 }
 
-/// Names servers in a sentence.
+/// Joins the servers' names with commas.
 pub fn names<'a>(servers: impl IntoIterator<Item = &'a Server>) -> String {
     servers
         .into_iter()

@@ -1,4 +1,4 @@
-//! Reads files in a server's container, by a few short commands of its shell.
+//! Reads files in a server's container by running short shell commands through `kubectl exec`.
 
 use crate::cluster::{Diagnosis, Disk, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
@@ -12,13 +12,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How often to ask, since `kubectl exec` can lose the end of an answer without an error.
+/// The number of attempts, because `kubectl exec` can silently truncate its output.
 const TRIES: usize = 3;
-/// The characters that end each answer and exit code, and each file within an answer.
+/// `RECORD` terminates each command's output and exit code. `PAGE` terminates each file within an
+/// output.
 const RECORD: char = '\x1e';
 const PAGE: char = '\x0c';
-/// Sets `p` to the agent's directory in /proc, and prints its process ID. Without an agent, it takes
-/// the container's first process, whose arguments may have the agent's command, and fails.
+/// Sets `p` to the agent's directory in /proc and prints its PID. Without an agent, it fails and
+/// sets `p` to that of PID 1, whose arguments may include the agent's command.
 const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
   p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
 done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
@@ -26,7 +27,7 @@ const CONFIGURATION: &str = r#"cd $p/cwd
 for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
   for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
 done; true"#;
-/// Prints only the names of Consul's variables, since their values can be secrets.
+/// Prints only the names of Consul's environment variables, because the values can be secrets.
 const VARIABLES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
 
 /// Consul's container in a server's Pod.
@@ -37,7 +38,8 @@ pub struct Shell<'a> {
 }
 
 impl Shell<'_> {
-    /// Runs commands in one `kubectl exec`. Returns what each one printed, or `None` if it failed.
+    /// Runs commands in a single `kubectl exec`. Returns each command's stdout, or `None` if that
+    /// command failed.
     async fn run<const N: usize>(&self, commands: [&str; N]) -> io::Result<[Option<String>; N]> {
         let script = commands
             .map(|command| format!("{{ {command}\n}} 2>/dev/null; printf '\\036%s\\036' $?\n"))
@@ -46,7 +48,7 @@ impl Shell<'_> {
         for _ in 0..TRIES {
             let output = kubectl::finish(&mut kubectl::command(&arguments), TIMEOUT).await?;
             if !output.status.success() {
-                // What the commands printed can have secrets.
+                // Keep stdout out of the error, because it can contain secrets.
                 let stdout = Vec::new();
                 return Err(kubectl::failure(&std::process::Output { stdout, ..output }));
             }
@@ -59,12 +61,10 @@ impl Shell<'_> {
                 return Ok(answers);
             }
         }
-        Err(io::Error::other(
-            "kubectl exec returned only a part of the answer",
-        ))
+        Err(io::Error::other("kubectl exec returned truncated output"))
     }
 
-    /// Returns the agent's settings, and its process ID if it runs.
+    /// Returns the agent's config, and its PID if it is running.
     pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
         let [process, Some(command), Some(files)] = self
             .run([FIND_AGENT, "cat $p/cmdline", CONFIGURATION])
@@ -76,7 +76,7 @@ impl Shell<'_> {
         Ok((settings, process))
     }
 
-    /// Returns the agent's certificate with its key. They stay in memory.
+    /// Returns the agent's certificate and private key as PEM. They are never written to disk.
     pub async fn identity(&self, tls: Option<&Tls>) -> Option<Secret> {
         let (certificate, key) = (&tls?.cert_file, &tls?.key_file);
         let [certificate, key] = self.run([&cat(certificate), &cat(key)]).await.ok()?;
@@ -176,7 +176,7 @@ impl Shell<'_> {
     }
 }
 
-/// Returns the path by which the container's command or its probe calls convene.
+/// Returns the path of the convene binary, as used by the container's command or readiness probe.
 pub fn convene_program(container: &Container) -> &str {
     let probe = container
         .readiness_probe
@@ -192,19 +192,20 @@ pub fn convene_program(container: &Container) -> &str {
         .map_or("convene", String::as_str)
 }
 
-/// Reads Serf's keyring, which is a list in JSON.
+/// Parses Serf's keyring file, a JSON array of keys.
 fn key_ids(keyring: &str) -> Vec<KeyId> {
     let keys: Vec<String> = serde_json::from_str(keyring).unwrap_or_default();
     keys.iter().map(|key| KeyId::of(key)).collect()
 }
 
-/// Returns the first word of a line of `du -k` or `df -k`, in bytes.
+/// Parses the leading KiB count in `du -k` or `df -k` output, and returns it in bytes.
 fn kibibytes(text: &str) -> Option<u64> {
     let count: u64 = text.split_whitespace().next()?.parse().ok()?;
     count.checked_mul(1024)
 }
 
-/// Reads the names of snapshots, which are `TERM-INDEX-TIME`. Unfinished ones have a suffix.
+/// Returns the index of the newest snapshot. Snapshots are named `TERM-INDEX-TIME`, and incomplete
+/// ones, which have a suffix, are ignored.
 fn newest_index(paths: &str) -> Option<u64> {
     let ends = paths.lines().filter_map(|path| {
         let (_, name) = path.rsplit_once('/')?;

@@ -1,4 +1,4 @@
-//! Checks that use the answers of the servers' agents.
+//! Checks based on the state that the servers' agents report.
 
 use super::check::Finding;
 use super::identity::waits_with_new_id;
@@ -10,9 +10,9 @@ use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
 use convene_consul::quorum::{is_majority, needed};
 
-/// These versions of Consul end a connection between two agents after a few seconds without a
-/// request, and the next write on that connection fails. For 2.1.0 this is assumed, since its
-/// release notes name no fix.
+/// Consul versions that close idle connections between agents after a few seconds, so that the next
+/// write on the connection fails. 2.1.0 is assumed to be affected, because its release notes
+/// mention no fix.
 const END_IDLE_CONNECTIONS: [&str; 2] = ["2.0.4", "2.1.0"];
 /// Consul's default for `suspicion_mult` (1.22.6).
 const SUSPICION_MULT: u64 = 4;
@@ -26,14 +26,14 @@ pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
 pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
     view.best().filter(|(server, _)| !server.sees_leader())?;
     let (answering, voters) = (view.with_data().count(), view.voters().len());
-    // A server that could not be asked may well work.
+    // An unreachable server may still be running.
     let unknown = view.names(|server| server.agent.get().is_none() && !server.is_down());
     if is_majority(answering + unknown.len(), voters) {
         return None;
     }
     let needed = needed(voters);
     let mut details =
-        format!("{answering} of {voters} voters answer, but an election needs {needed}");
+        format!("{answering} of {voters} voters are reachable, but an election needs {needed}");
     let empty = view.names(Server::is_empty);
     if !empty.is_empty() {
         details += &format!(". These servers have no data: {}", empty.join(" and "));
@@ -45,10 +45,10 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     let is_led = match view.writes() {
         Writes::Accepted => true,
         Writes::Refused | Writes::SeveralLeaders => false,
-        // If no server could be asked, the leader is unknown.
+        // If no server is reachable, there may still be a leader.
         Writes::Unknown => view.agents().next().is_none(),
     };
-    // These findings say more.
+    // These findings are more specific.
     let others = [
         two_clusters,
         quorum_lost,
@@ -60,7 +60,7 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
     if is_led || view.servers.is_empty() || others.iter().any(|other| other(view).is_some()) {
         return None;
     }
-    // So does `NotStoring`, if there is a leader, but it cannot write.
+    // `NotStoring` is more specific if there is a leader whose disk is hung.
     let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.disk_hangs();
     if view.servers.iter().any(hangs) {
         return None;
@@ -73,16 +73,15 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
         return Some(view.finding("no cluster has formed yet", fix));
     }
     let mut details = last_errors(view);
-    details.extend(
-        view.agents()
-            .filter_map(|(server, agent)| Some(format!("{} sees {}", server.name, agent.leader?))),
-    );
+    details.extend(view.agents().filter_map(|(server, agent)| {
+        Some(format!("{} reports leader {}", server.name, agent.leader?))
+    }));
     Some(view.finding(details.join("\n"), view.wait_or_rescue()))
 }
 
 /// Returns the servers that follow the leader, but cannot forward requests to it.
 pub fn untracking(view: &ClusterView) -> Vec<&Server> {
-    // After its start, a server can hear from the leader before gossip has introduced them.
+    // After a restart, a server can hear from the leader before learning about it through gossip.
     (view.servers.iter())
         .filter(|server| server.is_leader_untracked())
         .filter(|server| server.started.is_none_or(|time| !view.is_recent(time)))
@@ -99,13 +98,16 @@ pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
     let is_apart = |server: &&Server| server.knows(leader) == Some(false);
     let (details, fix) = if servers.iter().any(is_apart) {
         (
-            format!("gossip does not have {} at its address", leader.name),
+            format!(
+                "gossip does not list {} at its current address",
+                leader.name
+            ),
             view.rescue_command(),
         )
     } else {
         (
             format!(
-                "gossip has {}, but Consul's own list of servers lacks it. A restart helps",
+                "gossip lists {}, but Consul's server lookup table does not. A restart fixes this",
                 leader.name
             ),
             view.delete_pods_of(&servers),
@@ -116,19 +118,22 @@ pub fn leader_not_tracked(view: &ClusterView) -> Option<Finding> {
 
 pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
-    // A new cluster needs some time until all servers run and have found each other.
+    // In a new cluster, the servers need time to start and discover each other.
     if view.best().is_some() || !view.changing().is_empty() {
         return None;
     }
     let replicas = view.servers.len();
-    // convene's flag comes before that of Consul.
+    // convene's flag takes precedence over Consul's.
     let expect = setup::option(&view.objects, "expect").pop();
     if let Some(expect) =
         expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
     {
         return Some(view.finding(
             format!("--expect waits for {expect} servers, but there are only {replicas}"),
-            format!("give convene --expect={replicas}, and delete the Pods that wait. Or set replicas: {expect}"),
+            format!(
+                "set --expect={replicas} for convene and delete the waiting Pods, or set \
+                     replicas: {expect}"
+            ),
         ));
     }
     let expect = view.objects.flag("-bootstrap-expect");
@@ -152,7 +157,7 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
         "all servers run, but they have not bootstrapped. Fix any findings above first"
     };
     Some(view.finding(
-        format!("{count} of {replicas} servers answer. {error}"),
+        format!("{count} of {replicas} servers are reachable. {error}"),
         format!("# {hint}\n{}", view.logs(&server.name)),
     ))
 }
@@ -176,8 +181,8 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
                 .iter()
                 .all(|member| member.tags.get("id") != voter.id.as_ref())
         })
-        // A voter without a known name could be any server: after a restart, an agent learns the
-        // servers' names only by gossip.
+        // A voter with an unknown name could be any server, because a restarted agent learns the
+        // names only through gossip.
         .filter(|voter| {
             voter
                 .name
@@ -192,8 +197,8 @@ pub fn dead_voter(view: &ClusterView) -> Option<Finding> {
             name.as_deref().unwrap_or("a server")
         ));
         fix.push(view.consul_cli(&match name {
-            // With `remove-peer` alone, the leader could add the server again, since gossip still
-            // knows it.
+            // With `remove-peer` alone, the leader could re-add the server, which is still a gossip
+            // member.
             Some(name) => format!("force-leave {name}"),
             None => format!("operator raft remove-peer -id={}", id?),
         }));
@@ -238,7 +243,8 @@ pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
         view.wait_for(&slow)
     } else {
         format!(
-            "# check again after 25 s: a server does not vote at once after it has joined\n{}",
+            "# check again in 25 s: a server that has just joined is not promoted to voter \
+             immediately\n{}",
             view.rescue_command()
         )
     };
@@ -263,7 +269,7 @@ pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
                 && tuning.handshake_timeout != "0s"
         })?;
     let details = format!(
-        "Consul {} ends idle connections between agents after {}",
+        "Consul {} closes idle connections between agents after {}",
         tuning.version, tuning.handshake_timeout
     );
     let fix = "add this to the configuration of all servers, and restart them: \
@@ -271,7 +277,8 @@ pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
     Some(view.finding(details, fix))
 }
 
-/// Any member can declare a server failed for all others, so the shortest timeout counts.
+/// Finds a raised `suspicion_mult` that clients defeat. Any member can declare a server failed for
+/// the whole pool, so the shortest timeout wins.
 pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
     let clients = view
         .agents()

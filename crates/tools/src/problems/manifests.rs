@@ -15,19 +15,19 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// After so many seconds, a server that has joined certainly votes. Consul needs 10 to 25 s.
+/// How many seconds after joining a server is certainly a voter. Promotion takes 10 to 25 s.
 const MIN_READY_SECONDS: i32 = 30;
-/// The paths of the probes of `convene run` that show whether the server votes. Like `/joined`,
-/// they fail without a leader.
+/// The probe paths of `convene run` that report whether the server is a voter. Like `/joined`, they
+/// fail without a leader.
 const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
-/// The lowest CPU limit that is not reported, in thousandths of a core. Below that, a leader can be
-/// too slow for its heartbeats.
+/// The lowest acceptable CPU limit, in millicores. Below it, a throttled leader can miss
+/// heartbeats.
 const CPU_LIMIT: u32 = 1000;
 
 type Labels = BTreeMap<String, String>;
 
-/// Whether a selector matches these labels. A selector without labels may select by other rules, so
-/// treat it as one that matches.
+/// Whether `matchLabels` matches these labels. An empty selector counts as a match, because it may
+/// use `matchExpressions`.
 pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
     selector
         .iter()
@@ -35,7 +35,7 @@ pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
         .all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// Whether there is more than one server. A single server has no others that could keep the quorum.
+/// Whether there is more than one server. Quorum checks do not apply to a single server.
 pub fn has_quorum(view: &ClusterView) -> bool {
     view.servers.len() > 1
 }
@@ -43,7 +43,7 @@ pub fn has_quorum(view: &ClusterView) -> bool {
 pub fn updates_paused(view: &ClusterView) -> Option<Finding> {
     let change = json!({"spec": {"updateStrategy": view.paused_strategy()?}});
     let patch = view.kubectl(&format!("patch {} -p '{change}'", view.object()));
-    Some(view.finding("", format!("# when all servers vote\n{patch}")))
+    Some(view.finding("", format!("# once all servers are voters\n{patch}")))
 }
 
 /// Returns the command or the URL path of a probe.
@@ -62,9 +62,8 @@ fn question(probe: &Option<Probe>) -> String {
         .join(" ")
 }
 
-/// Whether a probe fails if there is no leader. An HTTP probe of `/v1/status/leader` never fails
-/// for this reason, since Consul always answers with the status 200. Only a command can read the
-/// answer and fail.
+/// Whether a probe fails without a leader. An HTTP probe of `/v1/status/leader` does not, because
+/// Consul always returns 200. Only an exec probe can inspect the response body.
 pub fn needs_leader(probe: &Option<Probe>) -> bool {
     let question = question(probe);
     let is_command = ["leader", "check ready", "check joined"]
@@ -83,8 +82,7 @@ pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
     if is_parallel || !needs_leader(&view.objects.container.readiness_probe) || !has_quorum(view) {
         return None;
     }
-    // Replace the StatefulSet, since Kubernetes cannot change this policy in an existing one. The
-    // Pods keep running meanwhile.
+    // The field is immutable, so the StatefulSet must be replaced. Its Pods keep running.
     let get = view.kubectl(&format!("get {} -o yaml", view.object()));
     let replace = view.kubectl("replace --force --cascade=orphan -f -");
     Some(view.finding(
@@ -108,10 +106,10 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
-    // A server with its own Service keeps its vote when it restarts.
+    // A server with a per-Pod Service remains a voter across restarts.
     let is_blind = lacks_token(view) && !keep_addresses(view);
-    // With convene, an early restart is no risk: the next server waits until the previous one votes
-    // again, whatever the probe says.
+    // With convene, an early restart is safe regardless of the probe: the next server waits until
+    // the previous one is a voter again.
     let is_guarded = tells_vote || view.has_marker != Some(false);
     if waits || is_guarded && !is_blind || !has_quorum(view) {
         return None;
@@ -121,7 +119,7 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
         &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
     let details = if is_blind {
-        "with ACLs and without a token for convene, a server is ready before it votes"
+        "with ACLs enabled and no token for convene, a server reports ready before it is a voter"
     } else {
         ""
     };
@@ -142,7 +140,7 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         && words(&view.objects.container).contains("convene");
     if asks_convene && Setup::of(&view.objects).ends_early() {
         return Some(view.finding(
-            "after init or run --exec, no convene runs that could answer",
+            "with init or run --exec, no convene process remains to serve HTTP probes",
             "use exec probes with convene check, as in \
              deploy/examples/init-container-selector.yaml",
         ));
@@ -176,8 +174,7 @@ pub fn liveness_probe(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
-    // Read the limit of a Pod, since a LimitRange can set a limit that the StatefulSet does not
-    // have.
+    // Read the limit from a Pod, because a LimitRange can add one that the StatefulSet lacks.
     let containers = view
         .servers
         .iter()
@@ -186,7 +183,7 @@ pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
     let mut consul = containers.filter(|container| container.name == view.objects.container.name);
     let limit =
         consul.find_map(|container| container.resources.as_ref()?.limits.as_ref()?.get("cpu"))?;
-    // Kubernetes writes each limit below one core in thousandths, such as `500m`.
+    // Kubernetes normalizes limits below one core to millicores, such as `500m`.
     let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
     let patch = view.patch_container("resources", &json!({"limits": {"cpu": "2"}}));
     let fix = view.chart_value_or("server.resources.limits.cpu: null", patch);
@@ -207,7 +204,7 @@ pub fn host_network_dns(view: &ClusterView) -> Option<Finding> {
 
 pub fn even_servers(view: &ClusterView) -> Option<Finding> {
     let replicas = view.servers.len();
-    // With fewer replicas, Kubernetes removes the last server.
+    // A scale-down removes the server with the highest ordinal.
     let runs = view
         .servers
         .iter()
@@ -221,8 +218,8 @@ pub fn even_servers(view: &ClusterView) -> Option<Finding> {
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
-/// Finds servers that have a PersistentVolumeClaim, and write their data somewhere else. Their owner
-/// believes that the data is safe.
+/// Finds servers that have a PVC but write their data elsewhere, so that it only appears to be
+/// persistent.
 pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
     let objects = &view.objects;
     let data = objects
@@ -258,9 +255,9 @@ pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
     let data = view.objects.data_directory();
     let data = data.as_deref().unwrap_or("the data directory of Consul");
     let fix = format!(
-        "save the data with consul snapshot save\n\
-         mount a persistent volume at {data}. If you have none, create the StatefulSet again, with \
-         volumeClaimTemplates as in deploy/server/statefulset.yaml\n\
+        "back up the data with consul snapshot save\n\
+         mount a persistent volume at {data}. If you have none, recreate the StatefulSet with \
+         volumeClaimTemplates, as in deploy/server/statefulset.yaml\n\
          restore the data with consul snapshot restore"
     );
     Some(view.finding(format!("no persistent volume is mounted at {data}"), fix))
@@ -320,7 +317,8 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         .collect();
     if found.len() > 1 {
         let names: Vec<_> = found.iter().map(|budget| budget.name_any()).collect();
-        // Delete one that a command created. `kubectl apply` would bring back one of a manifest.
+        // Prefer deleting one that was created imperatively, because `kubectl apply` would recreate
+        // one from a manifest.
         let applied = "kubectl.kubernetes.io/last-applied-configuration";
         let needless = found
             .iter()
@@ -328,7 +326,8 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         let needless = needless.or(found.last())?.name_any();
         return Some(view.finding(
             format!(
-                "{} select the servers, and Kubernetes stops no Pod with several",
+                "{} select the servers, and Kubernetes cannot evict a Pod that has several \
+                 PodDisruptionBudgets",
                 names.join(" and ")
             ),
             view.kubectl(&format!("delete poddisruptionbudget {needless}")),
@@ -361,7 +360,7 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     let object = format!("poddisruptionbudget/{}", budget.name_any());
-    // Keep the manifest's key: with both keys, the next `kubectl apply` would fail.
+    // Keep the field that the manifest uses. With both set, the next `kubectl apply` would fail.
     let has_minimum = budget
         .spec
         .as_ref()
@@ -375,7 +374,10 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
     let fix = view.chart_value_or("server.disruptionBudget.maxUnavailable: 1", patch);
     Some(Finding::new(
         object,
-        format!("this PodDisruptionBudget lets {stop} of {servers} servers stop at once"),
+        format!(
+            "this PodDisruptionBudget allows {stop} of {servers} servers to be evicted at the \
+                 same time"
+        ),
         fix,
     ))
 }

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-/// Parts of the messages of Kubernetes and of crashed containers, each with the fix.
+/// Substrings of errors from Kubernetes or from crashed containers, each with its fix.
 const KNOWN_ERRORS: [(&str, &str); 9] = [
     (
         "config: Open failed",
@@ -38,35 +38,34 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
     ),
     (
         "violates PodSecurity \"restricted",
-        "copy the securityContext of the Pods and of their containers from \
-         deploy/server/statefulset.yaml",
+        "copy the Pod and container securityContext from deploy/server/statefulset.yaml",
     ),
     (
         " usage per ",
-        "give each container the requests and limits that the LimitRange of the namespace demands. \
-         In the chart of convene, set the values requests and limits",
+        "give each container the requests and limits that the LimitRange in this namespace \
+         requires. In the chart of convene, set the values requests and limits",
     ),
     (
         "bind: permission denied",
-        "choose a port above 1023, since only root may open a lower one. Or allow that in the \
-         securityContext of the Pods, by the sysctl net.ipv4.ip_unprivileged_port_start=0",
+        "choose a port above 1023, because only root can bind lower ports. Or set the sysctl \
+         net.ipv4.ip_unprivileged_port_start=0 in the Pod securityContext",
     ),
     (
         "permission denied",
-        "let the user of the container access this path. If the path is on a volume, run this in \
-         an init container as root: chown -R 100 PATH",
+        "give the container user access to this path. If the path is on a volume, run this as \
+         root in an init container: chown -R 100 PATH",
     ),
     (
         "\" not found",
         "create the missing object, or correct its name in the StatefulSet",
     ),
 ];
-/// What the scheduler says if a PersistentVolumeClaim has no volume yet.
+/// The scheduler's message for an unbound PVC.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
-/// The annotation of the StorageClass for PersistentVolumeClaims without `storageClassName`.
+/// The annotation that marks the default StorageClass.
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-/// For each service mesh: the name of its container, and the annotation and value that keep this
-/// container out of a Pod.
+/// For each service mesh: its sidecar container's name, and the annotation and value that disable
+/// injection.
 pub const SIDECARS: [(&str, &str, &str); 3] = [
     ("istio-proxy", "sidecar.istio.io/inject", "false"),
     ("linkerd-proxy", "linkerd.io/inject", "disabled"),
@@ -79,7 +78,7 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
 
 pub fn not_running(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
-        // These findings say more.
+        // These findings are more specific.
         if forbidden_data(view, server).is_some()
             || shared_nodes(view, server).is_some()
             || lacks_memory(view, server)
@@ -109,13 +108,14 @@ pub fn not_running(view: &ClusterView) -> Option<Finding> {
         } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
             (*fix).to_owned()
         } else if why.contains(NO_VOLUME) {
-            let why = "no volume was created for the PersistentVolumeClaim".to_owned();
+            let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, view.kubectl("describe pvc")));
         } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
             let empty = view.empty(&server.name);
             commented_out(&format!(
-                "# only if the node or zone of this volume is permanently lost. The server \
-                 then joins as an empty one\n{empty}"
+                "# only if the node or zone of this volume is permanently lost. The server then \
+                 rejoins with an empty disk\n\
+                 {empty}"
             ))
         } else {
             view.kubectl(&format!("describe {} pod/{}", view.object(), server.name))
@@ -135,30 +135,31 @@ pub fn claim_terminating(view: &ClusterView) -> Option<Finding> {
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
         let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
         let mut fix = format!(
-            "# keep the volume, even if its claim is deleted\n{} patch pv {volume} -p '{retain}'",
+            "# retain the volume even if its PVC is deleted\n{} patch pv {volume} -p '{retain}'",
             view.plain_kubectl()
         );
         if view.servers.len() > 2 {
             let replace = commented_out(&view.kubectl(&format!("delete pod {}", server.name)));
             fix += &format!(
-                "\n# then, while all other servers work: this server gets a new volume, \
-                 and copies its data from them\n{replace}"
+                "\n\
+                 # then, while all other servers are healthy: this server gets a new volume and \
+                 replicates its data from them\n\
+                 {replace}"
             );
         }
         Some((claim.name_any(), fix))
     })
 }
 
-/// Returns the fix for a Pod that no node accepts, since each has a server already.
+/// Returns the fix for a Pod that is unschedulable because every node already runs a server.
 fn find_node(view: &ClusterView) -> String {
-    // With fewer replicas, Kubernetes removes the last servers. Without a leader, their data may be
-    // needed.
+    // A scale-down removes the highest ordinals. Without a leader, their data may be needed.
     let are_last = view
         .servers
         .is_sorted_by_key(|server| server.node.is_none());
     if !are_last || !view.accepts_writes() {
-        return "add a node. Do not reduce the number of replicas, since that could remove a \
-            server that Consul needs"
+        return "add a node. Do not reduce the number of replicas, because that could remove a \
+                server that Consul needs"
             .to_owned();
     }
     if !zones::prefers_spread(&view.objects.pod_spec, zones::HOST) {
@@ -171,7 +172,7 @@ fn find_node(view: &ClusterView) -> String {
     // Such a rule comes from an earlier patch, and `kubectl apply` does not remove it.
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
-    // The rule of the Pods that run also keeps new Pods away. So first replace these Pods.
+    // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
     let steps = [
         "# add a node, or let servers share a node".to_owned(),
         view.scale(view.names(|server| server.node.is_some()).len()),
@@ -182,12 +183,12 @@ fn find_node(view: &ClusterView) -> String {
     steps.join("\n")
 }
 
-/// Returns the details and the fix for a Pod that lacks an object of `consul-secure`.
+/// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
     let secure = view.objects.secure.as_ref();
     let unscheduled = secure.and_then(|pod| pod::unmet(pod, "PodScheduled")?.message.as_ref());
     let details = match unscheduled {
-        Some(message) => format!("{why}. The Pod of consul-secure finds no node: {message}"),
+        Some(message) => format!("{why}. The consul-secure Pod cannot be scheduled: {message}"),
         None => why.to_owned(),
     };
     let fix = format!(
@@ -198,7 +199,7 @@ fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
     (details, fix)
 }
 
-/// Returns the details and the fix if the claims are known to have no StorageClass.
+/// Returns the details and the fix if the PVCs' StorageClass is known to be missing.
 fn missing_class(view: &ClusterView) -> Option<(String, String)> {
     let classes = view.objects.storage_classes.get()?;
     let has_default = classes.iter().any(|class| {
@@ -215,7 +216,7 @@ fn missing_class(view: &ClusterView) -> Option<(String, String)> {
         .flatten();
     let mut wanted = claims.map(|claim| claim.spec.as_ref()?.storage_class_name.as_deref());
     let missing = wanted.find(|wanted| match wanted {
-        // With an empty name, a person creates the volume.
+        // An empty name requests a statically provisioned volume.
         Some(name) => !name.is_empty() && classes.iter().all(|class| class.name_any() != *name),
         None => !has_default,
     })?;
@@ -224,7 +225,8 @@ fn missing_class(view: &ClusterView) -> Option<(String, String)> {
     if let Some(name) = missing {
         return Some((
             format!("StorageClass {name} does not exist. {existing}"),
-            "create this StorageClass, since a PersistentVolumeClaim cannot change to another one"
+            "create this StorageClass, because the class of a PersistentVolumeClaim cannot be \
+             changed"
                 .to_owned(),
         ));
     }
@@ -248,7 +250,7 @@ fn why_not_running(view: &ClusterView, server: &Server) -> Option<String> {
         if let Some((_, cause)) = causes.next_back() {
             return Some(format!("the Pod cannot be created: {cause}"));
         }
-        // Kubernetes may be creating the Pods one after the other at this moment.
+        // Kubernetes may still be creating the Pods in order.
         let is_missing = view.changing().is_empty();
         return is_missing.then(|| "the Pod does not exist".to_owned());
     }
@@ -273,7 +275,7 @@ fn why_waiting(
     is_new: bool,
 ) -> Option<String> {
     let state = container.state.as_ref()?;
-    // Between two crashes, a container can also stay as it ended.
+    // Between restarts, a crashing container can also be reported as terminated.
     let ended = state.terminated.as_ref();
     let ended = ended.filter(|ended| ended.exit_code != 0 && container.restart_count > 0);
     let waiting = state.waiting.clone().unwrap_or_default();
@@ -291,7 +293,7 @@ fn why_waiting(
             || said.contains("\" not found") && !view.is_slow(server);
         return (is_missing && !is_new).then(|| said.to_owned());
     }
-    // How the last container ended does not say why the next one cannot be created.
+    // The previous exit does not explain why the next container cannot be created.
     let last = ended
         .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
         .filter(|_| reason == "CrashLoopBackOff");
@@ -327,19 +329,19 @@ pub fn not_deleted(view: &ClusterView) -> Option<Finding> {
             .now
             .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
         let node = server.node.as_deref()?;
-        // With this taint, Kubernetes releases the node's volumes at once. After `kubectl delete
-        // --force`, the release takes six minutes.
+        // With this taint, Kubernetes detaches the node's volumes immediately. After `kubectl
+        // delete --force`, that takes six minutes.
         let taint = format!(
             "{} taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
             view.plain_kubectl()
         );
         let fix = commented_out(&format!(
-            "# only if this node is switched off. Remove the taint when the node returns\n{taint}"
+            "# only if this node is powered off. Remove the taint when the node returns\n{taint}"
         ));
         (late > LASTING).then(|| {
             (
                 format!(
-                    "stuck for {} min, since its node does not respond",
+                    "stuck for {} min, because its node is unreachable",
                     late.as_mins()
                 ),
                 fix,
@@ -392,12 +394,13 @@ pub fn not_ready(view: &ClusterView) -> Option<Finding> {
     })
 }
 
-/// Without rights in Kubernetes, `convene init` writes no Event, so only its log has the reason.
+/// Explains why an init container is blocking. Prefers its log, because `convene init` cannot
+/// create Events without RBAC permissions.
 fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
     let mut lines = init.log.iter().map(|line| line.text.trim());
     match lines.rfind(|line| !line.is_empty()).or(event) {
-        Some(line) => format!("Its init container {} waits: {line}", init.name),
-        None => format!("Its init container {} waits", init.name),
+        Some(line) => format!("Its init container {} is waiting: {line}", init.name),
+        None => format!("Its init container {} is waiting", init.name),
     }
 }
 
@@ -424,9 +427,9 @@ pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
     }
     let marker = marker_name(&view.name);
     let fix = format!(
-        "# bring back the volumes that have the data of the cluster\n\
-         # only if the data is permanently lost. This ConfigMap says that a cluster exists. \
-         Without it, a new cluster forms, and you can restore a snapshot there\n\
+        "# reattach the volumes that hold the data of the cluster\n\
+         # only if the data is permanently lost: this ConfigMap is the cluster marker. Without \
+         it, the servers bootstrap a new cluster, into which you can restore a snapshot\n\
          # {}",
         view.kubectl(&format!("delete configmap {marker}"))
     );
@@ -442,8 +445,8 @@ pub fn marker_refused(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(
         format!("configmap/{}", marker_name(&view.name)),
         event.message.clone().unwrap_or_default(),
-        "change the quota, policy or Role that the message names. The servers then start by \
-         themselves",
+        "change the quota, policy or Role named in the message. The servers then start \
+         automatically",
     ))
 }
 
@@ -465,8 +468,8 @@ pub fn same_node(view: &ClusterView) -> Option<Finding> {
     ))
 }
 
-/// Returns a rule that spreads the servers over nodes. It cannot block a Pod if there are more
-/// servers than nodes. And it leaves the spreading over zones to Kubernetes, unlike a constraint.
+/// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
+/// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
 fn prefer_other_hosts(view: &ClusterView) -> Value {
     let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
@@ -482,8 +485,8 @@ fn prefer_other_hosts(view: &ClusterView) -> Value {
     json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}})
 }
 
-/// Returns the command after which Kubernetes chooses a node again for one of these servers. The
-/// manifest already spreads the servers, but nothing moves a Pod that runs.
+/// Returns the command that reschedules one follower among `servers`. The manifest already spreads
+/// the servers, but that does not move running Pods.
 fn move_server(view: &ClusterView, servers: &[&str]) -> String {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
@@ -493,17 +496,18 @@ fn move_server(view: &ClusterView, servers: &[&str]) -> String {
     let delete = view.kubectl(&format!("delete pod {name}"));
     if !view.objects.keeps_data() {
         return commented_out(&format!(
-            "# first save a snapshot: the server loses its data with its Pod\n{delete}"
+            "# save a snapshot first: the server loses its data when its Pod is deleted\n{delete}"
         ));
     }
     format!(
-        "# Kubernetes starts this server again on another node, if there is one and the volume \
-         can move there\n{delete}"
+        "# Kubernetes reschedules this server on another node, if one is available and the \
+         volume can move there\n\
+         {delete}"
     )
 }
 
 pub fn sidecar(view: &ClusterView) -> Option<Finding> {
-    // Search the init containers too, since Kubernetes can run a sidecar as an init container.
+    // Native sidecars are init containers.
     let pods = view
         .servers
         .iter()
@@ -520,7 +524,7 @@ pub fn sidecar(view: &ClusterView) -> Option<Finding> {
         &format!("server.annotations: '{annotation}: \"{value}\"'"),
         patch,
     );
-    Some(view.finding(format!("its container is {name}"), fix))
+    Some(view.finding(format!("the sidecar container is {name}"), fix))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Tries the checks on the manifests of `deploy/examples`, and on what people change in them.
+//! Tests the checks against the manifests in `deploy/examples`, and against typical edits to them.
 
 use crate::problems::fixtures::*;
 
 pub const RUN: &str = include_str!("../../../../../deploy/examples/entrypoint-dns.yaml");
 pub const INIT: &str = include_str!("../../../../../deploy/examples/init-container-selector.yaml");
 
-/// Texts of a manifest, each with its replacement.
+/// Search-and-replace pairs for a manifest.
 type Changes<'a> = &'a [(&'a str, &'a str)];
 
 const ONE: (&str, &str) = ("replicas: 3", "replicas: 1");
@@ -276,7 +276,7 @@ fn ignored_variables_are_named_without_their_values() {
 fn a_missing_token_is_found_with_and_without_the_persons_token() {
     let cases: [(Change, bool); 6] = [
         (|_| (), true),
-        // ACLs hide the agent's settings from the person too.
+        // ACLs also hide the agent's config from the user.
         (
             |view| agents(view).for_each(|agent| (agent.tuning, agent.is_denied) = (None, true)),
             true,
