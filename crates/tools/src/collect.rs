@@ -130,6 +130,7 @@ impl Collector {
         (objects.services, objects.budgets, objects.backups) =
             (more.services, more.budgets, more.backups);
         objects.ingresses = more.ingresses;
+        objects.roles = more.roles;
         objects.prunable = kubernetes::read_prunable(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (more.nodes, more.all_pods);
         Ok(view)

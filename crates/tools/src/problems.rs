@@ -9,6 +9,7 @@ mod auto_repair;
 mod backups;
 mod check;
 mod clients;
+mod coverage;
 mod crashes;
 mod diagnosis;
 mod exposure;

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
@@ -53,6 +54,7 @@ pub struct Objects {
     pub services: Known<Vec<Service>>,
     pub ingresses: Known<Vec<Ingress>>,
     pub budgets: Known<Vec<PodDisruptionBudget>>,
+    pub roles: Known<Vec<Role>>,
     pub nodes: Known<Vec<Node>>,
     /// The Pods of all namespaces: clients, and applications that should be registered in Consul.
     pub all_pods: Known<Vec<Pod>>,

@@ -284,7 +284,8 @@ fn nodes_of(volume: PersistentVolume) -> Option<String> {
 
 /// Reads the objects that only `doctor` examines.
 pub async fn read_more(kube: &Kube) -> Objects {
-    let (ingresses, services, budgets, backups, nodes, all_pods) = tokio::join!(
+    let (ingresses, services, budgets, roles, backups, nodes, all_pods) = tokio::join!(
+        kube.list("", ""),
         kube.list("", ""),
         kube.list("", ""),
         kube.list("", ""),
@@ -296,6 +297,7 @@ pub async fn read_more(kube: &Kube) -> Objects {
         ingresses: ingresses.into(),
         services: services.into(),
         budgets: budgets.into(),
+        roles: roles.into(),
         backups: backups.into(),
         nodes: nodes.into(),
         all_pods: all_pods.into(),

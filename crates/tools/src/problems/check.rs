@@ -59,6 +59,7 @@ pub(super) enum Need {
     /// The variables that `envFrom` sets.
     Variables,
     Budgets,
+    Roles,
     Claims,
     Volumes,
     Nodes,
@@ -131,6 +132,7 @@ impl Need {
                 return Self::Files.missing(view);
             }
             Self::Budgets => objects.budgets.why_unknown(),
+            Self::Roles => objects.roles.why_unknown(),
             Self::Claims => objects.claims.why_unknown(),
             Self::Volumes => view.servers.iter().find_map(volume_of_waiting),
             Self::Nodes => objects.nodes.why_unknown(),

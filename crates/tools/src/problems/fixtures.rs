@@ -113,6 +113,7 @@ pub fn running(
     objects.headless = service(objects.stateful_set.service_name.as_ref().unwrap());
     (objects.services, objects.budgets) = (Known::Is(services), Known::Is(budgets));
     objects.ingresses = Known::Is(Vec::new());
+    objects.roles = Known::Is(Vec::new());
     (objects.events, objects.claims) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.nodes, objects.all_pods) = (Known::Is(Vec::new()), Known::Is(Vec::new()));
     (objects.backups, objects.policies) = (Known::Is(Vec::new()), Known::Is(Vec::new()));

@@ -64,6 +64,7 @@ pub enum Problem {
     SameZone,
     SecretUnusable,
     ServerAddress,
+    ServerNotInRole,
     ServerPortClosed,
     ServerService,
     ServiceNotAdvertised,

@@ -3,8 +3,8 @@
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::logged::LASTING;
 use super::{
-    Problem, agents, applications, auto_repair, backups, clients, crashes, diagnosis, exposure,
-    foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
+    Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
+    exposure, foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
 };
 use crate::cluster::ClusterView;
 
@@ -192,6 +192,9 @@ checks! {
     SameZone Warning Related [Nodes] zones::same_zone,
         "Most servers run in one zone, although there are others: if that zone fails, the cluster \
          loses its quorum.";
+    ServerNotInRole Warning Later [Roles] coverage::server_not_in_role,
+        "The StatefulSet has more replicas than convene's Role covers. The additional servers \
+         cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning Later [Services] services::server_address,
         "A server gets a new address at each restart, which changes the Raft membership.";
     ServiceNotAdvertised Warning Later [Services] services::service_not_advertised,

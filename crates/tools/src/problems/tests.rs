@@ -11,6 +11,7 @@ const CASES: &[&[Case]] = &[
     auto_repair::tests::CASES,
     backups::tests::CASES,
     clients::tests::CASES,
+    coverage::tests::CASES,
     crashes::tests::CASES,
     diagnosis::tests::CASES,
     exposure::tests::CASES,

@@ -1,0 +1,115 @@
+//! Checks that convene's Role covers every server. The Role names each Pod, so it does not grow
+//! when the StatefulSet is scaled up. Missing per-Pod Services are reported by `services.rs`.
+
+use super::check::Finding;
+use crate::cluster::ClusterView;
+use convene_kubernetes::stateful_set::marker_name;
+use k8s_openapi::api::rbac::v1::Role;
+use kube::ResourceExt;
+
+pub fn server_not_in_role(view: &ClusterView) -> Option<Finding> {
+    let roles = view.objects.roles.seen();
+    let (marker, first) = (marker_name(&view.name), view.servers.first()?);
+    // A Role that names no Pod applies to all of them.
+    let role = roles
+        .iter()
+        .find(|role| names(role, "configmaps", &marker) && names(role, "pods", &first.name))?;
+    // The user may have covered the remaining servers with a second Role.
+    let uncovered = view.names(|server| !roles.iter().any(|it| names(it, "pods", &server.name)));
+    if uncovered.is_empty() {
+        return None;
+    }
+    let fix = if role.labels().contains_key("convene.dev/stateful-set") {
+        format!(
+            "set replicas to {} in your manifest, run convene inject again, and apply the result",
+            view.servers.len()
+        )
+    } else {
+        format!(
+            "# add these Pods, their Services and their PVCs to the resourceNames, also in your \
+             manifest\n{}",
+            view.kubectl(&format!("edit role {}", role.name_any()))
+        )
+    };
+    Some(Finding::new(
+        format!("role/{}", role.name_any()),
+        format!("not covered: {}", uncovered.join(", ")),
+        fix,
+    ))
+}
+
+/// Whether a rule of the Role lists this object in its `resourceNames`.
+fn names(role: &Role, resource: &str, name: &str) -> bool {
+    role.rules.iter().flatten().any(|rule| {
+        rule.resources.iter().flatten().any(|it| it == resource)
+            && rule.resource_names.iter().flatten().any(|it| it == name)
+    })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use crate::problems::fixtures::*;
+    use std::ops::Range;
+
+    pub const CASES: &[Case] = &[
+        (
+            "ServerNotInRole",
+            |view| roles(view, [role("consul-server", 0..2)]),
+            |view| roles(view, [role("consul-server", 0..3)]),
+        ),
+        (
+            "ServerNotInRole",
+            |view| roles(view, [role("consul-server", 0..2), role("other", 0..5)]),
+            |view| {
+                roles(
+                    view,
+                    [role("consul-server", 0..2), role("consul-server", 2..3)],
+                )
+            },
+        ),
+        (
+            "ServerNotInRole",
+            |view| roles(view, [role("consul-server", 0..1)]),
+            // This Role is not restricted to particular Pods.
+            |view| roles(view, [role("consul-server", 0..0)]),
+        ),
+    ];
+
+    fn role(stateful_set: &str, ordinals: Range<u32>) -> Value {
+        let pods: Vec<_> = ordinals
+            .map(|ordinal| format!("{stateful_set}-{ordinal}"))
+            .collect();
+        let marker = format!("{stateful_set}-cluster");
+        json!({
+            "metadata": {"name": stateful_set},
+            "rules": [
+                {"resources": ["pods"], "resourceNames": pods, "verbs": ["get"]},
+                {"resources": ["configmaps"], "resourceNames": [marker], "verbs": ["get"]},
+            ],
+        })
+    }
+
+    fn roles(view: &mut ClusterView, roles: impl IntoIterator<Item = Value>) {
+        view.objects.roles = Known::Is(roles.into_iter().map(typed).collect());
+    }
+
+    #[test]
+    fn seven_servers_exceed_both_the_role_and_the_services() {
+        let mut view = deploy_server(7);
+        roles(&mut view, [role("consul-server", 0..5)]);
+        assert_eq!(reasons(&view), ["ServerNotInRole", "ServerAddress"]);
+        let (_, finding) = findings(&view).remove(0);
+        assert!(
+            finding
+                .message
+                .ends_with(": consul-server-5, consul-server-6")
+        );
+    }
+
+    #[test]
+    fn unreadable_roles_are_reported_as_not_checked() {
+        let mut view = deploy_server(3);
+        view.objects.roles = Known::Unknown("forbidden".to_owned());
+        assert_eq!(examine(&view).not_checked.len(), 1);
+    }
+}
