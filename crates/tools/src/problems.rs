@@ -37,7 +37,6 @@ pub use keys::KeySplit;
 pub use logged::last_errors;
 pub use pods::SIDECARS;
 pub use problem::Problem;
-pub use setup::is_convenes_init;
 pub use table::{CHECKS, Report, causes, examine, is_found};
 
 #[cfg(test)]

@@ -7,10 +7,10 @@
 use super::files::Shell;
 use super::pod::unfinished_init;
 use crate::agent::remote::Remote;
+use crate::cluster::command_line::is_convenes_init;
 use crate::cluster::objects::{Objects, words};
 use crate::cluster::{Agent, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
-use crate::problems::is_convenes_init;
 use convene_consul::access::{Secret, Tls};
 use convene_consul::api::Api;
 use convene_consul::log::without_secrets;

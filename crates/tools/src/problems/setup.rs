@@ -2,6 +2,7 @@
 
 use super::check::Finding;
 use super::fixes::commented_out;
+use crate::cluster::command_line::{arguments, calls, init_container, split};
 use crate::cluster::objects::{Objects, image, words};
 use crate::cluster::{ClusterView, Server, Settings};
 use convene_consul::agent_config::parse_bool;
@@ -10,7 +11,6 @@ use convene_kubernetes::pod::{REACHABLE, addresses};
 use k8s_openapi::api::core::v1::{Container, Service};
 use kube::ResourceExt;
 use serde_json::{Map, json};
-use std::path::Path;
 
 /// The environment variables from which convene reads its ACL token.
 const TOKENS: [&str; 2] = ["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
@@ -58,41 +58,6 @@ impl Setup {
     pub fn ends_early(self) -> bool {
         matches!(self, Self::Exec | Self::Init)
     }
-}
-
-/// Returns the words of a container's command, which may be a script.
-fn arguments(container: &Container) -> Vec<String> {
-    split(&words(container))
-}
-
-fn split(command: &str) -> Vec<String> {
-    command
-        .replace(['"', '\'', '\\'], "")
-        .split_whitespace()
-        .map(str::to_owned)
-        .collect()
-}
-
-fn calls(words: &[String], subcommand: &str) -> bool {
-    words.windows(2).any(|pair| {
-        matches!(pair, [program, word] if Path::new(program).ends_with("convene") && word == subcommand)
-    })
-}
-
-/// Returns the container that runs `convene init`. With convene's image, the command omits the
-/// binary.
-fn init_container(objects: &Objects) -> Option<&Container> {
-    let mut containers = objects.pod_spec.init_containers.iter().flatten();
-    containers.find(|container| {
-        let words = arguments(container);
-        let has = |wanted: &str| words.iter().any(|word| word == wanted);
-        calls(&words, "init")
-            || words.first().is_some_and(|word| word == "init") && has("--") && has("agent")
-    })
-}
-
-pub fn is_convenes_init(objects: &Objects, container: &str) -> bool {
-    init_container(objects).is_some_and(|init| init.name == container)
 }
 
 fn variable<'a>(container: &'a Container, name: &str) -> Option<&'a str> {

@@ -7,7 +7,7 @@
 
 use super::situation::{RuleResult, Situation};
 use crate::cluster::Server;
-use crate::problems::is_convenes_init;
+use crate::cluster::command_line::is_convenes_init;
 use crate::rescue::action::{Action, Blocker, Loss, RescueStep};
 use crate::rescue::history::{ActionError, ActionErrorKind};
 use convene_consul::log::Logged;

@@ -1,0 +1,41 @@
+//! Recognizes convene in the command lines of containers.
+
+use super::objects::{Objects, words};
+use k8s_openapi::api::core::v1::Container;
+use std::path::Path;
+
+/// Splits a container's command, which may be a shell script, into words.
+pub fn arguments(container: &Container) -> Vec<String> {
+    split(&words(container))
+}
+
+pub fn split(command: &str) -> Vec<String> {
+    command
+        .replace(['"', '\'', '\\'], "")
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Whether a command invokes this subcommand of convene.
+pub fn calls(words: &[String], subcommand: &str) -> bool {
+    words.windows(2).any(|pair| {
+        matches!(pair, [program, word] if Path::new(program).ends_with("convene") && word == subcommand)
+    })
+}
+
+/// Returns the container that runs `convene init`. With convene's image, the command omits the
+/// binary.
+pub fn init_container(objects: &Objects) -> Option<&Container> {
+    let mut containers = objects.pod_spec.init_containers.iter().flatten();
+    containers.find(|container| {
+        let words = arguments(container);
+        let has = |wanted: &str| words.iter().any(|word| word == wanted);
+        calls(&words, "init")
+            || words.first().is_some_and(|word| word == "init") && has("--") && has("agent")
+    })
+}
+
+pub fn is_convenes_init(objects: &Objects, container: &str) -> bool {
+    init_container(objects).is_some_and(|init| init.name == container)
+}
