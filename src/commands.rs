@@ -1,8 +1,8 @@
 //! The subcommands. Each reads its arguments, calls the module that does the work, and prints the
 //! result.
 
-/// Prints a line. Removes colours unless a terminal shows them. Ignores the error if the reader has
-/// closed the pipe, as `head` does.
+/// Like `println!`, but strips colors unless stdout is a terminal, and ignores a closed pipe (as
+/// with `| head`).
 macro_rules! print_line {
     ($($text:tt)*) => {{
         use std::io::Write;
@@ -45,7 +45,7 @@ use tracing::warn;
 pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
     if !cfg!(target_os = "linux") && needs_linux(&command) {
         let message =
-            "this command runs only on Linux, in the agent's container or beside the agent";
+            "this command runs only on Linux, in the agent's container or alongside the agent";
         return Err(Failure::new(Reason::InvalidConfiguration, message));
     }
     match command {
@@ -71,7 +71,7 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Whether a command looks at the agent's process, files and ports.
+/// Whether a command inspects the agent's process, files or ports.
 fn needs_linux(command: &Command) -> bool {
     match command {
         Command::Completions { .. } | Command::Version => false,
@@ -81,7 +81,7 @@ fn needs_linux(command: &Command) -> bool {
     }
 }
 
-/// Whether a command starts an agent that writes its log as JSON.
+/// Whether a command starts an agent with `log_json` enabled.
 pub fn logs_json(command: &Command) -> bool {
     let (Command::Run(RunArgs { command, .. }) | Command::Init(InitArgs { command, .. })) = command
     else {
@@ -97,7 +97,7 @@ fn warn_of(config: &Config) {
     }
 }
 
-/// Returns the settings and the saved state of an agent that another process started.
+/// Loads the config and persisted state of an agent that another process started.
 fn started(args: &DataDirArg) -> Result<(Config, Option<State>), Failure> {
     let (data_dir, running) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
@@ -109,24 +109,24 @@ fn started(args: &DataDirArg) -> Result<(Config, Option<State>), Failure> {
     Ok((config, state))
 }
 
-/// Says why no data directory was found. Without any setting, convene has tried the directory of
-/// Consul's image.
+/// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if
+/// that is unknown, the default of Consul's image.
 fn not_found(running: Option<&AgentCommand>, error: volume::Error) -> Failure {
     let why = match running {
         Some(agent) if agent.config.text("data_dir").is_some() => return error.into(),
         Some(agent) => format!(
-            "an agent runs here, but its data directory is unknown: {}. Run this command as the \
-             user of the agent, or",
+            "an agent is running here, but its data directory is unknown: {}. Run this command as \
+             the agent's user, or",
             agent.unclear.join("; ")
         ),
-        None => "found no agent that runs here, or several:".to_owned(),
+        None => "could not identify a single running agent:".to_owned(),
     };
     let message = format!("{why} set --data-dir to the agent's data directory");
     Failure::new(Reason::DataDirUnusable, message)
 }
 
-/// Returns the agent's data directory, and its command if it runs. Without `--data-dir`, this is
-/// the agent that runs in this container.
+/// Returns the agent's data directory, and its command if it is running. Without `--data-dir`,
+/// looks for the agent in this container.
 fn find_agent(args: &DataDirArg) -> (PathBuf, Option<AgentCommand>) {
     let (found, running) = running_agent(args.data_dir.as_deref()).unzip();
     let data_dir = args.data_dir.clone().or(found);

@@ -1,24 +1,24 @@
 //! convene starts and stops Consul servers on Kubernetes without losing their quorum.
 //!
-//! This library is only for the program `convene` and its tests. It is no stable API: any item can
-//! change in any release.
+//! This library exists only for the `convene` binary and its tests. It has no stable API: any item
+//! can change in any release.
 //!
 //! # Theory of operation
 //!
-//! `settings` reads the arguments and the agent's configuration. `server` starts the agent, runs it
-//! and stops it. To understand a start or a stop, you need only `server`.
+//! `settings` parses the arguments and the agent's config. `server` starts, supervises and stops
+//! the agent, and is all you need to read to understand startup and shutdown.
 //!
-//! The commands that a person runs are in the crate `convene-tools`, and those that keep running in
-//! the cluster in `convene-controllers`. Each is a feature, and the helper works without both.
+//! The commands that operators run are in the `convene-tools` crate, and the long-running
+//! controllers are in `convene-controllers`. Both are optional Cargo features.
 //!
-//! Four rules hold throughout:
-//! - convene never mistakes an answer of this server for an answer of another server.
-//! - If a query fails, convene never concludes that nothing exists.
-//! - convene saves each decision before it acts on the decision.
-//! - A server with data starts, even if Kubernetes or the other servers do not answer.
+//! Four invariants hold throughout:
+//! - A response from this server is never mistaken for a response from a peer.
+//! - A failed query is never treated as an empty result.
+//! - Every decision is persisted before convene acts on it.
+//! - A server with data starts even if Kubernetes or its peers are unreachable.
 //!
-//! The modules below are in groups. A module imports only from its own group and from the groups
-//! above that group. Hidden modules are public only for tests.
+//! The modules below are layered: each imports only from its own group and the groups above it.
+//! Hidden modules are public only for tests.
 
 mod formats;
 

@@ -1,9 +1,9 @@
-//! The parts of `--help` that clap cannot derive: the groups of commands, and an example of each.
+//! The parts of `--help` that clap cannot derive: subcommand groups and usage examples.
 
 use clap::Command;
 use clap::builder::StyledStr;
 
-/// The commands by where they run, each with its example.
+/// The subcommands and their examples, grouped by where they run.
 const GROUPS: [(&str, &[(&str, &str)]); 3] = [
     (
         "In the Pod",
@@ -48,13 +48,13 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
     ),
 ];
 
-/// Lists the commands in groups, and ends the help of each with its example.
+/// Groups the subcommand list, and appends an example to each subcommand's help.
 pub(super) fn complete(command: Command) -> Command {
     let template = template(&command);
     command.help_template(template).mut_subcommands(add_example)
 }
 
-/// Returns clap's usual layout, with the groups in place of its one list of commands.
+/// Returns clap's default help template, with the flat subcommand list replaced by groups.
 fn template(command: &Command) -> String {
     let header = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
@@ -83,7 +83,7 @@ fn add_example(command: Command) -> Command {
     command.after_help(short).after_long_help(long)
 }
 
-/// Returns the example of a command, as a line for a shell.
+/// Returns the example shell command for a subcommand.
 pub fn example(command: &str) -> Option<&'static str> {
     GROUPS
         .iter()

@@ -1,20 +1,20 @@
-//! What convene says about a wrong command line.
+//! Formats command-line usage errors.
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 
-/// Where clap keeps the words of the command line that its message repeats.
+/// The error context entries in which clap echoes user input.
 const REPEATED: [ContextKind; 3] = [
     ContextKind::InvalidArg,
     ContextKind::InvalidSubcommand,
     ContextKind::InvalidValue,
 ];
 
-/// clap's message about a command line, without secrets.
+/// A clap usage error with secrets redacted.
 #[derive(Debug)]
 pub struct Mistake {
-    /// The message in clap's layout and colours, without its last line about `--help`.
+    /// The styled clap message, without the trailing `--help` hint.
     message: String,
     /// The command that prints the help, such as `convene run --help`.
     help: String,
@@ -49,13 +49,13 @@ impl Mistake {
         Self { message, help }
     }
 
-    /// Returns the message for a person, with colours.
+    /// Returns the styled multi-line message for a terminal.
     pub fn text(&self) -> String {
         let Self { message, help } = self;
         format!("{message}\n\nFor more information, try '{help}'.")
     }
 
-    /// Returns the message for a log.
+    /// Returns the message as one unstyled line for a log.
     pub fn one_line(&self) -> String {
         let plain = StyledStr::from(&self.message).to_string();
         let lines: Vec<&str> = plain
@@ -68,7 +68,7 @@ impl Mistake {
     }
 }
 
-/// Says what to write instead, if a part of the agent's command stands among convene's arguments.
+/// Suggests a fix if part of the agent's command was passed as an argument to convene.
 fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<String> {
     let (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
@@ -86,12 +86,12 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
         }
     };
     Some(format!(
-        "convene's own flag is {instead}. Consul's flags stand after '--'"
+        "convene's own flag is {instead}. Consul's flags go after '--'"
     ))
 }
 
-/// Hides what follows `=`, since `provider=aws secret_access_key=…` has a secret. Keeps only a name
-/// before it: a gossip key ends with `=`.
+/// Redacts everything after `=`, as in `provider=aws secret_access_key=…`. The part before it is
+/// kept only if it looks like a name, because a Base64 gossip key ends with `=`.
 fn without_secret(word: &str) -> String {
     let Some((name, _)) = word.split_once('=') else {
         return word.to_owned();

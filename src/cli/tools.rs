@@ -1,47 +1,47 @@
-//! The flags of `doctor`, `inject` and `rescue`.
+//! Command-line flags of `doctor`, `inject` and `rescue`.
 
 use super::Output;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use std::path::PathBuf;
 
-/// What the exit codes of `rescue` mean.
+/// The exit code section of `rescue --help`.
 const RESCUE: &str = "\
 Exit codes:
-  0   Consul works
-  1   Consul does not work yet
-  69  the servers or the Kubernetes API could not be asked
-  75  the same command can succeed later
-  78  a person must decide";
+  0   the cluster is healthy
+  1   the cluster is not healthy yet
+  69  the servers or the Kubernetes API could not be queried
+  75  temporary failure; retry the same command later
+  78  the operator must make a decision";
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// table or json
+    /// Output format: table or json
     #[arg(long, short, env = "CONVENE_OUTPUT", default_value = "table")]
     pub output: Output,
-    /// Show only which servers lead and vote, again every two seconds
+    /// Show only the leader and the voters, refreshed every two seconds
     #[arg(long, short, env = "CONVENE_WATCH")]
     pub watch: bool,
 }
 
-/// Where the servers are, with the flags of `kubectl`.
+/// Selects the servers, using the same flags as `kubectl`.
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     /// The servers' StatefulSet [default: the only one that runs Consul]
     #[arg(value_name = "STATEFULSET")]
     pub name: Option<String>,
-    /// The same as the argument STATEFULSET
+    /// Alternative to the STATEFULSET argument
     #[arg(long, env = "CONVENE_STATEFUL_SET", value_name = "NAME")]
     pub stateful_set: Option<String>,
-    /// The servers' namespace [default: that of kubectl; in a Pod, the Pod's own]
+    /// The servers' namespace [default: kubectl's current namespace; in a Pod, the Pod's]
     #[arg(long, short, env = "CONVENE_NAMESPACE", value_name = "NAME")]
     pub namespace: Option<String>,
-    /// The context of the kubeconfig file [default: the current one]
+    /// The kubeconfig context [default: the current context]
     #[arg(long, env = "CONVENE_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// The kubeconfig file [default: those of KUBECONFIG, else ~/.kube/config]
+    /// The kubeconfig file [default: KUBECONFIG, or ~/.kube/config]
     #[arg(long, env = "CONVENE_KUBECONFIG", value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
 }
@@ -51,7 +51,7 @@ pub struct InjectArgs {
     /// The manifest, as YAML or JSON; `-` for standard input
     #[arg(value_name = "FILE", default_value = "-")]
     pub file: PathBuf,
-    /// The manifest, written as for kubectl
+    /// Alternative to the FILE argument, as in kubectl
     #[arg(
         long,
         short,
@@ -70,10 +70,10 @@ pub struct InjectArgs {
 pub struct RescueArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Carry out the plan; without this flag, only print it
+    /// Execute the plan instead of only printing it
     #[arg(long, env = "CONVENE_YES")]
     pub yes: bool,
-    /// The name or address of a server whose data is lost for ever, although its claim exists
+    /// Name or address of a server whose data is permanently lost, although its PVC still exists
     /// (repeatable)
     #[arg(
         long,
@@ -82,16 +82,16 @@ pub struct RescueArgs {
         value_delimiter = ','
     )]
     pub lost: Vec<String>,
-    /// Let later steps lose writes without asking: those on lost disks, and those most servers lack
+    /// Allow steps that lose writes: those only on lost disks, and those that most servers lack
     #[arg(long, env = "CONVENE_LOSE_WRITES")]
     pub lose_writes: bool,
-    /// Of two clusters, give up the one that is known to be smaller in every kind of data
+    /// If there are two clusters, discard the one known to be smaller in every kind of data
     #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER")]
     pub lose_smaller_cluster: bool,
-    /// If ACLs refuse a step and CONSUL_HTTP_TOKEN is not set, create a new management token
+    /// If ACLs deny a step and CONSUL_HTTP_TOKEN is not set, create a new management token
     #[arg(long, env = "CONVENE_RESET_ACL")]
     pub reset_acl: bool,
-    /// As the last step, replace all data of Consul by this snapshot
+    /// As the last step, replace all Consul data with this snapshot
     #[arg(long, env = "CONVENE_RESTORE", value_name = "FILE")]
     pub restore: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! `convene doctor`: shows a Consul cluster, and what is wrong with it. Exit code 1 with findings,
-//! 69 without the Kubernetes API.
+//! `convene doctor`: shows the state of a Consul cluster and diagnoses problems. Exits with 1 if
+//! there are findings, and with 69 if the Kubernetes API is unavailable.
 
 use crate::cli::Output;
 use crate::cli::tools::{ClusterArgs, DoctorArgs};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Clears a terminal, and moves the cursor to its top.
+/// The ANSI sequence that clears the screen and moves the cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
 pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
@@ -35,20 +35,20 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     Ok(code.into())
 }
 
-/// Finds the servers that the flags mean. `rescue` does it in the same way.
+/// Creates a collector for the servers that the flags select. Shared with `rescue`.
 pub(super) async fn collector(args: &ClusterArgs) -> Result<Collector, Failure> {
     let name = args.name.as_deref().or(args.stateful_set.as_deref());
     Collector::new(Target {
         kubeconfig: args.kubeconfig.as_deref(),
         context: args.context.as_deref(),
         namespace: args.namespace.as_deref(),
-        // `kubectl` prints a name after its kind, as in `statefulset.apps/consul`.
+        // Accept `kubectl get -o name` output, such as `statefulset.apps/consul`.
         stateful_set: name.and_then(|name| name.rsplit('/').next()),
     })
     .await
 }
 
-/// Shows the servers repeatedly, until the user presses Ctrl-C. Only the first query must succeed.
+/// Refreshes the server overview until interrupted. Only a failure of the first query is fatal.
 async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Failure> {
     let mut view = Ok(collector.collect().await?);
     loop {

@@ -1,11 +1,11 @@
-//! convene as the entrypoint of an image that is used like Consul's own. In that image,
-//! `docker-entrypoint.sh` is a link to convene.
+//! Entrypoint handling for the drop-in replacement of Consul's image, in which
+//! `docker-entrypoint.sh` is a symlink to convene.
 //!
-//! If the command is an agent, `convene run` starts the agent by the entrypoint script of Consul's
-//! image. Any other command goes to that script directly, as in Consul's image.
+//! An agent command is wrapped in `convene run`, which launches it through Consul's original
+//! entrypoint script. Any other command is passed straight to that script.
 //!
-//! `convene run` also starts this program a second time, under another name: that process becomes
-//! the agent here, before convene reads any flags (see [`Process::start`]).
+//! `convene run` also re-executes this binary under another name. That child process execs the
+//! agent here, before any flags are parsed (see [`Process::start`]).
 //!
 //! [`Process::start`]: crate::server::run::process::Process::start
 
@@ -17,12 +17,11 @@ use convene_report::Failure;
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Where the image keeps the entrypoint script of Consul's image (see `Dockerfile`).
+/// The path of Consul's original entrypoint script (see `Dockerfile`).
 const REAL: &str = "/usr/local/libexec/docker-entrypoint.sh";
 
-/// Returns the arguments for convene's command line. Changes them only if this program was started
-/// as `docker-entrypoint.sh`. Does not return if this process becomes the agent, or another
-/// command.
+/// Returns convene's command line, rewritten if the binary was invoked as `docker-entrypoint.sh`.
+/// Does not return if this process execs the agent or another command.
 pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, Failure> {
     let given: Vec<OsString> = given.into_iter().collect();
     if let Some((program, command)) = given.split_first()
@@ -43,8 +42,8 @@ pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStri
     // `convene run` has already prepared the agent, as in `convene run -- docker-entrypoint.sh
     // agent …`. Do not prepare it twice.
     let is_prepared = variable(PREPARED).is_some();
-    // An agent with `-dev`, which is the default in this image, keeps no data. Commands that start
-    // no agent keep none either.
+    // Only agents that persist data need convene. That excludes `-dev`, the image's default, and
+    // commands that start no agent.
     if is_prepared || AgentCommand::read(command.clone()).is_ok_and(|agent| !agent.keeps_data) {
         return Err(exec(&command, Launch::Unchanged));
     }

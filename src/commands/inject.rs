@@ -57,7 +57,7 @@ fn read_stdin() -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which is message PowerShell writes.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which is what PowerShell writes.
 fn decode(bytes: Vec<u8>) -> Option<String> {
     let unit = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,

@@ -1,4 +1,4 @@
-//! `convene install DIR`: copies this program into a volume that the agent's container mounts.
+//! `convene install DIR`: copies this binary into a volume that the agent's container mounts.
 
 use convene_report::{Failure, Reason};
 use std::fs;
@@ -15,7 +15,7 @@ pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes `target` whole or not at all.
+/// Copies the running binary to `target` atomically.
 fn copy_this_program(target: &Path) -> std::io::Result<()> {
     let new = target.with_extension("new");
     // `create_new` never follows a symlink, but fails on a leftover of an interrupted run.

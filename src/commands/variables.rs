@@ -1,4 +1,5 @@
-//! Warns of variables that only the entrypoint of Consul's image reads, if they have no effect.
+//! Warns about environment variables that have no effect because only the entrypoint of Consul's
+//! image reads them.
 
 use convene_consul::agent_command::AgentCommand;
 use convene_consul::entrypoint::ignored_in;
@@ -6,14 +7,14 @@ use convene_report::Reason;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
-/// For `run`, which starts the agent with its own variables.
+/// For `run`, whose environment the agent inherits.
 pub(super) fn warn_of_own(command: &AgentCommand) {
     command.ignored_variables().into_iter().for_each(ignored);
 }
 
-/// For `init`, which knows the agent's command, but not whether an entrypoint comes before it.
+/// For `init`, which has the agent's command but cannot tell whether an entrypoint wraps it.
 pub(super) fn warn_of_init_container(command: &AgentCommand) {
-    // In the agent's container, such a command is for the entrypoint.
+    // A command that starts with `agent` is passed to the entrypoint in the agent's container.
     if command.began_with_agent {
         return;
     }
@@ -27,8 +28,8 @@ pub(super) fn warn_of_init_container(command: &AgentCommand) {
     }
 }
 
-/// For `init`, which sees the variables of the agent's container only in its Pod. Without the right
-/// to read the Pod, only `convene doctor` can warn.
+/// For `init`, which can find the agent container's environment only in the Pod spec. Without
+/// permission to read the Pod, only `convene doctor` reports these variables.
 pub(super) fn warn_of_pod(pod: &Pod) {
     for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
         ignored_in(container, &[]).into_iter().for_each(ignored);

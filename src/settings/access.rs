@@ -1,5 +1,5 @@
-//! Finds out how to reach the agent's API: from the agent's configuration, and from the variables
-//! of Consul's CLI, which override it.
+//! Determines how to reach the agent's HTTP API, from the agent's config and the Consul CLI
+//! environment variables that override it.
 
 use super::address::{address, interfaces};
 use convene_consul::access::{AgentClient, Endpoint, HTTP_PORT, HTTPS_PORT, Secret, Token};
@@ -9,7 +9,7 @@ use convene_network::dns::Host;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-/// Reads the agent's configuration, then the variables.
+/// Builds the API client from the agent's config, then applies the environment variables.
 pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
     let has_http = agent.number("ports.http").is_none_or(|port| port > 0);
     let (protocol, default_port) = if has_http {
@@ -60,7 +60,7 @@ fn flag(name: &str) -> Option<bool> {
     parse_bool(&variable(name)?)
 }
 
-/// Whether an agent's API is in this Pod, or outside of Kubernetes on this host.
+/// Whether the endpoint is local to this Pod or, outside Kubernetes, to this host.
 pub(super) fn is_on_this_host(endpoint: &Endpoint) -> bool {
     match endpoint {
         Endpoint::Unix(_) => true,
@@ -70,8 +70,8 @@ pub(super) fn is_on_this_host(endpoint: &Endpoint) -> bool {
 
 /// Applies Consul's own `CONSUL_HTTP_*` variables.
 pub(super) fn with_variables(mut agent_client: AgentClient) -> AgentClient {
-    // Ignore the address of a Service, which may be set for applications: each call to it can reach
-    // another server.
+    // Ignore a Service address, which may be set for applications: each request to it could reach a
+    // different server.
     if let Some(endpoint) = http_addr().ok().flatten().filter(is_on_this_host) {
         agent_client.local = endpoint;
         agent_client.listener_of = None;

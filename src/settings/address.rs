@@ -1,4 +1,4 @@
-//! Reads the addresses in the agent's configuration, and finds those of this Pod.
+//! Parses the addresses in the agent's config, and detects the Pod IPs.
 
 use super::{Config, Role};
 use crate::volume::{DataDir, RENDERED_CONFIG};
@@ -12,10 +12,10 @@ use std::path::Path;
 /// Which address the agent advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Advertise {
-    /// The address of the Service with the Pod's name, else the Pod's address.
+    /// The address of the per-Pod Service, or else the Pod IP.
     Auto,
-    /// The address in the agent's own configuration. `None` if Consul itself must find it, for
-    /// example by a go-sockaddr template.
+    /// The address in the agent's config. `None` if only Consul can resolve it, as with some
+    /// go-sockaddr templates.
     Given(Option<IpAddr>),
 }
 
@@ -26,23 +26,23 @@ impl Advertise {
 }
 
 impl Config {
-    /// The one rule for the IP family of an agent and of its Service: IPv4, unless the Pod has only
-    /// IPv6. So a cluster keeps its family when Kubernetes gets a second one.
+    /// Selects the IP family of an agent and its Service: IPv4, unless the Pod is IPv6-only. A
+    /// cluster thus keeps its family when Kubernetes becomes dual-stack.
     pub fn uses_ipv6(&self) -> bool {
         !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
     }
 
-    /// Whether the agent's `bind_addr` is an IPv6 address, by the user's setting or by convene's.
+    /// Whether the effective `bind_addr`, set by the user or by convene, is an IPv6 address.
     pub fn binds_ipv6(&self) -> bool {
         let given = self.agent.text("bind_addr");
         let given = given.and_then(|text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok());
         given.map_or_else(|| self.uses_ipv6(), |ip| ip.is_ipv6())
     }
 
-    /// Keeps Consul's default for `bind_addr` on a server with IPv6 that has run with that default.
-    /// Consul gives virtual IPs the family of this setting, so `::` would change them.
+    /// Keeps Consul's default `bind_addr` on an IPv6 server that has already run with it. Consul
+    /// derives the IP family of virtual IPs from this setting, so `::` would change them.
     pub(super) fn keep_family_of_virtual_ips(&mut self) {
-        // With neither setting, Consul itself does not start with IPv6.
+        // Without either `advertise_addr` or `bind_addr`, Consul does not start on IPv6.
         let needs_no_bind = self.role == Role::Server
             && self.uses_ipv6()
             && self.agent.get("advertise_addr").is_some()
@@ -57,8 +57,8 @@ impl Config {
         }
     }
 
-    /// This server's own addresses: those of its Pod, and the address that the user set. If only
-    /// Consul can tell the agent's address, it is known once the agent runs.
+    /// Returns this server's addresses: the Pod IPs and any configured address. An address that
+    /// only Consul can resolve is included once the agent is listening.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let bound = self.agent.text("bind_addr");
         let is_unclear = bound.is_some_and(|bound| address(bound).is_none());
@@ -73,9 +73,8 @@ impl Config {
             .collect()
     }
 
-    /// The addresses and ports at which other servers may list this server. `advertise` is the
-    /// address that this server advertises. The port matters, since two servers can share an
-    /// address and use different ports.
+    /// Returns the RPC addresses at which peers may list this server, including `advertise`. The
+    /// port matters because two servers can share an IP address.
     pub fn own_server_ports(&self, advertise: Option<IpAddr>) -> BTreeSet<SocketAddr> {
         self.own_addresses()
             .into_iter()
@@ -92,9 +91,8 @@ fn ran_without_bind(data_dir: &Path) -> Option<bool> {
     Some(data.has_raft_data().ok()? && !rendered.contains("\"bind_addr\""))
 }
 
-/// Returns the address that the user set: `advertise_addr`, else `bind_addr`. If that is the Pod's
-/// address, returns `Auto`, since the address of a Service is better: it stays when the Pod is
-/// replaced.
+/// Returns the configured address: `advertise_addr`, or else `bind_addr`. A Pod IP yields `Auto`,
+/// because the per-Pod Service's address is preferable: it survives Pod replacement.
 pub(super) fn advertise(
     agent: &AgentConfig,
     pod_ips: &[IpAddr],
@@ -119,8 +117,8 @@ pub(super) fn advertise(
     Advertise::Auto
 }
 
-/// The addresses of this host that the agent may use. With `bind_addr`, another server may use
-/// another one.
+/// Returns the host addresses that the agent may use. If `bind_addr` is set, the remaining ones may
+/// belong to other servers.
 pub(super) fn bound_ips(agent: &AgentConfig) -> Vec<IpAddr> {
     let bound = agent.text("bind_addr").and_then(address);
     let bound = bound.filter(|ip| !ip.is_unspecified());
@@ -144,11 +142,10 @@ pub(super) fn address(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Evaluates a go-sockaddr template for these interfaces. `None` if only Consul can tell the
-/// result.
+/// Evaluates a go-sockaddr template against `interfaces`. `None` if only Consul can evaluate it.
 ///
-/// This is needed before the agent runs, when nobody can ask it yet. A template in `bind_addr`
-/// mostly results in the Pod's own address, and the server must then advertise its Service instead.
+/// The result is needed before the agent can be queried. A `bind_addr` template usually yields the
+/// Pod IP, in which case the server must advertise its per-Pod Service instead.
 fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     if let Some(name) = template.strip_prefix("GetInterfaceIP") {
         let name = name.trim().trim_matches(['"', '`']);
@@ -157,8 +154,8 @@ fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
             .find(|(interface, _)| interface == name)
             .map(|(_, ip)| *ip);
     }
-    // Most Pods have only one IPv4 address besides loopback. Every template that does not ask for
-    // loopback then results in that address.
+    // Most Pods have a single non-loopback IPv4 address, which any template that does not select
+    // loopback must yield.
     let mut others = interfaces
         .iter()
         .map(|(_, ip)| *ip)
@@ -187,8 +184,8 @@ pub(super) fn interfaces() -> Vec<(String, IpAddr)> {
     found.collect()
 }
 
-/// The addresses in `POD_IPS` or `POD_IP`. A wrong value is only a warning, since Consul itself
-/// does not read these variables.
+/// Parses `POD_IPS` or `POD_IP`. An invalid value is only a warning, because Consul does not read
+/// these variables.
 pub(super) fn pod_ips(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
     for name in ["POD_IPS", "POD_IP"] {
         if let Some(text) = variable(name) {
@@ -199,8 +196,7 @@ pub(super) fn pod_ips(warnings: &mut Vec<String>) -> Option<Vec<IpAddr>> {
             {
                 Ok(ips) => return Some(ips),
                 Err(_) => warnings.push(format!(
-                    "ignoring {name}: it must be one IP address, or several with commas between \
-                     them"
+                    "ignoring {name}: it must be one IP address or a comma-separated list"
                 )),
             }
         }
@@ -217,8 +213,8 @@ pub(super) fn host_ips() -> Vec<IpAddr> {
         .collect()
 }
 
-/// The addresses from which this host connects to others, IPv4 first. A link-local one does not
-/// count: on Amazon's EKS with IPv6, a Pod has one only to reach the Internet.
+/// Returns this host's source addresses for outbound connections, IPv4 first. Link-local addresses
+/// are excluded: on IPv6 EKS clusters, Pods have one only for Internet egress.
 pub(super) fn route_ips() -> Vec<IpAddr> {
     // Connecting a UDP socket sends nothing. The targets are reserved for documentation (RFC 5737,
     // RFC 3849).

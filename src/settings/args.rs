@@ -1,4 +1,4 @@
-//! The flags that several commands share, and their values.
+//! Flags shared by several commands, and their value parsers.
 
 use clap::{Args, ValueEnum};
 use convene_consul::source::Source;
@@ -6,14 +6,14 @@ use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 
 const DNS_PORT: u16 = 53;
-/// A longer duration could overflow when it is added to a time.
+/// Longer durations could overflow when added to an `Instant`.
 const MAX_DURATION: Duration = Duration::from_millis(u64::MAX);
 
 #[derive(Debug, Default, Args)]
 pub struct DiscoveryArgs {
     /// Where to find the other servers: statefulset, k8s:SELECTOR, dns:NAME, srv:NAME or
-    /// static:HOST,… (repeatable; separated by ; in the variable) [default: the StatefulSet, and
-    /// the agent's retry_join]
+    /// static:HOST,… (repeatable; semicolon-separated in the environment variable) [default: the
+    /// StatefulSet, and the agent's retry_join]
     #[arg(
         long,
         env = "CONVENE_DISCOVER",
@@ -21,8 +21,8 @@ pub struct DiscoveryArgs {
         value_delimiter = ';'
     )]
     pub discover: Vec<Source>,
-    /// Use this nameserver instead of those in resolv.conf (repeatable; separated by , in the
-    /// variable)
+    /// Use this nameserver instead of those in resolv.conf (repeatable; comma-separated in the
+    /// environment variable)
     #[arg(
         long,
         env = "CONVENE_NAMESERVER",
@@ -63,8 +63,8 @@ pub struct ShutdownArgs {
         default_value = "auto"
     )]
     pub leave: Leave,
-    /// The Pod's terminationGracePeriodSeconds. Servers use this value only if they cannot read the
-    /// Pod's own from the Kubernetes API
+    /// The Pod's terminationGracePeriodSeconds. Servers use this value only if they cannot read it
+    /// from the Kubernetes API
     #[arg(
         long,
         env = "CONVENE_GRACE_PERIOD",
@@ -85,7 +85,7 @@ pub enum AdoptVolume {
 pub enum Leave {
     /// Leave only if the server is scaled down, or will return at another address.
     Auto,
-    /// Leave at every stop.
+    /// Leave at every shutdown.
     Always,
     /// Never leave.
     Never,
@@ -95,11 +95,11 @@ fn expect(text: &str) -> Result<Option<u32>, String> {
     match text.trim().parse() {
         Ok(servers @ 1..=99) => Ok(Some(servers)),
         Err(_) if text.trim().eq_ignore_ascii_case("auto") => Ok(None),
-        _ => Err("allowed are auto and 1 to 99".to_owned()),
+        _ => Err("must be auto or a number from 1 to 99".to_owned()),
     }
 }
 
-/// A number alone means seconds, as in a Pod's terminationGracePeriodSeconds.
+/// Parses a duration. A bare number means seconds, as in `terminationGracePeriodSeconds`.
 pub fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
     let seconds = text.trim().parse().map(Duration::from_secs);
     let duration = seconds.or_else(|_| humantime::parse_duration(text))?;

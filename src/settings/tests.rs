@@ -113,7 +113,7 @@ fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
     }
 }
 
-/// `convene recover` beside plain Consul writes a state file with nothing about the agent.
+/// Run alongside plain Consul, `convene recover` writes a state file without agent settings.
 #[test]
 fn a_state_file_without_a_start_says_nothing_about_the_agent() {
     let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
@@ -126,7 +126,7 @@ fn a_state_file_without_a_start_says_nothing_about_the_agent() {
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
     let config = Config::of_started(None, Some(&state), Path::new("/tmp"));
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
-    // What is unknown is stored as it was.
+    // Unknown values round-trip unchanged.
     let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
     assert_eq!(
         (&written["server_port"], &written["raft_peers"]),

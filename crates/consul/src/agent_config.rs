@@ -1,4 +1,4 @@
-//! The agent's configuration, read and merged as Consul does it (`agent/config` of 1.22.6).
+//! The agent's config, parsed and merged the way Consul does (`agent/config` in 1.22.6).
 //!
 //! Later files override earlier ones, flags override files, and `-hcl` overrides flags. Lists are
 //! concatenated.
@@ -13,26 +13,25 @@ use std::path::{Path, PathBuf};
 
 pub const SERVER_PORT: u16 = 8300;
 pub const SERF_PORT: u16 = 8301;
-/// The default data directory, which is that of Consul's image.
+/// The default data directory of Consul's image.
 pub const DEFAULT_DATA_DIR: &str = "/consul/data";
 
-/// The language of a configuration file. The file's name ends with it, unless `-config-format` is
-/// set.
+/// The format of a config file. Taken from the file extension unless `-config-format` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Strict JSON, in UTF-8 or in an encoding such as Latin-1.
     Json,
-    /// HCL in UTF-8. A text that begins with `{` is read as JSON, with some mistakes allowed.
+    /// HCL in UTF-8. Input that starts with `{` is parsed as lenient JSON.
     Hcl,
 }
 
-/// What the user configured. Values of the wrong type are treated as not set, since Consul itself
-/// refuses them.
+/// The user's merged config. Values of the wrong type are treated as unset, because Consul rejects
+/// them anyway.
 #[derive(Clone, Default)]
 pub struct AgentConfig(Map<String, Value>);
 
-/// The settings that convene needs. It skips all others, so that their values need not be read, and
-/// thousands of services cost little time.
+/// The settings that convene uses. All others are skipped unparsed, which keeps configs with
+/// thousands of services fast.
 const NEEDED: &[&str] = &[
     "acl",
     "addresses",
@@ -80,12 +79,11 @@ const NEEDED: &[&str] = &[
 /// The settings in `NEEDED` that are lists.
 const LISTS: &[&str] = &["retry_join", "start_join"];
 
-/// The settings in `NEEDED` and in `tls` that are paths. Consul reads them from its working
-/// directory.
+/// The settings in `NEEDED` and in `tls` that are paths. Consul resolves them relative to its
+/// working directory.
 const PATHS: &[&str] = &["ca_file", "ca_path", "cert_file", "data_dir", "key_file"];
 
-/// The settings that convene saves in the state file, which all users can read. None of them is a
-/// secret.
+/// The settings persisted in the world-readable state file. None of them may be a secret.
 const SAVED: &[&str] = &[
     "acl.enabled",
     "addresses.http",
@@ -124,7 +122,7 @@ impl AgentConfig {
         keys.try_fold(self.0.get(first)?, |value, key| value.get(key))
     }
 
-    /// The text at `path`, unless it is empty.
+    /// The trimmed string at `path`, unless it is empty.
     pub fn text(&self, path: &str) -> Option<&str> {
         self.get(path)?
             .as_str()
@@ -139,7 +137,7 @@ impl AgentConfig {
         }
     }
 
-    /// The whole number at `path`. Drops a fraction, as Consul does.
+    /// The integer at `path`. Fractions are truncated, as in Consul.
     pub fn number(&self, path: &str) -> Option<i64> {
         match self.get(path)? {
             Value::String(text) => text.parse().ok(),
@@ -147,12 +145,12 @@ impl AgentConfig {
         }
     }
 
-    /// The port at `path`, unless it is turned off.
+    /// The port at `path`, unless it is disabled.
     pub fn port(&self, path: &str) -> Option<u16> {
         self.number(path)?.try_into().ok().filter(|port| *port > 0)
     }
 
-    /// Returns the certificates of a protocol: `https` or `internal_rpc`.
+    /// Returns the TLS files for `protocol`, which is `https` or `internal_rpc`.
     pub fn tls(&self, protocol: &str) -> Tls {
         let file = |key: &str| {
             tls_keys(protocol, key)
@@ -169,7 +167,7 @@ impl AgentConfig {
         }
     }
 
-    /// Returns the certificates for calls to other servers, if Consul itself calls them over TLS.
+    /// Returns the TLS settings for server RPC, if the agent uses TLS for outgoing RPC.
     pub fn servers_tls(&self) -> Option<Tls> {
         let is_set = |key: &str| {
             tls_keys("internal_rpc", key)
@@ -184,7 +182,7 @@ impl AgentConfig {
         })
     }
 
-    /// The servers that Consul joins: those of `retry_join` and of the older `start_join`.
+    /// The join addresses from `retry_join` and the deprecated `start_join`.
     pub fn joins(&self) -> Vec<&str> {
         let lists = ["retry_join", "start_join"]
             .into_iter()
@@ -197,27 +195,26 @@ impl AgentConfig {
             .collect()
     }
 
-    /// Whether a server without data forms a cluster alone, without asking any other server.
+    /// Whether an empty server bootstraps a single-server cluster without contacting any peer.
     pub fn bootstraps_alone(&self) -> bool {
         self.boolean("bootstrap") == Some(true) || self.number("bootstrap_expect") == Some(1)
     }
 
-    /// The name in the certificate of all servers: `server.DATACENTER.DOMAIN`.
+    /// The hostname in every server certificate: `server.DATACENTER.DOMAIN`.
     pub fn servers_name(&self) -> String {
         let datacenter = self.text("datacenter").unwrap_or("dc1").to_lowercase();
         let domain = self.text("domain").unwrap_or("consul").trim_matches('.');
         format!("server.{datacenter}.{domain}")
     }
 
-    /// The node ID that the user configured, in lower case. Consul uses it instead of the ID on the
-    /// volume.
+    /// The configured node ID, in lowercase. It takes precedence over the ID stored on the volume.
     pub fn node_id(&self) -> Option<String> {
         let id = self.text("node_id")?.to_lowercase();
         is_uuid(&id).then_some(id)
     }
 
-    /// The settings that `convene check`, `leave` and `recover` need if they cannot read the
-    /// agent's command.
+    /// The non-secret settings that `convene check`, `leave` and `recover` fall back on if they
+    /// cannot read the agent's command.
     pub fn without_secrets(&self) -> Map<String, Value> {
         let mut saved = Self::default();
         for key in SAVED {
@@ -225,7 +222,7 @@ impl AgentConfig {
                 saved.put(key, value.clone());
             }
         }
-        // An entry for a cloud, such as `provider=aws …`, may contain a secret.
+        // A cloud auto-join entry, such as `provider=aws …`, may contain a secret.
         let joins = self.joins().into_iter().filter(|join| !join.contains('='));
         let joins: Vec<_> = joins.collect();
         if !joins.is_empty() {
@@ -246,13 +243,13 @@ impl AgentConfig {
         }
     }
 
-    /// Makes all paths absolute. `directory` is the agent's working directory. Without it, a
-    /// relative path is unknown.
+    /// Resolves relative paths against the agent's working directory. If `directory` is `None`,
+    /// they become unknown.
     pub fn resolve_paths(&mut self, directory: Option<&Path>) {
         resolve_paths(&mut self.0, directory);
     }
 
-    /// Merges the content of a file. An error quotes nothing, since the content may hold secrets.
+    /// Merges a config file. Errors never quote the content, which may hold secrets.
     pub fn merge(&mut self, content: &[u8], format: Format) -> Result<(), String> {
         let values = match format {
             _ if content.is_empty() => return Ok(()),
@@ -272,8 +269,8 @@ impl AgentConfig {
     }
 }
 
-/// A TLS setting may be in the protocol's own section, in `tls.defaults`, or at the top level. The
-/// first one counts.
+/// Returns the keys of a TLS setting in order of precedence: the protocol's section,
+/// `tls.defaults`, and the top level.
 fn tls_keys(protocol: &str, key: &str) -> [String; 3] {
     [
         format!("tls.{protocol}.{key}"),
@@ -299,18 +296,18 @@ fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
     }
 }
 
-/// Returns a path that was written for a process with this working directory. `None` if that
-/// directory is needed, but unknown.
+/// Resolves `path` against another process's working directory. `None` if the path is relative and
+/// the directory is unknown.
 pub fn absolute(path: &Path, directory: Option<&Path>) -> Option<PathBuf> {
     if path.is_absolute() {
         Some(path.to_owned())
     } else {
-        // This also removes the first part of `./data`.
+        // Collecting the components drops the `.` of `./data`.
         Some(directory?.join(path).components().collect())
     }
 }
 
-/// Replaces each list with one value by that value, since Consul does that too.
+/// Recursively unwraps single-element lists, as Consul does.
 fn only(value: Value) -> Value {
     match value {
         Value::Array(mut list) if list.len() == 1 => only(list.remove(0)),
@@ -322,7 +319,7 @@ fn only(value: Value) -> Value {
     }
 }
 
-/// The needed settings of a JSON object.
+/// A JSON object filtered to the keys in `NEEDED` during deserialization.
 struct Needed(Map<String, Value>);
 
 impl<'de> Deserialize<'de> for Needed {
@@ -350,7 +347,7 @@ impl<'de> Visitor<'de> for Needed {
     }
 }
 
-/// Reads a boolean as Go's `strconv.ParseBool` does.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "1" | "t" | "true" => Some(true),

@@ -1,5 +1,5 @@
-//! Chooses the address that this server advertises: that of the Service with the Pod's name, which
-//! outlives the Pod, or else the Pod's.
+//! Chooses the address to advertise: that of the per-Pod Service, which outlives the Pod, or else
+//! the Pod IP.
 
 use crate::server::kubernetes::KubeApi;
 use crate::server::peers::{EMPTY_GREETING, GREETING, OwnService, greeting, service_addresses};
@@ -19,11 +19,11 @@ use tracing::warn;
 /// How long to wait until a Service routes to a new Pod. kube-proxy usually needs one to two
 /// seconds.
 const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long to wait for a Service that did not work at an earlier start: it may only have the Pod's
-/// name by chance.
+/// The shorter timeout for a Service that did not work at an earlier start. It may share the Pod's
+/// name by coincidence.
 const UNLIKELY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of one attempt. While kube-proxy sets up a Service, packets get lost, and a new
-/// attempt is faster than waiting.
+/// The timeout per connection attempt. Packets are dropped while kube-proxy programs a Service, so
+/// reconnecting is faster than waiting for a retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,20 +32,19 @@ pub struct Advertised {
     pub ip: Option<IpAddr>,
     /// Whether the address stays the same when the Pod is replaced.
     pub outlives_pod: bool,
-    /// All addresses of this server's own Service. Other servers may still list this server at any
-    /// of them.
+    /// All addresses of the per-Pod Service. Peers may still list this server at any of them.
     pub service: Vec<IpAddr>,
 }
 
-/// Finds the address that this server should advertise, and waits until the server can connect to
-/// itself there. A leader must be able to do that, since Consul's autopilot connects to every
-/// server at its advertised address, including the leader itself.
+/// Determines the address to advertise, and waits until the server can connect to itself there. A
+/// leader needs that, because autopilot connects to every server's advertised address, including
+/// the leader's own.
 pub async fn find(
     config: &Config,
     kube: &KubeApi,
     state: Option<&State>,
 ) -> Result<Advertised, Failure> {
-    // Any other Pod than that of a StatefulSet has the name of a Service only by chance.
+    // Outside a StatefulSet, a Service with the Pod's name is a coincidence.
     if config.ordinal.is_none() || config.advertise != Advertise::Auto {
         return Ok(of_pod(config, Vec::new()));
     }
@@ -53,14 +52,14 @@ pub async fn find(
         .filter(|state| state.outlives_pod)
         .and_then(|state| state.advertise);
     let service = match service_addresses(config, kube, &config.pod_name).await {
-        // A missing address is an error only at a server's first start. Later, the server keeps the
-        // address that it had.
+        // A Service without an address is fatal only at the first start. Later, the server keeps
+        // its previous address.
         Ok(OwnService {
             problem: Some(failure),
             ..
         }) if state.is_none() => return Err(failure),
-        // The server keeps its address too if only DNS answered, which does not know load
-        // balancers.
+        // Also keep the previous address if only DNS responded, because DNS does not return load
+        // balancer addresses.
         Ok(OwnService {
             problem,
             addresses,
@@ -70,8 +69,8 @@ pub async fn find(
         Err(error) => {
             warn!(
                 reason = %Reason::ServiceUnknown, %error,
-                "could not find out whether this server has its own Service. The server keeps the \
-                 Service's address from its last start, or else advertises the Pod's address"
+                "could not look up the per-Pod Service; advertising its address from the last \
+                 start if there is one, or else the Pod's address"
             );
             before.into_iter().collect()
         }
@@ -91,15 +90,14 @@ pub async fn find(
     if config.overrides.get("advertise_addr").is_some() {
         warn!(
             reason = %Reason::SettingOverridden, setting = "advertise_addr",
-            "a flag of the agent overrides advertise_addr = {ip}, the address of this server's own \
-             Service. So the server leaves the cluster at each restart: remove that flag from the \
-             commands of both containers"
+            "an agent flag overrides advertise_addr = {ip}, the address of the per-Pod Service, so \
+             the server leaves the cluster at each restart: remove that flag from the commands of \
+             both containers"
         );
         return Ok(of_pod(config, service));
     }
-    // If this server advertised the same address before, do not wait until the address works. The
-    // other servers already know it, and connect again as soon as the Service routes to the new
-    // Pod.
+    // Skip the reachability check if the address is unchanged. Peers already have it, and reconnect
+    // as soon as the Service routes to the new Pod.
     let worked = state.is_none_or(|state| state.outlives_pod);
     let limit = if worked {
         SERVICE_READY_TIMEOUT
@@ -123,8 +121,8 @@ pub async fn find(
     Ok(of_pod(config, service))
 }
 
-/// Chooses the address of this Pod. `service` has the addresses of the server's own Service, if
-/// any, since other servers may still list it there.
+/// Advertises the Pod IP, or the configured address. `service` holds the addresses of the per-Pod
+/// Service, if any, because peers may still list this server there.
 pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
     Advertised {
         ip: match config.advertise {
@@ -136,8 +134,8 @@ pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
     }
 }
 
-/// Chooses the address of a client. Consul finds an IPv4 address itself, but of IPv6 only a public
-/// one.
+/// Chooses a client agent's address. Consul detects IPv4 addresses, but IPv6 addresses only if they
+/// are public.
 pub fn of_client(config: &Config) -> Advertised {
     let must_tell = config.uses_ipv6() && config.advertise == Advertise::Auto;
     Advertised {
@@ -146,7 +144,7 @@ pub fn of_client(config: &Config) -> Advertised {
     }
 }
 
-/// Whether a connection to `ip` reaches this process, while [`greet`] runs.
+/// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
 async fn reaches_itself(config: &Config, ip: IpAddr, limit: Duration) -> bool {
     let (address, begun) = ((ip, config.server_port).into(), Instant::now());
     while begun.elapsed() < limit {
@@ -160,8 +158,9 @@ async fn reaches_itself(config: &Config, ip: IpAddr, limit: Duration) -> bool {
     false
 }
 
-/// Tells other servers that this one is being prepared, and whether it has data. Listens only at
-/// its own addresses, since other processes may use the same port at this host's other ones.
+/// Serves the greeting, which signals to peers that this server is starting and whether it has
+/// data. Binds only this server's addresses, because other processes on the host may use the same
+/// port.
 pub async fn greet(config: &Config, has_data: bool) -> Infallible {
     let text = if has_data {
         GREETING.to_owned()

@@ -1,4 +1,4 @@
-//! Records a start before the agent runs: in the cluster marker, and on the volume.
+//! Records a start in the cluster marker and on the volume before the agent is launched.
 
 use super::advertise::Advertised;
 use super::decide::{
@@ -15,8 +15,8 @@ use crate::volume::State;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
-/// Records a start, in the marker and on the volume. Returns an obstacle in its place if the start
-/// needs the marker, and the marker has changed so that the start is not right any more.
+/// Records a start in the marker and on the volume. Returns a different decision if the start
+/// requires a marker update and a concurrent change to the marker has invalidated it.
 pub(super) async fn record_start(
     context: &Context,
     start: Start,
@@ -54,7 +54,7 @@ pub(super) async fn record_start(
     Ok(Decision::Start(start))
 }
 
-/// Tries again while other servers change the marker, as long as the start stays right.
+/// Retries on write conflicts, for as long as the start remains valid.
 async fn try_record_start(
     context: &Context,
     start: Start,
@@ -80,14 +80,14 @@ async fn try_record_start(
     }
 }
 
-/// Whether the start must wait until the marker is written. A server with data does not wait, and
-/// neither does a server whose wait a person has ended.
+/// Whether the start is blocked until the marker is written. It is not if the server keeps its
+/// data, or if the operator forced the start.
 fn needs_marker(start: Start, facts: &StartFacts<'_>) -> bool {
     (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
 }
 
-/// Checks that a start is still right with a marker that has changed since the decision. Any other
-/// start needs new answers from the other servers, so it counts as an obstacle.
+/// Revalidates a start against a marker that changed after the decision. A different kind of start
+/// would need fresh responses from the peers, so it becomes a wait.
 fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
     match &facts.marker {
         MarkerStatus::Present(_) => match decide(facts) {
@@ -100,12 +100,12 @@ fn recheck(start: Start, facts: &StartFacts<'_>) -> Decision {
         MarkerStatus::Unreadable(why) => wait(Reason::ClusterMarkerUnreadable, why),
         MarkerStatus::Unused => wait(
             Reason::ClusterMarkerUnreadable,
-            "convene may no longer read the cluster marker",
+            "permission to read the cluster marker was revoked",
         ),
     }
 }
 
-/// Returns where this server's node ID comes from if it starts empty.
+/// Returns the source of this server's node ID if it starts empty.
 fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
     let agent = &context.config.agent;
     if let Some(id) = agent.node_id() {
@@ -120,7 +120,7 @@ fn node_id(context: &Context, start: Start, discovery: &Discovery) -> NodeId {
     }
 }
 
-/// Returns what the state file says about the agent.
+/// Builds the agent settings to persist in the state file.
 pub(super) fn settings(
     context: &Context,
     address: &Advertised,
@@ -128,7 +128,7 @@ pub(super) fn settings(
 ) -> State {
     let config = &context.config;
     let ordinal = config.ordinal.as_ref();
-    // A file that convene cannot read may change any default.
+    // An unreadable config file may override any default.
     let knows_all = !config.has_unread_files;
     let knows_port = knows_all || config.agent.get("ports.server").is_some();
     State {

@@ -1,12 +1,12 @@
-//! Names the user's `-node` or `-node-id` where it is the cause of a wait. Nothing here decides
-//! whether a server starts.
+//! Diagnoses waits caused by a user-supplied `-node` or `-node-id`. This only affects what is
+//! reported, never whether a server starts.
 
 use super::decide::{Decision, StartFacts, decide};
 use crate::settings::Config;
 use convene_report::{Failure, Reason};
 use tracing::warn;
 
-/// Returns the obstacle, with another reason and message if one of these flags has caused it.
+/// Replaces `obstacle` with a more specific failure if one of these flags caused it.
 pub(super) fn explain(obstacle: Failure, config: &Config, facts: &StartFacts<'_>) -> Failure {
     let cause = match obstacle.reason {
         Reason::VolumeOutdated => changed_id(facts),
@@ -16,7 +16,7 @@ pub(super) fn explain(obstacle: Failure, config: &Config, facts: &StartFacts<'_>
     cause.unwrap_or(obstacle)
 }
 
-/// Warns if the agent starts with another node ID than its data had.
+/// Warns if the configured node ID differs from the one stored with the data.
 pub(super) fn warn_of_new_id(facts: &StartFacts<'_>) {
     if let Some(old_id) = &facts.replaced_id {
         warn!(
@@ -27,18 +27,18 @@ pub(super) fn warn_of_new_id(facts: &StartFacts<'_>) {
     }
 }
 
-/// Finds data that would start with the volume's own node ID.
+/// Detects a server that would start if it used the node ID stored on its volume.
 fn changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
     let mut without_flag = facts.clone();
     without_flag.volume.node_id = Some(facts.replaced_id.clone()?);
-    let message = "waiting for a leader, since -node-id or node_id is not the ID of the data on \
-                   this volume. That data is untouched. Remove the setting, and delete this Pod: \
-                   the server then starts with its data";
+    let message = "waiting for a leader, because -node-id or node_id does not match the data on \
+                   this volume. That data is untouched. Remove the setting and delete this Pod to \
+                   start the server with its data";
     matches!(decide(&without_flag), Decision::Start(_))
         .then(|| Failure::new(Reason::NodeIdChanged, message))
 }
 
-/// Finds another server that runs, and has the name or the node ID that the user gave this one.
+/// Detects a running peer that already has this server's configured node name or node ID.
 fn shared_flag(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
     facts.discovery.in_cluster().find_map(|(peer, view)| {
         let mut servers = view.servers().iter();
@@ -51,8 +51,8 @@ fn shared_flag(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
             return None;
         };
         let message = format!(
-            "waiting, since {} runs, and Consul lists it with this server's {flag}. Each server \
-             needs its own: remove that setting, and start this server again",
+            "waiting, because {} is already running with this server's {flag}. The value must be \
+             unique: remove that setting and restart this server",
             peer.name
         );
         Some(Failure::new(reason, message))

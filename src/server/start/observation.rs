@@ -1,5 +1,5 @@
-//! What a starting server finds out before it decides: from its volume, from the cluster marker,
-//! and from the other servers. Nothing here writes.
+//! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
+//! Read-only.
 
 use super::decide::{Expect, StartFacts, needs_no_answer};
 use crate::server::cluster::claims::{self, deleted_claim};
@@ -18,19 +18,18 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long a new server waits before it looks up the other Pods in DNS. Kubernetes' nameservers
-/// can remember for 30 s that a Pod has no address yet. That would delay the agent's own lookups
-/// too.
+/// How long a new server delays its first DNS lookup of the other Pods. Cluster DNS can cache a
+/// negative response for 30 s, which would also delay the agent's own lookups.
 const DNS_DELAY: Duration = Duration::from_secs(1);
-/// How long a server with data asks the others if their answers cannot change its decision.
+/// The discovery timeout for a server with data whose decision does not depend on its peers.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the first server waits until the Kubernetes API has the addresses of the others.
-/// kubelet reports a Pod's address a second or two after its first container has started.
+/// How long the first server waits for the other Pod IPs to appear in the Kubernetes API. The
+/// kubelet reports a Pod IP a second or two after the Pod's first container starts.
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, asks the other servers, and returns all that [`super::decide`] needs. `own`
-/// has this server's addresses, and `begun` is the time at which it began to look for the others.
+/// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own` holds
+/// this server's addresses, and `begun` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,
@@ -46,7 +45,7 @@ pub(super) async fn observe<'a>(
     if let Some(state) = &volume.state {
         match claims::peer_on_old_claim(context, state).await {
             Ok(peer) => peer_on_old_claim = peer,
-            // Without the claims, the marker does not show whether this volume is an older copy.
+            // Without the PVCs, the marker cannot show whether this volume is a stale copy.
             Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
         }
     }
@@ -111,8 +110,8 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, begun: Instant)
     }
 }
 
-/// Asks the running agents for their names, if they have a cluster without a leader. A server that
-/// has moved is found among the voters only by its name.
+/// Fetches the node names of running peers if their cluster has no leader. A server whose address
+/// has changed can be matched to a voter only by name.
 async fn add_node_names(context: &Context, discovery: &mut Discovery) {
     if !discovery
         .in_cluster()
@@ -125,7 +124,8 @@ async fn add_node_names(context: &Context, discovery: &mut Discovery) {
     join_all(asked).await;
 }
 
-/// An agent lists itself among its members, and nobody else at its address for long.
+/// Derives a peer's node name from its gossip member list, where it is the only live member at its
+/// address, apart from brief overlaps.
 async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
     let address = peer.gossip_address(context.config.serf_port)?;
     let mut members = gossip::members(context, address).await?;
@@ -138,8 +138,8 @@ async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
     Some(member.name)
 }
 
-/// Whether no other server runs yet, and the Kubernetes API lacks the address of one. Servers that
-/// start together would then miss each other. A server that starts later finds this one.
+/// Whether no peer is running yet and the Kubernetes API still lacks a peer's Pod IP. Servers that
+/// start concurrently would then miss each other, whereas one that starts later finds this one.
 fn is_early(config: &Config, discovery: &Discovery) -> bool {
     let Discovery {
         peers, replicas, ..
@@ -156,10 +156,12 @@ fn is_early(config: &Config, discovery: &Discovery) -> bool {
     1 + peers.len() < expected || peers.iter().any(|peer| peer.address().is_none())
 }
 
-/// Finds out which other empty servers have lost their data permanently. They record that
-/// themselves, but perhaps later: then this server would miss the election, and join 20 s later.
-/// Voters that were scaled down have no Pod that could record it, so they count as empty servers.
-/// Returns the UIDs of the deleted claims.
+/// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
+/// deleted PVCs.
+///
+/// Each records its own loss, but if this server waited for that, it could miss the election and
+/// join 20 s later. Scaled-down voters have no Pod to record the loss, so they are treated as
+/// empty.
 async fn find_other_losses(
     context: &Context,
     marker: &Marker,
@@ -191,8 +193,8 @@ async fn find_other_losses(
     lost
 }
 
-/// Finds the Raft peer of a server without a Pod by its Service, and takes it for an empty server.
-/// Returns false if there is none, or if somebody answers there.
+/// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.
+/// Returns false if there is no such peer, or if something responds at that address.
 async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
     let service = service_by_api(&context.config, &context.kube, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();

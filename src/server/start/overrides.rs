@@ -1,5 +1,5 @@
-//! Flags of the agent that override what `convene init` renders. It can only write a file, and for
-//! Consul, each flag counts more than any file.
+//! Detects agent flags that override the config rendered by `convene init`. `init` can only write a
+//! file, and in Consul, flags take precedence over files.
 
 use crate::server::context::Context;
 use crate::settings::Role;
@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 use tracing::warn;
 
-/// Notices `-bootstrap` and `-bootstrap-expect=1` if only the agent's own container has them. That
-/// matters only for a server without data.
+/// Picks up `-bootstrap` or `-bootstrap-expect=1` from the Pod spec, in case only the agent's
+/// container has the flag. It only matters for a server without data.
 pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
     let Context { config, data, .. } = context;
     let is_empty_server =
@@ -24,8 +24,8 @@ pub fn add_bootstrap_flag_of_pod(context: &mut Context, pod: &Pod) {
     }
 }
 
-/// Whether a container runs an agent with the rendered file, and with a flag by which the agent
-/// forms a cluster alone.
+/// Whether a container runs an agent that uses the rendered config and has a flag that bootstraps a
+/// single-server cluster.
 fn forces_bootstrap(container: &Container) -> bool {
     let words = container.command.iter().chain(&container.args).flatten();
     let flags: Vec<&str> = words
@@ -37,13 +37,13 @@ fn forces_bootstrap(container: &Container) -> bool {
         && with_flags(AgentConfig::default(), flags.into_iter()).bootstraps_alone()
 }
 
-/// Warns of each rendered setting that a flag undoes.
+/// Warns about each rendered setting that a flag overrides.
 pub(super) fn warn_of_overrides(overrides: &AgentConfig, rendered: &Value) {
     for setting in overridden(overrides, rendered) {
         warn!(
             reason = %Reason::SettingOverridden, setting,
-            "a flag of the agent overrides the {setting} that convene has chosen: remove that flag \
-             from the commands of both containers"
+            "an agent flag overrides the {setting} that convene has chosen: remove that flag from \
+             the commands of both containers"
         );
     }
 }
@@ -56,8 +56,8 @@ fn overridden<'a>(overrides: &AgentConfig, rendered: &'a Value) -> Vec<&'a str> 
             Value::Number(value) => overrides
                 .number(key)
                 .is_some_and(|flag| Some(flag) != value.as_i64()),
-            // convene renders a text only if the user has not set it, or an address, which
-            // `advertise` compares. Consul joins lists.
+            // Strings are rendered only if the user has not set them, except for the address, which
+            // `advertise` checks. Lists are concatenated rather than overridden.
             _ => false,
         })
         .map(|(key, _)| key.as_str())

@@ -1,7 +1,7 @@
 //! Replaces a damaged state file.
 //!
-//! That file says whose volume this is, and whether its data is old. So a server starts without it
-//! only if something else shows that the volume is its own.
+//! The state file records which server owns the volume and whether its data is stale. A server
+//! therefore starts without it only if there is other evidence that it owns the volume.
 
 use super::decide::StartFacts;
 use crate::server::cluster::marker::MarkerStatus;
@@ -18,14 +18,14 @@ pub(super) async fn replace_if_safe(
     let Some(damage) = &facts.damage else {
         return Ok(());
     };
-    // Outside of Kubernetes, convene never compares a volume with its server.
+    // Volume ownership is only checked on Kubernetes.
     let needs_proof = facts.volume.has_data && context.config.namespace.is_some();
     if needs_proof && !is_own_volume(context, facts).await {
         return Ok(());
     }
     let message = format!(
-        "{STATE} is damaged ({damage}). Consul's data stays as it is, and convene writes a new \
-         state file. The damaged file is now {DAMAGED_STATE}"
+        "{STATE} is damaged ({damage}). Consul's data is untouched, and convene writes a new \
+         state file. The damaged file was renamed to {DAMAGED_STATE}"
     );
     context
         .events
@@ -46,12 +46,12 @@ async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
         .or_else(|| listed_by_marker(facts));
     let is_listed = listed.is_some() && listed == facts.volume.node_id.as_ref();
     match &facts.marker {
-        // On another claim, the volume is a copy.
+        // A volume on a different PVC is a copy.
         MarkerStatus::Present(marker) => {
             let recorded = marker.claim_of(facts.pod_name).map(|claim| &claim.uid);
             is_listed && recorded == context.claim().await.map(|claim| &claim.uid)
         }
-        // Without a marker, no data counts as old.
+        // Without a marker, data is never considered stale.
         MarkerStatus::Unused => {
             is_listed || last_node_name(context).as_deref() == Some(facts.node_name)
         }
@@ -59,8 +59,8 @@ async fn is_own_volume(context: &Context, facts: &StartFacts<'_>) -> bool {
     }
 }
 
-/// Returns the node ID that the marker has for this server, if the others list it. After a stop of
-/// all servers, they know no name for that ID.
+/// Returns this server's node ID from the marker, if a peer lists that ID. After a full outage,
+/// peers list IDs without node names.
 fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
     let id = facts.marker.content()?.node_ids.get(facts.pod_name)?;
     facts
@@ -71,7 +71,7 @@ fn listed_by_marker<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
         .then_some(id)
 }
 
-/// Returns the name that convene last gave the agent of this volume.
+/// Returns the node name from the config last rendered on this volume.
 fn last_node_name(context: &Context) -> Option<String> {
     let rendered = context.data.read(RENDERED_CONFIG).ok()??;
     let rendered: Value = serde_json::from_str(&rendered).ok()?;

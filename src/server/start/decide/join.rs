@@ -1,4 +1,4 @@
-//! The rule `Join`: when an empty server may join a cluster that exists.
+//! The `Join` rule: when an empty server may join an existing cluster.
 
 use super::vote::vote;
 use super::{Decision, Rule, StartFacts, wait};
@@ -8,12 +8,12 @@ use crate::server::peers::{Peer, View};
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 
-/// `Join`: join as an empty server, but only when the cluster cannot ask for this server's vote any
-/// more. Otherwise, this server could help to elect a leader that lacks acknowledged writes.
+/// Joins as an empty server, but only once the cluster can no longer request this server's vote.
+/// Otherwise it could help elect a leader that lacks acknowledged writes.
 ///
-/// That is certain when each Raft peer has removed this server. It is certain too when a majority
-/// of the voters has, and sees the same leader: every other majority overlaps with it. No timeout
-/// makes it certain.
+/// That is guaranteed once every Raft peer has removed this server, or once a majority of the
+/// voters has removed it and reports the same leader, because any two majorities overlap. No
+/// timeout can guarantee it.
 pub fn join(facts: &StartFacts<'_>) -> Decision {
     if has_each_peer_removed_this(facts) {
         return Decision::Start(Rule::Join.start());
@@ -27,10 +27,10 @@ pub fn join(facts: &StartFacts<'_>) -> Decision {
     wait_for_removal(facts, leading, view, leader)
 }
 
-/// Raft looks for a voter by its node ID, and else at its address. So either makes this server the
-/// voter. The name stands for a node ID that only Consul knows, such as that of the host.
+/// Whether `view` still lists this server. Raft matches a voter by node ID or else by address, so
+/// either counts. The node name covers IDs that only Consul has, such as a host-based one.
 fn lists_this(facts: &StartFacts<'_>, view: &View) -> bool {
-    // The node ID of old data goes into the archive with that data.
+    // The node ID of stale data is archived along with that data.
     let Volume {
         node_id, has_data, ..
     } = &facts.volume;
@@ -55,17 +55,18 @@ fn has_each_peer_removed_this(facts: &StartFacts<'_>) -> bool {
         })
 }
 
-/// Whether a majority of the voters has removed this server and sees the leader. `view` is that of
-/// the leader.
+/// Whether a majority of the voters has removed this server and follows the leader. `view` is the
+/// leader's view.
 fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
-    // Without the right to read who votes, only the agreement of all Raft peers is certain. But
-    // without a marker, no convene may be able to remove a dead one, so that could take for ever.
+    // Without permission to read the voter list, only unanimity is safe. A majority is still
+    // accepted without a marker, where convene may be unable to remove a dead peer and would wait
+    // forever.
     if view.servers.is_none() && facts.marker != MarkerStatus::Unused {
         return false;
     }
     let voters = view.possible_voters();
-    // A server that ran during `convene recover` still has the earlier Raft peers, until the leader
-    // adds it. It could win an election among those, with the vote of this empty server.
+    // A server that was running during `convene recover` keeps its previous Raft configuration
+    // until the leader adds it. It could win an election there with this empty server's vote.
     let another_lists_this = facts.discovery.in_cluster().any(|(peer, view)| {
         lists_this(facts, view) && !voters.iter().any(|voter| peer.is_at(voter.ip()))
     });
@@ -77,7 +78,7 @@ fn has_majority_removed_this(facts: &StartFacts<'_>, view: &View) -> bool {
         .most_follow_leader(|view| !lists_this(facts, view))
 }
 
-/// Returns what this server waits for, before it can join the cluster of this leader.
+/// Returns the decision for a server that cannot join this leader's cluster yet.
 fn wait_for_removal(
     facts: &StartFacts<'_>,
     leading: &Peer,
@@ -124,8 +125,8 @@ fn wait_for_removal(
     wait(
         reason,
         format!(
-            "waiting until a majority of the voters sees leader {leader}: {missing} does not. If \
-             that server is permanently lost, remove it: consul operator raft remove-peer \
+            "waiting until a majority of the voters reports leader {leader}: {missing} does not. \
+             If that server is permanently lost, remove it: consul operator raft remove-peer \
              -address={missing}"
         ),
     )

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS: &str = "consul-server-2";
 
-/// Changes what the volume and the marker say.
+/// Modifies the volume state and the marker.
 type Change = (fn(&mut State), fn(&mut Marker));
 
 fn ip(number: u8) -> IpAddr {
@@ -182,7 +182,7 @@ impl World {
         assert_eq!(self.decide(), Decision::Start(started));
     }
 
-    /// The server archives its data, and joins as an empty one.
+    /// Asserts that the server archives its data and starts empty.
     #[track_caller]
     fn starts_anew(self, rule: Rule) {
         let started = Start {
@@ -220,7 +220,7 @@ fn two_with(listed: &[u8]) -> Vec<Peer> {
     ]
 }
 
-/// Returns how the server starts if a person ends its wait.
+/// Returns the rule that applies if the operator forces the start.
 fn told_to_start(world: World) -> Option<Rule> {
     let told = world.with_facts(|facts| start_now(facts, &decide(facts).obstacle()));
     assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
@@ -366,7 +366,7 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
         })
     };
     let olds: [Change; 6] = [
-        // The server has begun again with an empty volume.
+        // The server has since started over with an empty volume.
         (
             |_| (),
             |marker| {
@@ -377,7 +377,7 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
         (of_an_earlier_cluster, keeps),
         // A recovery on this volume was followed by one on another server.
         (prepared, |marker| marker.record_recovery("later", None)),
-        // The volume or the marker says it outright.
+        // The volume or the marker explicitly flags the data as stale.
         (|state| state.is_outdated = true, keeps),
         (
             |_| (),
@@ -414,7 +414,7 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
         // `convene recover` was cancelled after it had changed the marker, or before.
         (prepared, |marker| marker.record_recovery("next", None)),
         (prepared, keeps),
-        // What is unknown makes no data old.
+        // Missing information never makes data stale.
         (
             |state| state.marker_id = None,
             |marker| {
@@ -444,7 +444,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
         ..with_data()
     }
     .starts(Rule::Data, None);
-    // The server waits, since the marker may say that the data is old, but not for ever.
+    // The marker might flag the data as stale, so the server waits, but not forever.
     for (leader, limit) in [(Some(0), 30), (None, 5)] {
         let without_marker = |waited| World {
             marker: MarkerStatus::Unreadable(String::new()),
@@ -511,7 +511,7 @@ fn an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
     let no_majority =
         join(vec![in_cluster(0, Some(0), &[0, 1, 2]), gone(1)]).waits(Reason::PredecessorListed);
     assert_eq!(no_majority, None);
-    // No server lists this one, so none asks for its vote in the coming election.
+    // No peer lists this server, so none requests its vote in the next election.
     join(vec![
         in_cluster(0, None, &[0, 1]),
         in_cluster(1, None, &[0, 1]),
@@ -523,7 +523,7 @@ fn an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
         in_cluster(1, None, &[0, 1, 2]),
     ])
     .waits(Reason::NoLeader);
-    // Each Raft peer has removed this server, whoever leads.
+    // Every Raft peer has removed this server, so the leader does not matter.
     join(vec![
         in_cluster(0, Some(0), &[0, 1]),
         in_cluster(1, Some(1), &[0, 1]),
@@ -552,16 +552,16 @@ fn a_majority_of_the_voters_is_enough() {
             ..World::default()
         }
     };
-    // One voter is gone, and two servers do not vote yet.
+    // One voter is gone, and two servers are not voters yet.
     join(Some(&[0, 1, 3]), vec![gone(3)]).starts(Rule::Join, None);
     join(Some(&[0, 1, 3, 4]), vec![gone(3)]).waits(Reason::PeerUnknown);
-    // Without the right to read who votes, every Raft peer must answer.
+    // Without permission to read the voter list, every Raft peer must respond.
     join(None, vec![gone(3)]).waits(Reason::PeerUnknown);
     let others = [3, 4, 5].map(|number| in_cluster(number, Some(0), &[0, 1, 3, 4, 5]));
     join(None, others.to_vec()).starts(Rule::Join, None);
 }
 
-/// Server 1 ran while `convene recover` made server 0 the start of the cluster.
+/// Server 1 was running while `convene recover` rebuilt the cluster from server 0.
 #[test]
 fn a_server_that_does_not_know_of_a_recovery_could_ask_for_a_vote() {
     let with_peers = |peers: &[u8]| World {
@@ -575,8 +575,8 @@ fn a_server_that_does_not_know_of_a_recovery_could_ask_for_a_vote() {
 
 #[test]
 fn the_leader_must_answer_at_its_own_address() {
-    // The leader's address is that of a Service with several servers, so it does not show which
-    // server answered.
+    // The leader's address belongs to a Service with several backends, so the responding server is
+    // unknown.
     let behind_a_name = in_cluster(0, Some(100), &[100]);
     World {
         peers: vec![behind_a_name.clone()],
@@ -614,7 +614,7 @@ fn a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
         ..World::default()
     };
     let empty = || vec![peer(0, Status::Empty), peer(1, Status::Uninitialized)];
-    // `bootstrap_expect` may have stayed since the cluster had fewer servers.
+    // `bootstrap_expect` may be left over from when the cluster was smaller.
     for (expect, peers) in [(1, Vec::new()), (3, empty())] {
         silent(59, Some(expect), peers.clone()).waits(Reason::ClusterMarkerUnreadable);
         silent(60, Some(expect), peers).starts(Rule::Bootstrap, Some(expect));
@@ -673,7 +673,7 @@ fn silent_servers_delay_a_new_cluster_only_for_a_while() {
     silent(Some("default"), 60, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
     silent(None, 1, Expect::Servers(3)).waits(Reason::PeerUnknown);
     silent(None, 2, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
-    // The Kubernetes API has not told the number of servers yet.
+    // The Kubernetes API has not returned the replica count yet.
     silent(Some("default"), 3600, Expect::Unknown).waits(Reason::PeerUnknown);
 }
 
@@ -702,7 +702,7 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     let last = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
     let view = || in_cluster(1, None, &[0, 1, 2]).status;
     with(|_| (), last(Status::Empty)).starts(Rule::Vote, None);
-    // Somebody started the agent by hand, so its data may still return.
+    // The agent was started manually, so its data may still come back.
     with(|_| (), last(Status::Uninitialized)).waits(Reason::NoLeader);
     // The other server has voted, and has the data by now.
     let marker = MarkerStatus::Present({
@@ -729,9 +729,9 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         ..World::default()
     }
     .starts(Rule::Vote, None);
-    // It is interrupted before its agent runs, and finds out again that its data is lost.
+    // It is interrupted before its agent starts, and detects its data loss again.
     voted(Status::Empty).waits(Reason::NoLeader);
-    // Only the deletion of the claim with its latest data shows a loss that it has not recorded.
+    // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
     let deleted = |uid: &str| World {
         deleted_claims: [uid.to_owned()].into(),
         ..voted(Status::Empty)
@@ -844,7 +844,7 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
     for world in [joins, has_more_replicas, is_not_the_first, archives] {
         world.waits(Reason::BootstrapForced);
     }
-    // Not even a person may start it.
+    // Not even the operator can force the start.
     let waits = World {
         marker: marker(true),
         ..forced()
@@ -884,7 +884,7 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
         ..third(Vec::new(), 60)
     }
     .starts(Rule::Bootstrap, None);
-    // DNS may not have the others yet. But a StatefulSet's numbers can also begin with 2.
+    // The peers may not be in DNS yet, but StatefulSet ordinals can also start at 2.
     third(Vec::new(), 0).waits(Reason::PeerUnknown);
     third(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
 }

@@ -1,6 +1,6 @@
-//! The rule `Vote`: an empty server takes the place of a voter, without a person's `StartNow`. Too
-//! few servers have kept their data to elect a leader, and no other data can return. Writes that
-//! only the lost servers had are lost with them.
+//! The `Vote` rule: an empty server takes a voter's place without the operator forcing it through
+//! `StartNow`. It applies when too few servers have kept their data to elect a leader and no other
+//! data can come back. Writes that existed only on the lost servers are lost.
 
 use super::{Decision, Rule, StartFacts, wait};
 use crate::server::cluster::marker::{Marker, MarkerStatus, is_claim_of};
@@ -8,7 +8,7 @@ use crate::server::peers::{Discovery, Peer, Status, View};
 use convene_report::Reason;
 use std::net::SocketAddr;
 
-/// Starts to vote if that is allowed, and else waits for a leader.
+/// Starts as a voter if that is safe, and otherwise waits for a leader.
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
     let allowed = match &facts.marker {
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
@@ -22,13 +22,13 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
         Reason::NoLeader,
         format!(
             "waiting for a leader, which is normal while servers start: a cluster exists, but no \
-             leader answers, and {why}. If this wait lasts for minutes, bring the missing servers \
+             leader responds, and {why}. If this lasts for minutes, bring the missing servers \
              back, or run `convene rescue` on your own machine"
         ),
     )
 }
 
-/// Whether the voters that answer, with or without data, are a majority together with this server.
+/// Whether this server and the responding voters, with or without data, form a majority.
 pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     facts.discovery.in_cluster().any(|(_, view)| {
         let voters = voters(view);
@@ -39,8 +39,8 @@ pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     })
 }
 
-/// Returns the servers that run with data. Those that have started without data to vote count only
-/// if there is nobody else.
+/// Returns the running servers that have data. Servers that started empty in order to vote are
+/// included only if there are no others.
 pub fn servers_with_data<'a>(
     marker: &Marker,
     discovery: &'a Discovery,
@@ -51,17 +51,17 @@ pub fn servers_with_data<'a>(
     if others.is_empty() { votes } else { others }
 }
 
-/// With a marker: votes for the only server with data, if nobody else's data can return. The error
-/// says which of these conditions is not met:
+/// Checks, using the marker, that it is safe to vote for the only server with data. The error
+/// describes the condition that failed:
 ///
-/// 1. Every voter answers. `observation` counts a voter without a Pod after a scale-down as empty.
-///    Otherwise one of them may have data on another volume.
-/// 2. Only one server has data. Otherwise the empty servers could elect the older one. Servers that
-///    have already voted in this way do not count.
-/// 3. The marker says of every other server that its data is lost permanently, also of servers that
-///    do not vote: the only server with data may not know the newest voters.
+/// 1. Every voter responds, since an unreachable one may have data on another volume. `observation`
+///    treats a scaled-down voter without a Pod as empty.
+/// 2. Only one server has data, or the empty servers could elect the one with the older log.
+///    Servers that already started under this rule are ignored.
+/// 3. The marker records the data of every other server as permanently lost. That includes
+///    non-voters, because the server with data may have a stale voter list.
 ///
-/// A server of another StatefulSet is in another marker, so this one never says that of it.
+/// Servers of another StatefulSet are tracked in another marker, so they never meet condition 3.
 fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
     let found = servers_with_data(marker, &facts.discovery);
     let [(with_data, view)] = found[..] else {
@@ -120,7 +120,7 @@ fn check_other_voter(
     }
 }
 
-/// Fails if the data of an empty server can return.
+/// Fails unless an empty server's data is permanently lost.
 fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(), String> {
     if marker.has_lost(server) {
         return Ok(());
@@ -132,19 +132,20 @@ fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(
             format!("the data of {server} can return: PersistentVolumeClaim {name} still exists")
         }
         None => format!(
-            "the cluster marker does not say which PersistentVolumeClaim had the data of {server}"
+            "the cluster marker does not record which PersistentVolumeClaim had the data of \
+             {server}"
         ),
     })
 }
 
-/// Without a marker, only the servers' own answers show that data is lost. The error says which of
-/// these conditions is not met:
+/// Checks that it is safe to vote without a marker, when the peers' responses are the only evidence
+/// of data loss. The error describes the condition that failed:
 ///
-/// 1. All servers with data have the same Raft peers. So no server that was removed without
-///    knowing it can be elected.
-/// 2. This server is one of the voters, and every other voter answers.
+/// 1. All servers with data have the same Raft peers, so a server that is unaware of its removal
+///    cannot be elected.
+/// 2. This server is a voter, and every other voter responds.
 /// 3. Some voters have data, but too few to elect a leader.
-/// 4. Their logs end alike. Otherwise the empty servers could elect the older one.
+/// 4. Their logs end at the same position, or the empty servers could elect the older one.
 fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
     let views = || facts.discovery.in_cluster().map(|(_, view)| view);
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
@@ -177,7 +178,7 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
             Err("enough voters have data to elect one".to_owned())
         }
         [first, ref others @ ..] if others.iter().all(|other| end_alike(first, other)) => Ok(()),
-        _ => Err("the logs of the voters with data are not known to end alike".to_owned()),
+        _ => Err("the voters with data are not known to have the same last log entry".to_owned()),
     }
 }
 
@@ -185,7 +186,7 @@ fn end_alike(one: &View, other: &View) -> bool {
     one.log_end.is_some() && one.log_end == other.log_end
 }
 
-/// A Raft peer that votes, or may vote.
+/// A Raft peer that is, or may be, a voter.
 struct Voter<'a> {
     /// `None` if the name cannot be read.
     name: Option<&'a str>,
@@ -207,8 +208,9 @@ fn voters(view: &View) -> Vec<Voter<'_>> {
         .collect()
 }
 
-/// Outside of a StatefulSet, a successor has a new name. So the address stands for a name that no
-/// server has. In a StatefulSet, the server with that name may return with its data.
+/// Clears voter names that no current server has, so that those voters are matched by address.
+/// Outside a StatefulSet a replacement Pod gets a new name; inside one, the named server may still
+/// return with its data.
 fn forget_old_names(voters: &mut [Voter<'_>], facts: &StartFacts<'_>) {
     if facts.identity.stateful_set.is_some() {
         return;
@@ -221,7 +223,7 @@ fn forget_old_names(voters: &mut [Voter<'_>], facts: &StartFacts<'_>) {
     }
 }
 
-/// Returns a server that has answered for each voter, and none twice.
+/// Matches each voter to a distinct responding peer.
 fn find_each<'a>(voters: &[Voter<'_>], discovery: &'a Discovery) -> Result<Vec<&'a Peer>, String> {
     let mut answering: Vec<&Peer> = discovery
         .peers
@@ -240,7 +242,7 @@ fn find_each<'a>(voters: &[Voter<'_>], discovery: &'a Discovery) -> Result<Vec<&
 }
 
 impl Voter<'_> {
-    /// The address counts only where a name is unknown, since another Pod may have it by now.
+    /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
     fn is(&self, peer: &Peer) -> bool {
         match (self.name, &peer.node_name) {
             (Some(name), Some(told)) => name == told,

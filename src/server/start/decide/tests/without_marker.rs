@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Another address of each server is this much higher.
+/// The offset between a server's old and new address.
 const MOVED: u8 = 100;
 
 fn with_peers(peers: Vec<Peer>) -> World {
@@ -21,7 +21,7 @@ fn with_view(mut peer: Peer, change: impl FnOnce(&mut View)) -> Peer {
     peer
 }
 
-/// A server that knows the names of its Raft peers.
+/// A server that reports the names of its Raft peers.
 fn naming(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     with_view(in_cluster(number, leader, listed), |view| {
         for (server, number) in view.servers.iter_mut().flatten().zip(listed) {
@@ -30,14 +30,14 @@ fn naming(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     })
 }
 
-/// A server with ACLs, which shows only addresses.
+/// A server with ACLs, which reports only addresses.
 fn with_acls(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
     with_view(in_cluster(number, leader, listed), |view| {
         view.servers = None;
     })
 }
 
-/// An empty server that tells its name at this address.
+/// An empty server whose greeting at this address includes its name.
 fn empty(number: u8, address: u8) -> Peer {
     Peer {
         node_name: Some(format!("consul-server-{number}")),
@@ -93,9 +93,9 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
     let last = || naming(0, None, &listed);
     with_peers(vec![last(), empty(1, 1)]).starts(Rule::Vote, None);
     with_peers(vec![with_acls(0, None, &listed), empty(1, 1)]).waits(Reason::NoLeader);
-    // An earlier version of convene tells no name.
+    // Older versions of convene send no name in the greeting.
     with_peers(vec![last(), peer(1, Status::Empty)]).waits(Reason::NoLeader);
-    // A new server has the address of a voter that is away.
+    // A new server has reused the address of an absent voter.
     with_peers(vec![last(), empty(3, 1 + MOVED)]).waits(Reason::NoLeader);
 }
 
@@ -116,7 +116,7 @@ fn outside_of_a_stateful_set_the_address_stands_for_a_name_that_nobody_has() {
     outside(at_same_addresses()).starts(Rule::Vote, None);
     with_peers(at_same_addresses()).waits(Reason::NoLeader);
     outside(vec![with_old_names(&[0, 1 + MOVED, 2]), empty(1, 1)]).waits(Reason::NoLeader);
-    // The server with that name is elsewhere, so the one at its address is another one.
+    // The named server is at another address, so the one at its old address is a different server.
     let moved = vec![naming(0, None, &[0, 1, 2]), empty(3, 1), gone(4)];
     let mut moved = outside(moved);
     moved.peers[2].node_name = Some("consul-server-1".to_owned());
@@ -151,7 +151,7 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
     second(|view| view.log_end = None).waits(Reason::NoLeader);
 }
 
-/// Server 1 is no voter any more, and its log is older.
+/// Server 1 is no longer a voter, and its log is older.
 #[test]
 fn a_server_that_has_left_does_not_count_if_it_knows_that() {
     let former = |listed| {
