@@ -1,5 +1,5 @@
-//! The command line. Each flag can also be set by an environment variable `CONVENE_…`. An empty
-//! variable is treated as not set.
+//! The command-line interface. Every flag can also be set through a `CONVENE_…` environment
+//! variable. An empty variable is treated as unset.
 
 mod help;
 mod mistake;
@@ -26,13 +26,13 @@ use tracing::Level;
 
 /// Environment variables that are not flags.
 const VARIABLES: &str = "\
-Other variables:
-  CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN_FILE and other variables of Consul's CLI
+Other environment variables:
+  CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN_FILE and other variables of the Consul CLI
           How to reach the agent
   POD_NAME, POD_NAMESPACE, POD_IPS
-          This Pod's name, namespace and addresses, if convene cannot find them out
+          This Pod's name, namespace and IP addresses, if convene cannot detect them
   NO_COLOR
-          Print no colours";
+          Disable colored output";
 
 /// Starts and stops Consul servers on Kubernetes without losing their quorum.
 #[derive(Debug, Parser)]
@@ -40,8 +40,7 @@ Other variables:
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
-    /// How logs are written; auto: as JSON if the agent's own log is JSON (log_json), else as plain
-    /// text
+    /// Log format; auto: JSON if the agent logs JSON (log_json), otherwise plain text
     #[arg(
         long,
         env = "CONVENE_LOG_FORMAT",
@@ -49,12 +48,12 @@ pub struct Cli {
         global = true
     )]
     pub log_format: LogFormat,
-    /// The least important messages that are logged: error, warn, info, debug or trace
+    /// Minimum log level: error, warn, info, debug or trace
     #[arg(long, env = "CONVENE_LOG_LEVEL", default_value = "info", global = true)]
     pub log_level: Level,
 }
 
-// The first line of each comment stands in the list of commands. `help.rs` has their groups.
+// The first line of each doc comment appears in the subcommand list, which `help.rs` groups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Start, supervise and stop the agent (entrypoint)
@@ -62,32 +61,32 @@ pub enum Command {
     /// Finds the other servers, waits until the agent can start safely, runs it, and shuts it down
     /// on SIGTERM. Works as PID 1.
     Run(RunArgs),
-    /// Prepare the agent's start (init container)
+    /// Prepare the agent for startup (init container)
     ///
     /// Waits until the agent can start safely, and writes its configuration.
     Init(InitArgs),
-    /// Prepare the agent's stop (preStop hook)
+    /// Prepare the agent for shutdown (preStop hook)
     ///
-    /// Does everything that `run` does on SIGTERM before it stops the agent. A server that only
-    /// restarts stays in the cluster. To make a server leave by hand, add `--leave=always`.
+    /// Does everything that `run` does on SIGTERM before it stops the agent. A server that is only
+    /// restarting stays in the cluster. To force a server to leave, add `--leave=always`.
     Leave(LeaveArgs),
     /// Check whether the agent is ready, live or joined (probe)
     ///
-    /// The exit code is 0 if it is, else 1.
+    /// Exits with 0 if the check passes, and with 1 otherwise.
     Check(CheckArgs),
-    /// Show the other servers
+    /// List the other servers and their status
     Discover(DiscoverArgs),
     /// Register a node's Pods as services in Consul
     ///
-    /// Runs in a container beside the agent, and follows the Pods' annotations.
+    /// Runs in a container alongside the agent, and is configured by Pod annotations.
     #[cfg(feature = "controllers")]
     Sync(DataDirArg),
     /// Create and renew certificates, keys and tokens
     ///
-    /// Runs in a container beside the servers, and keeps them in Kubernetes' Secrets.
+    /// Runs in a container alongside the servers, and stores them in Kubernetes Secrets.
     #[cfg(feature = "controllers")]
     Secrets(secrets::SecretsArgs),
-    /// Find what is wrong with a Consul cluster, and how to fix it
+    /// Diagnose a Consul cluster and suggest fixes
     ///
     /// Explains why the cluster does not form, is not ready, or may lose its quorum or data.
     /// Changes nothing.
@@ -95,7 +94,7 @@ pub enum Command {
     Doctor(tools::DoctorArgs),
     /// Add convene to the manifest of Consul servers
     ///
-    /// Prints the new manifest, and to standard error what has changed.
+    /// Prints the new manifest to standard output, and a list of changes to standard error.
     #[cfg(feature = "tools")]
     Inject(tools::InjectArgs),
     /// Repair a Consul cluster that accepts no writes
@@ -103,18 +102,18 @@ pub enum Command {
     /// Works with or without convene in the cluster. Without --yes, only prints a plan.
     #[cfg(feature = "tools")]
     Rescue(tools::RescueArgs),
-    /// Continue with this server's data after the quorum is lost
+    /// Recover from quorum loss using this server's data
     ///
-    /// Run it by hand, on the server whose data you want to keep.
+    /// Run it manually on the server whose data you want to keep.
     Recover(RecoverArgs),
-    /// Copy this program into a volume of the agent's container
+    /// Copy this binary into a volume of the agent's container
     Install {
-        /// The directory; it must exist
+        /// The destination directory, which must exist
         directory: PathBuf,
     },
-    /// Print the completions for a shell
+    /// Print shell completions
     Completions {
-        /// The shell
+        /// The shell to generate completions for
         shell: Shell,
     },
     /// Print the version
@@ -127,13 +126,13 @@ pub struct RunArgs {
     pub start: StartArgs,
     #[command(flatten)]
     pub shutdown: ShutdownArgs,
-    /// Replace this process by the agent, instead of supervising the agent. The Pod then needs
-    /// `convene leave` as its preStop hook
+    /// Replace this process with the agent instead of supervising it. The Pod then needs `convene
+    /// leave` as its preStop hook
     #[arg(long, env = "CONVENE_EXEC")]
     pub exec: bool,
-    /// Answer HTTP probes at this port of the Pod: /ready, /live and /joined as `check` does,
-    /// /serving for a server's readiness probe, and /metrics for Prometheus. With an address, such
-    /// as 127.0.0.1:8510, only at that address
+    /// Serve HTTP probes on this port: /ready, /live and /joined (same as `check`), /serving for a
+    /// server's readiness probe, and /metrics for Prometheus. Add an address, as in 127.0.0.1:8510,
+    /// to listen only there
     #[arg(
         long,
         env = "CONVENE_PROBE_PORT",
@@ -141,8 +140,8 @@ pub struct RunArgs {
         conflicts_with = "exec"
     )]
     pub probe_port: Option<ProbePort>,
-    /// End a leader's agent whose disk has stored nothing for this time, so that the other servers
-    /// elect a leader; 0: never. All servers need the same --probe-port
+    /// Kill a leader's agent if its disk has completed no write for this long, so that the other
+    /// servers elect a new leader; 0 disables this. All servers need the same --probe-port
     #[arg(
         long,
         env = "CONVENE_DISK_TIMEOUT",
@@ -151,9 +150,9 @@ pub struct RunArgs {
         value_parser = duration
     )]
     pub disk_timeout: Duration,
-    /// With false, only log what auto-repair would do, instead of killing or restarting an
-    /// unhealthy agent, transferring its leadership, or marking another Pod as not ready. The Pod
-    /// annotation convene.dev/auto-repair overrides this flag
+    /// If false, only log what auto-repair would do, instead of killing or restarting an unhealthy
+    /// agent, transferring its leadership, or marking another Pod as not ready. The Pod annotation
+    /// convene.dev/auto-repair overrides this flag
     #[arg(
         long,
         env = "CONVENE_AUTO_REPAIR",
@@ -172,7 +171,7 @@ pub struct RunArgs {
 pub struct InitArgs {
     #[command(flatten)]
     pub start: StartArgs,
-    /// First copy this program into a directory that the agent's container mounts, so that its
+    /// First copy this binary into a directory that the agent's container mounts, so that its
     /// preStop hook and probes can call convene
     #[arg(long, env = "CONVENE_INSTALL", value_name = "DIR")]
     pub install: Option<PathBuf>,
@@ -187,7 +186,7 @@ pub struct InitArgs {
 
 #[derive(Debug, Args)]
 pub struct DataDirArg {
-    /// The agent's data directory [default: that of the agent in this container, else /consul/data]
+    /// The agent's data directory [default: detected from the running agent, or /consul/data]
     #[arg(long, env = "CONVENE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
@@ -202,8 +201,8 @@ pub struct LeaveArgs {
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// ready: the server is a healthy voter, or the client has joined; live: the agent answers, or
-    /// is starting or stopping; joined: the agent knows a leader
+    /// ready: the server is a healthy voter, or the client has joined; live: the agent responds, or
+    /// is starting or stopping; joined: the agent reports a leader
     pub what: Probe,
     #[command(flatten)]
     pub data_dir: DataDirArg,
@@ -215,7 +214,7 @@ pub struct DiscoverArgs {
     pub discovery: DiscoveryArgs,
     #[command(flatten)]
     pub data_dir: DataDirArg,
-    /// table or json
+    /// Output format: table or json
     #[arg(long, short, env = "CONVENE_OUTPUT", default_value = "table")]
     pub output: Output,
 }
@@ -231,8 +230,8 @@ pub struct RecoverArgs {
     /// volume
     #[arg(long, env = "CONVENE_ADOPT")]
     pub adopt: bool,
-    /// Start this server with its data: the volume moved to a new PersistentVolumeClaim, and is no
-    /// older copy
+    /// Start this server with its data, confirming that the volume was moved to a new
+    /// PersistentVolumeClaim and is not a stale copy
     #[arg(long, env = "CONVENE_MOVED", conflicts_with_all = ["adopt", "stopped"])]
     pub moved: bool,
     /// The name or address of a server whose data is permanently lost (repeatable)
@@ -249,22 +248,23 @@ pub struct RecoverArgs {
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable.
     Table,
-    /// For programs.
+    /// Machine-readable.
     Json,
 }
 
-/// Who reads what a command prints.
+/// Who consumes a command's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// The command is that of a container or its hook, so it writes a log, and the termination log.
+    /// The command runs as a container or hook, and writes structured logs and a termination
+    /// message.
     Container,
     Person,
 }
 
 impl Audience {
-    /// Works even if the rest of the command line is wrong.
+    /// Infers the audience from the subcommand, even if the rest of the command line is invalid.
     pub fn of(arguments: &[OsString]) -> Self {
         match subcommand(arguments).as_deref() {
             Some("install" | "run" | "init" | "leave" | "sync" | "secrets") => Self::Container,
@@ -273,7 +273,7 @@ impl Audience {
     }
 }
 
-/// Returns the first word that is a subcommand.
+/// Returns the first argument that is a subcommand name.
 fn subcommand(arguments: &[OsString]) -> Option<String> {
     let command = command();
     arguments
@@ -284,8 +284,8 @@ fn subcommand(arguments: &[OsString]) -> Option<String> {
         .map(|found| found.get_name().to_owned())
 }
 
-/// Reads the command line and the variables.
-/// For `--help` and `--version`, clap returns the text to print as an error too.
+/// Parses the command line and the environment variables. clap also returns the output of `--help`
+/// and `--version` as an error.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let command = command().bin_name(program(&arguments));
@@ -297,7 +297,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap:
     Ok(cli)
 }
 
-/// Returns what a person types to run this program.
+/// Returns the command name to show in help and error messages.
 fn program(arguments: &[OsString]) -> &'static str {
     match arguments.first() {
         Some(path) if Path::new(path).ends_with("kubectl-convene") => "kubectl convene",
@@ -305,8 +305,8 @@ fn program(arguments: &[OsString]) -> &'static str {
     }
 }
 
-/// Returns the command line with all subcommands. Empty variables are treated as not set, and
-/// values such as `never` count in any letter case.
+/// Builds the clap command. Empty environment variables are treated as unset, and values such as
+/// `never` are case-insensitive.
 pub fn command() -> clap::Command {
     let prepare = |argument: clap::Arg| {
         let empty = argument
@@ -315,7 +315,7 @@ pub fn command() -> clap::Command {
             .is_some_and(|value| value.is_empty());
         let mut argument = argument.hide_env_values(true);
         if matches!(argument.get_action(), ArgAction::SetTrue) {
-            // Its variable may also be 1, yes or on.
+            // Also accept 1, yes and on in the environment variable.
             argument = argument.value_parser(BoolishValueParser::new());
         }
         if argument.get_action().takes_values() {
@@ -330,13 +330,11 @@ pub fn command() -> clap::Command {
     let command = Cli::command()
         .mut_args(prepare)
         .mut_subcommands(|command| command.mut_args(prepare));
-    // `main` prints the help for a missing subcommand, also if a variable sets a flag.
+    // `main` prints the help if the subcommand is missing, even if the environment sets a flag.
     help::complete(command).arg_required_else_help(false)
 }
 
-/// Returns variables named `CONVENE_…` that belong to no flag, since they are probably misspelt.
-/// Ignores `CONVENE_SERVICE_…` and `CONVENE_PORT…`, which Kubernetes itself sets if a Service is
-/// called convene.
+/// Returns the `CONVENE_…` environment variables that match no flag and are probably misspelled.
 pub fn unknown_variables() -> Vec<String> {
     let command = Cli::command();
     let arguments = command.get_arguments().chain(
@@ -351,8 +349,8 @@ pub fn unknown_variables() -> Vec<String> {
         .collect()
 }
 
-/// Whether a variable is meant for convene. Kubernetes sets the others for a Service named
-/// `convene`.
+/// Whether an environment variable is meant for convene. Excludes those that Kubernetes injects for
+/// a Service named `convene`.
 fn is_for_convene(name: &str) -> bool {
     name.starts_with("CONVENE_")
         && !name.starts_with("CONVENE_SERVICE_")

@@ -1,7 +1,7 @@
-//! The validated settings of one agent, from flags, from the agent's own command, and from its Pod.
+//! The validated config of one agent, derived from flags, the agent's command and its Pod.
 //!
-//! There are no flags for what convene can find out: the Pod's name is the host name, resolv.conf
-//! has the namespace, and the agent's configuration has the ports and addresses.
+//! There are no flags for what convene can detect: the Pod name is the hostname, the namespace is
+//! in resolv.conf, and the ports and addresses are in the agent's config.
 
 mod access;
 mod address;
@@ -33,30 +33,29 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
-/// The file with the Pod's namespace. Kubernetes mounts it together with the service account's
-/// token.
+/// The file with the Pod's namespace, mounted alongside the ServiceAccount token.
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
 /// Where convene runs when it prepares the agent's start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Container {
-    /// In the agent's own container, or on its machine.
+    /// In the agent's container, or on its host.
     OfAgent,
     /// In an init container. It may lack the agent's files, and cannot override the agent's flags.
     Init,
 }
 
-/// A server votes and keeps the data; a client forwards requests to the servers.
+/// The agent's role. Servers vote and store the data; clients forward requests to them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Server,
     Client,
 }
 
-/// What tells servers apart.
+/// The attributes that identify a server as the owner of a volume.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Identity<'a> {
-    /// The Pod's name, if Consul's node has that name too.
+    /// The Pod name, if it is also the Consul node name.
     pub pod: Option<&'a str>,
     pub namespace: Option<&'a str>,
     pub stateful_set: Option<&'a str>,
@@ -65,29 +64,29 @@ pub struct Identity<'a> {
 #[derive(Clone)]
 pub struct Config {
     pub role: Role,
-    /// The node's name in Consul.
+    /// The Consul node name.
     pub node_name: String,
-    /// The Pod's name; outside of Kubernetes, the host name.
+    /// The Pod name, or the hostname outside Kubernetes.
     pub pod_name: String,
     /// The Pod's namespace; `None` outside of Kubernetes.
     pub namespace: Option<String>,
     pub ordinal: Option<Ordinal>,
     /// The addresses that the agent may use: see [`Config::uses_ipv6`].
     pub pod_ips: Vec<IpAddr>,
-    /// The IPv6 address of a Pod that has both families. DNS may lead others there.
+    /// The IPv6 address of a dual-stack Pod, which peers may get from DNS.
     pub second_ip: Option<IpAddr>,
     pub advertise: Advertise,
-    /// What the user configured, as far as convene knows it: see `has_unread_files`.
+    /// The user's agent config. May be incomplete: see `has_unread_files`.
     pub agent: AgentConfig,
-    /// The agent's flags that override what convene renders. Only `convene init` has any: `run`
-    /// adds a flag that overrides all others.
+    /// The agent flags that override the rendered config. Only set for `convene init`, because
+    /// `run` appends a flag that takes precedence over all others.
     pub overrides: AgentConfig,
     /// Whether the agent may have more settings than `agent`, for example in files that only its
     /// own container can read.
     pub has_unread_files: bool,
     pub sources: Vec<Source>,
-    /// Whether `retry_join` has an entry that only Consul can resolve. Then there may be servers
-    /// that convene does not find.
+    /// Whether `retry_join` has an entry that only Consul can resolve, so that discovery may miss
+    /// servers.
     pub left_to_consul: bool,
     /// How many servers form a new cluster: `--expect`, else the agent's `bootstrap_expect`.
     pub expect: Option<u32>,
@@ -99,19 +98,19 @@ pub struct Config {
     pub dns: Dns,
     pub data_dir: PathBuf,
     pub create_data_dir: bool,
-    /// Whether another program starts Consul, perhaps as another user.
+    /// Whether a wrapper starts Consul, possibly as another user.
     pub has_wrapper: bool,
     pub container: Container,
     /// What to do with a volume that belongs to another server.
     pub adopt_volume: Option<AdoptVolume>,
     /// Set if the running agent does not use what `convene init` prepared.
     pub init_mistake: Option<Failure>,
-    /// What could not be read or found out: one line each.
+    /// Warnings about settings that could not be read or detected.
     pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// The settings of an agent whose start convene prepares.
+    /// Builds the config for an agent that convene is about to start.
     pub fn read(args: &StartArgs, command: &AgentCommand, container: Container) -> Self {
         let mut config = Self::new(&args.discovery, command.config.clone());
         config.container = container;
@@ -128,9 +127,8 @@ impl Config {
             );
         }
         config.keep_family_of_virtual_ips();
-        // Create a missing data directory, as Consul does. But do not create it for a server in a
-        // Pod: there, a missing directory means that no volume is mounted, and the data would be
-        // lost with the Pod.
+        // Create a missing data directory as Consul does, except for a server in a Pod. There it
+        // means that no volume is mounted, and the data would be lost with the Pod.
         config.create_data_dir = args.create_data_dir
             || config.role == Role::Client
             || config.namespace.is_none()
@@ -152,8 +150,8 @@ impl Config {
         let knows_pod = given_name.is_some() || !is_on_host_network();
         if !knows_pod && role == Role::Server {
             warnings.push(
-                "set POD_NAME (fieldRef: metadata.name): with hostNetwork, convene cannot find \
-                 out this Pod's name, since the host name is the node's"
+                "set POD_NAME (fieldRef: metadata.name): with hostNetwork, convene cannot detect \
+                 this Pod's name, because the hostname is the node's"
                     .to_owned(),
             );
         }
@@ -165,7 +163,7 @@ impl Config {
         });
         let dns = Dns::new(&args.nameserver);
         let namespace = namespace(&dns);
-        // Outside of Kubernetes, a host's name may end with a number too, such as `ip-10-0-1-23`.
+        // Outside Kubernetes, a hostname such as `ip-10-0-1-23` only looks like it has an ordinal.
         let ordinal = Ordinal::of_pod(&pod_name).filter(|_| knows_pod && namespace.is_some());
         let given_ips = pod_ips(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
@@ -232,23 +230,23 @@ impl Config {
         }
     }
 
-    /// The settings that other processes need later, for the state file. `None` if there may be
-    /// more.
+    /// The agent settings to persist in the state file for other processes. `None` if they may be
+    /// incomplete.
     pub fn saved_agent(&self) -> Option<Map<String, Value>> {
         (!self.has_unread_files).then(|| self.agent.without_secrets())
     }
 
-    /// Whether this is an init container, and only the agent's container has some of its files.
+    /// Whether this is an init container that cannot read all of the agent's config files.
     pub fn lacks_agents_files(&self) -> bool {
         self.container == Container::Init && self.has_unread_files
     }
 
-    /// Whether a flag makes the agent form a cluster alone if it has no data.
+    /// Whether an agent flag makes an empty server bootstrap alone.
     pub fn forces_bootstrap(&self) -> bool {
         self.overrides.bootstraps_alone()
     }
 
-    /// Whether Consul refuses the requests of convene, as far as the configuration shows.
+    /// Whether the config shows that ACLs will deny convene's requests for lack of a token.
     pub fn lacks_token(&self) -> bool {
         self.agent_client.token.is_none()
             && self.agent.boolean("acl.enabled") == Some(true)
@@ -257,7 +255,7 @@ impl Config {
             && self.agent.text("acl.tokens.default").is_none()
     }
 
-    /// Where this agent looks for servers, for the state file.
+    /// The discovery settings to persist in the state file.
     pub fn saved_discovery(&self) -> SavedDiscovery {
         SavedDiscovery {
             sources: self.sources.iter().map(Source::to_argument).collect(),
@@ -274,8 +272,8 @@ impl Config {
             .any(|source| source == Source::Pods(selector.clone()))
     }
 
-    /// The Secret in which HashiCorp's Helm chart has a token, if convene may need that one. A Job
-    /// of the chart creates it as soon as there is a leader. The chart names the StatefulSet
+    /// The name of the bootstrap token Secret of HashiCorp's Helm chart, if convene may need it. A
+    /// Job in the chart creates it once there is a leader. The chart names the StatefulSet
     /// `<release>-server`.
     pub fn chart_secret(&self) -> Option<String> {
         let has_acls = self.agent.boolean("acl.enabled");
@@ -286,8 +284,8 @@ impl Config {
         Some(format!("{release}-bootstrap-acl-token"))
     }
 
-    /// Whether the agent leaves the cluster by itself on this signal. In Kubernetes, convene
-    /// decides, and not the user's settings.
+    /// Whether the agent leaves the cluster on this signal. Always false on Kubernetes, where
+    /// convene overrides the user's settings and makes that decision.
     pub fn leaves_on(&self, signal: Signal) -> bool {
         let is = |key: &str, value: bool| self.agent.boolean(key) == Some(value);
         self.namespace.is_none()
@@ -297,10 +295,9 @@ impl Config {
             }
     }
 
-    /// The node ID of a new client in Kubernetes, which is always the same for the same name. For
-    /// Consul, the next Pod on the node is then the same client. With another ID, Consul would
-    /// refuse that client if the earlier one has failed and had the same address. `None` if the
-    /// user decides.
+    /// Derives a stable node ID from a client's name, so that Consul treats the next Pod on the
+    /// node as the same client. Consul would reject a new ID at the address of a failed
+    /// predecessor. `None` outside Kubernetes, or if the user controls the node ID.
     pub fn client_node_id(&self) -> Option<String> {
         let is_set = |key: &str| self.agent.get(key).is_some();
         if self.namespace.is_none() || is_set("node_id") || is_set("disable_host_node_id") {
@@ -311,9 +308,9 @@ impl Config {
         Some(Uuid::from_bytes(*hash.as_ref().first_chunk()?).to_string())
     }
 
-    /// Whether autopilot should keep failed servers in the cluster, unless the user decided
-    /// otherwise. A server of a StatefulSet with its own Service returns at the same address
-    /// (`outlives_pod`). Any other failed server may never return.
+    /// Whether autopilot should keep failed servers, unless the user configured otherwise. A
+    /// StatefulSet server with a per-Pod Service returns at the same address (`outlives_pod`),
+    /// whereas any other failed server may never return.
     pub fn keeps_dead_servers(&self, outlives_pod: bool) -> bool {
         self.role == Role::Server
             && outlives_pod
@@ -332,7 +329,7 @@ impl Config {
     }
 }
 
-/// Whether a path is on a mounted volume, and not on the container's own file system. The path need
+/// Whether a path is on a mounted volume rather than the container's root filesystem. The path need
 /// not exist.
 pub fn is_on_volume(path: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
@@ -348,8 +345,8 @@ fn expect(agent: &AgentConfig) -> Option<u32> {
     (expect > 0).then_some(expect)
 }
 
-/// Where to look for the other servers, and whether only Consul can resolve some of the agent's
-/// `retry_join`.
+/// Returns the discovery sources, and whether `retry_join` has entries that only Consul can
+/// resolve.
 fn sources(given: &[Source], agent: &AgentConfig, has_stateful_set: bool) -> (Vec<Source>, bool) {
     if !given.is_empty() {
         return (given.to_vec(), false);

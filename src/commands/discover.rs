@@ -1,5 +1,6 @@
-//! `convene discover`: prints the other servers as a table or as JSON. Exit code 0, or 1 if none
-//! was found. Next to a running agent, it also prints wiring mistakes, which `convene doctor` reads.
+//! `convene discover`: prints the other servers as a table or as JSON, and exits with 1 if there
+//! are none. Alongside a running agent, it also reports wiring mistakes, which `convene doctor`
+//! parses.
 
 use super::{find_agent, warn_of};
 use crate::cli::{DiscoverArgs, Output};

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::info;
 
-/// How long a client waits for its Pod, which it needs only for warnings.
+/// How long a client waits for its Pod object, which is only needed for warnings.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
@@ -81,7 +81,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Reads this Pod, which shows the agent's container. `None` if it cannot be read.
+/// Fetches this Pod in order to inspect the agent's container. `None` on any failure.
 async fn read_this_pod(context: &Context) -> Option<Pod> {
     let pod = context.kube.get(&context.config.pod_name);
     match context.config.role {

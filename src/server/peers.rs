@@ -1,8 +1,8 @@
-//! Finds the other servers, and asks each of them what it knows about a cluster.
+//! Discovers the other servers and queries each for its view of the cluster.
 //!
-//! If one source of servers fails, such as DNS, the others are still used, and the result names the
-//! failure. The result never contains this server. A deadline ends the questions, but a server that
-//! has not answered stays in the result.
+//! If one source fails, such as DNS, the remaining ones are still used and the failure is reported
+//! in the result. The result never contains this server. A peer that times out stays in the result
+//! with an unknown status.
 
 mod candidates;
 
@@ -23,16 +23,16 @@ use tokio::time::timeout;
 pub struct Peer {
     /// The name of the server's Pod, or the server's address.
     pub name: String,
-    /// The addresses of the server's Pod or node. convene queried the server there.
+    /// The IP addresses of the server's Pod or node, at which it was queried.
     pub addresses: BTreeSet<IpAddr>,
-    /// The addresses of the Service that has the name of the server's Pod.
+    /// The addresses of the per-Pod Service.
     pub service: Vec<IpAddr>,
-    /// Serf's port, if `retry_join`, `--discover` or the Pod's annotation sets one.
+    /// The Serf port, if `retry_join`, `--discover` or the Pod's annotation sets one.
     pub serf_port: Option<u16>,
-    /// False if only another server's Raft peers have this address. A server of another cluster may
-    /// have it by now, so convene asks there, but never joins it.
+    /// False if the address came only from another server's Raft configuration. A server of another
+    /// cluster may have reused it, so it is queried but never joined.
     pub is_discovered: bool,
-    /// The server's name in Consul, if the server has told it.
+    /// The Consul node name, if the server reported it.
     pub node_name: Option<String>,
     pub status: Status,
 }
@@ -40,10 +40,10 @@ pub struct Peer {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
     pub peers: Vec<Peer>,
-    /// The sources in a form that the agent resolves itself at each attempt to join: host names,
-    /// and `provider=k8s …`. They also lead to servers that start later, or at new addresses.
+    /// The sources that the agent can resolve on every join attempt: hostnames and `provider=k8s
+    /// …`. These also find servers that start later or change their address.
     pub names: Vec<String>,
-    /// The sources that failed in whole or in part, each with the reason.
+    /// One error message for each source that failed fully or partially.
     pub failures: Vec<String>,
     /// The StatefulSet's replicas, if the Kubernetes API could be read.
     pub replicas: Option<u32>,
@@ -53,8 +53,8 @@ pub struct Discovery {
     pub includes_self: bool,
 }
 
-/// Finds the other servers and queries them, and their Raft peers too. `own` has this server's
-/// addresses.
+/// Discovers and queries the other servers, including any that appear only as their Raft peers.
+/// `own` holds this server's addresses.
 pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     let mut found = discover_within(config, kube, own, Duration::MAX).await;
     let views = found.peers.iter().filter_map(Peer::view);
@@ -85,8 +85,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     found
 }
 
-/// Finds the servers that the agent can join, and gives them `limit` to answer. The status of
-/// slower ones is unknown.
+/// Discovers the servers that the agent can join, and queries each with a timeout of `limit`.
 pub async fn discover_within(
     config: &Config,
     kube: &KubeApi,
@@ -96,7 +95,7 @@ pub async fn discover_within(
     let mut found = candidates::find(config, kube, own).await;
     let mut seen = own.clone();
     found.peers.retain_mut(|peer| {
-        // Skip this server itself, and servers that an earlier source has named.
+        // Skip this server, and duplicates from an earlier source.
         if !peer.addresses.is_empty() && peer.addresses.is_subset(&seen) {
             return false;
         }
@@ -108,8 +107,8 @@ pub async fn discover_within(
     found
 }
 
-/// Finds the servers for a client, without querying them. Host names stay as they are, since Consul
-/// resolves them at each attempt.
+/// Discovers the servers for a client, without querying them. Hostnames are left unresolved,
+/// because Consul resolves them on every join attempt.
 pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
     let others = config
         .sources
@@ -125,8 +124,8 @@ pub async fn find_for_client(config: &Config, kube: &KubeApi) -> Discovery {
     found
 }
 
-/// Leaves one entry for each server. DNS and a selector find a server at its Pod's address, while
-/// the other servers list it at the address of its own Service.
+/// Merges duplicate entries of the same server. DNS and selectors return its Pod IP, while its
+/// peers list it at the address of its per-Pod Service.
 pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery) {
     for mut pod in candidates::pods_with_services(config, kube, found).await {
         let Some(first) = found.peers.iter().position(|peer| pod.is_same(peer)) else {
@@ -164,14 +163,14 @@ fn why_empty(source: &Source) -> String {
 }
 
 impl Discovery {
-    /// Returns the servers that answer with Raft peers. They have data, but may have no leader.
+    /// Returns the servers that report Raft peers. They have data, but not necessarily a leader.
     pub fn in_cluster(&self) -> impl Iterator<Item = (&Peer, &View)> {
         self.peers
             .iter()
             .filter_map(|peer| Some((peer, peer.view()?)))
     }
 
-    /// Returns a server that sees itself as the leader, with its address as the leader.
+    /// Returns a server that reports itself as the leader, with its view and its Raft address.
     pub fn leader(&self) -> Option<(&Peer, &View, SocketAddr)> {
         self.in_cluster().find_map(|(peer, view)| {
             let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
@@ -179,7 +178,7 @@ impl Discovery {
         })
     }
 
-    /// Returns what the server at this address of a Raft peer has answered.
+    /// Returns the views reported from a Raft peer's address.
     pub fn views_at(&self, server: &SocketAddr) -> impl Iterator<Item = &View> {
         self.peers
             .iter()
@@ -187,15 +186,13 @@ impl Discovery {
             .filter_map(Peer::view)
     }
 
-    /// Says what to check if no source has failed, and yet none has led to another server.
+    /// Returns troubleshooting hints if every source succeeded but none returned a peer.
     pub fn hints(&self, config: &Config) -> Vec<String> {
         if !self.peers.is_empty() || !self.failures.is_empty() {
             return Vec::new();
         }
         if config.sources.is_empty() {
-            return vec![
-                "there is nowhere to look for servers: set --discover or retry_join".into(),
-            ];
+            return vec!["no discovery source is configured: set --discover or retry_join".into()];
         }
         if self.includes_self && self.replicas.is_none() {
             return vec![
@@ -207,13 +204,13 @@ impl Discovery {
         config.sources.iter().map(why_empty).collect()
     }
 
-    /// Whether a view is known to share no node ID with that of any server here.
+    /// Whether `other` provably shares no node ID with any discovered server's view.
     fn is_foreign(&self, other: &View) -> bool {
         self.in_cluster()
             .all(|(_, view)| view.membership().is_same(&other.membership()) == Some(false))
     }
 
-    /// Returns the node ID with which the others list a server.
+    /// Returns the node ID that the peers list for a node name.
     pub fn listed_id(&self, name: &str) -> Option<&String> {
         self.in_cluster()
             .flat_map(|(_, view)| view.servers())
@@ -221,8 +218,9 @@ impl Discovery {
             .map(|server| &server.id)
     }
 
-    /// Adds the addresses at which Consul lists the servers, by their names. They differ from the
-    /// present ones if all Services were created again. Returns that of the server `this`.
+    /// Attributes the addresses at which Consul lists the servers to their peers, by name. They
+    /// differ from the current addresses if the Services were recreated. Returns the address of
+    /// `this` server.
     pub fn add_listed(
         &mut self,
         addresses: &BTreeMap<String, IpAddr>,
@@ -230,7 +228,7 @@ impl Discovery {
     ) -> Option<IpAddr> {
         let mut own = None;
         for (server, ip) in addresses {
-            // No other server has this address by now, and nobody answers there.
+            // Only use an address that is unresponsive and that no other server has taken over.
             let unknown = self.peers.iter().position(|peer| {
                 let is_silent = matches!(peer.status, Status::NotRunning(_) | Status::Unknown(_));
                 is_silent && peer.name == ip.to_string()
@@ -250,8 +248,8 @@ impl Discovery {
         own
     }
 
-    /// Returns the addresses that the agent can join: see [`Peer::join_address`]. Servers that run
-    /// come first.
+    /// Returns the addresses that the agent can join, running servers first. See
+    /// [`Peer::join_address`].
     pub fn join_addresses(&self, config: &Config) -> Vec<String> {
         let mut peers: Vec<&Peer> = self.peers.iter().collect();
         peers.sort_by_key(|peer| !peer.runs());
@@ -261,15 +259,15 @@ impl Discovery {
             .collect()
     }
 
-    /// Returns the agent's `retry_join`: the addresses of this moment, and then the names.
+    /// Returns the agent's `retry_join`: the current addresses, followed by the names.
     pub fn join_list(&self, config: &Config) -> Vec<String> {
         [self.join_addresses(config), self.names.clone()].concat()
     }
 }
 
 impl Peer {
-    /// A server that convene has not queried yet. `missing` says why the server does not run if it
-    /// has no address.
+    /// Creates a peer that has not been queried yet. `missing` is the status message that remains
+    /// if it has no address.
     fn new(name: String, addresses: impl IntoIterator<Item = IpAddr>, missing: &str) -> Self {
         let (addresses, status) = (
             addresses.into_iter().collect(),
@@ -290,14 +288,14 @@ impl Peer {
         Self::new(ip.to_string(), [ip], "")
     }
 
-    /// Queries the server, for `limit` at most.
+    /// Queries the server with a timeout of `limit`.
     async fn ask(&mut self, config: &Config, limit: Duration) {
         if timeout(limit, self.ask_each_address(config)).await.is_err() {
             self.status = Status::Unknown("did not answer in time".to_owned());
         }
     }
 
-    /// Queries the server at one address after the other, until it answers.
+    /// Tries the server's addresses in order until one responds.
     async fn ask_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
@@ -315,18 +313,18 @@ impl Peer {
         }
     }
 
-    /// Whether the server's agent has answered, and is of no other cluster.
+    /// Whether the server's agent responded and does not belong to another cluster.
     pub fn runs(&self) -> bool {
         matches!(self.status, Status::InCluster(_) | Status::Uninitialized)
     }
 
-    /// Whether the server, or its own Service, has this address.
+    /// Whether `ip` belongs to the server or its per-Pod Service.
     pub fn is_at(&self, ip: IpAddr) -> bool {
         self.addresses.contains(&ip) || self.service.contains(&ip)
     }
 
-    /// Whether two entries are one server. Pods of two namespaces can have the same name, so a name
-    /// counts only without an address.
+    /// Whether two entries are the same server. Names are compared only if there is no address,
+    /// because Pods in different namespaces can share a name.
     fn is_same(&self, other: &Self) -> bool {
         other.all_addresses().any(|ip| self.is_at(ip))
             || other.address().is_none() && self.name == other.name
@@ -336,8 +334,8 @@ impl Peer {
         self.addresses.iter().chain(&self.service).copied()
     }
 
-    /// The address of the server's Pod, or else of its Service. A connection to a Service that is
-    /// being set up can hang for 10 s.
+    /// The Pod IP, or else the Service address. The Pod IP is preferred because connecting to a
+    /// Service that is still being programmed can hang for 10 s.
     pub fn address(&self) -> Option<IpAddr> {
         self.addresses.first().or(self.service.first()).copied()
     }
@@ -349,7 +347,7 @@ impl Peer {
         ))
     }
 
-    /// `None` if the server is, or may be, of another cluster.
+    /// The address to join, or `None` if the server may belong to another cluster.
     pub fn join_address(&self, serf_port: u16) -> Option<String> {
         if !self.is_discovered || matches!(self.status, Status::Foreign(_)) {
             return None;

@@ -1,17 +1,17 @@
-//! Prepares the agent's start: finds the other servers, decides what to do, saves that decision,
-//! and writes the agent's configuration.
+//! Prepares the agent for startup: discovers the peers, decides how to start, persists that
+//! decision, and renders the agent's config.
 //!
-//! `prepare_server` has the steps:
+//! `prepare_server` runs these steps:
 //!
 //! 1. `advertise` chooses the server's address.
-//! 2. `observation` reads the volume and the cluster marker, and asks the other servers.
-//! 3. `decide` has the rules. If the server must wait, step 2 follows again.
-//! 4. `commit` records the start, before the agent can act on it.
-//! 5. `old_address` makes the others' gossip accept a new address.
-//! 6. `delete_spent_files` deletes two files that count for one start or run only.
-//! 7. `render` writes the agent's configuration.
+//! 2. `observation` reads the volume and the cluster marker, and queries the peers.
+//! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
+//! 4. `commit` records the start before the agent can act on it.
+//! 5. `old_address` makes the peers' gossip accept a new address.
+//! 6. `delete_spent_files` deletes two files that apply to a single start or run.
+//! 7. `render` writes the agent's config.
 //!
-//! A second run in the same situation writes the same files.
+//! The steps are idempotent: a second run with the same inputs writes the same files.
 
 mod advertise;
 mod commit;
@@ -50,25 +50,25 @@ use std::net::IpAddr;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// The file in which Consul saves when the server last ran.
+/// The file in which Consul records when the server last ran.
 const LAST_SEEN: &str = "server_metadata.json";
 
 #[derive(Debug)]
 pub struct Prepared {
-    /// The last flag of the agent's command: `-hcl=…`, which overrides all other flags and files.
+    /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
     pub config_argument: OsString,
-    /// The lock of the data directory, held until the agent has ended.
+    /// The data directory lock, held until the agent has exited.
     pub lock: Option<File>,
 }
 
-/// Waits until the agent can start safely, and writes the agent's configuration. Fails if manual
-/// action is needed.
+/// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
+/// needed.
 pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     if context.config.role == Role::Client {
         return prepare_client(context).await;
     }
     let lock = lock_data_dir(context).await?;
-    // Until the agent starts, convene answers at the server port in its place.
+    // Serve the greeting on the server RPC port until the agent starts.
     let greeting = advertise::greet(&context.config, context.data.has_raft_data()?);
     let config_argument = tokio::select! {
         argument = prepare_server(context) => argument?,
@@ -80,8 +80,8 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     })
 }
 
-/// Takes the lock of the data directory. After a Pod was deleted by force, its agent may still run
-/// and hold the lock. Returns `None` if the volume cannot be written.
+/// Locks the data directory, waiting while another process holds the lock, such as the agent of a
+/// force-deleted Pod. Returns `None` if the volume is not writable.
 async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
     let mut progress = Progress::new(context);
     loop {
@@ -120,8 +120,8 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     write_config(context, start, &address, &facts.discovery)
 }
 
-/// Observes and decides, until the rules allow a start and that start is recorded. `own` has this
-/// server's addresses.
+/// Observes and decides in a loop until a start is allowed and recorded. `own` holds this server's
+/// addresses.
 async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
@@ -194,7 +194,7 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
     }
 }
 
-/// Says what convene cannot do without an ACL token.
+/// Warns about the features that are unavailable without an ACL token.
 fn warn_of_missing_token(config: &Config) {
     if !config.lacks_token() {
         return;
@@ -206,15 +206,15 @@ fn warn_of_missing_token(config: &Config) {
     };
     warn!(
         reason = %Reason::TokenMissing,
-        "Consul has ACLs, and convene has no token. So it cannot choose the next leader, join \
-         servers again, or remove the Raft peer of a lost disk. This server is ready before it \
-         votes, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. A leave can \
-         break off, and only `convene run` without --exec completes it. {fix}"
+        "ACLs are enabled, but convene has no token, so it cannot choose the next leader, rejoin \
+         servers, or remove the Raft peer of a lost disk. This server becomes ready before it is \
+         a voter, so a rollout needs minReadySeconds: 30 in the StatefulSet's spec. A leave can \
+         be interrupted, and only `convene run` without --exec completes it. {fix}"
     );
 }
 
-/// Finds the address that this server advertises. Waits while its load balancer has no address,
-/// unless a person ends the wait.
+/// Determines the address to advertise. Waits while the load balancer has no address, unless the
+/// operator forces the start.
 async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let Context { config, data, .. } = context;
     let mut progress = Progress::new(context);
@@ -231,8 +231,8 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     }
 }
 
-/// Records if this empty server's data is lost permanently, and returns the new marker. A failure
-/// does no harm: the marker then still says that the data can return.
+/// Records whether this empty server's data is permanently lost, and returns the updated marker. A
+/// failure is safe, because the marker then still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
     let formed = marker.content().filter(|marker| marker.formed)?;
     let deleted = deleted_claim(context, formed, &context.config.pod_name)
@@ -257,7 +257,7 @@ fn cancel_void_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result
     Ok(())
 }
 
-/// Decides how to start. A person may have ended a wait.
+/// Decides how to start, honoring an operator's request to skip the wait.
 async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
     let decision = decide(facts);
     if let Decision::Wait(obstacle) | Decision::RemovePredecessor { obstacle, .. } = &decision
@@ -269,20 +269,20 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
     Ok(decision)
 }
 
-/// Returns whether a person has ended this wait, and reports that.
+/// Returns whether the operator has forced the start, and publishes a warning if so.
 async fn take_override(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
     if context.data.read(START_NOW)?.is_none() {
         return Ok(false);
     }
     let message = format!(
-        "starting although a start would wait ({}: {obstacle})",
+        "starting on the operator's request instead of waiting ({}: {obstacle})",
         obstacle.reason
     );
     context.events.warn(Reason::WaitOverridden, &message).await;
     Ok(true)
 }
 
-/// Says that the cluster continues with the data of a minority.
+/// Warns that the cluster continues with the data of a minority of its servers.
 async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
     let (with_data, why) = match facts.marker.content() {
         Some(marker) => (
@@ -291,7 +291,7 @@ async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
         ),
         None => (
             facts.discovery.in_cluster().collect(),
-            "its volume is empty, and all other voters have answered",
+            "its volume is empty, and all other voters have responded",
         ),
     };
     let names: Vec<&str> = with_data
@@ -299,17 +299,17 @@ async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
         .map(|(peer, _)| peer.node_name.as_deref().unwrap_or(&peer.name))
         .collect();
     let message = format!(
-        "the data of {} counts as lost, since {why}. Too few servers have data to elect a leader, \
-         so this server votes. The cluster continues with the data of {}. Writes that only lost \
-         volumes had are lost",
+        "the data of {} is considered lost, because {why}. Too few servers have data to elect a \
+         leader, so this server votes. The cluster continues with the data of {}. Writes that \
+         existed only on lost volumes are lost",
         context.config.pod_name,
         names.join(" and "),
     );
     context.events.warn(Reason::DataLost, &message).await;
 }
 
-/// A client starts at once, even if convene cannot write its files or find a server. That is safe,
-/// since a client cannot harm the cluster.
+/// Prepares a client, which starts immediately even if convene cannot write its files or find a
+/// server. That is safe, because a client cannot harm the cluster.
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, &context.kube).await;
@@ -330,11 +330,12 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     })
 }
 
-/// Deletes [`START_NOW`], which counts for one start, and [`LAST_SEEN`].
+/// Deletes [`START_NOW`], which applies to a single start, and [`LAST_SEEN`].
 ///
-/// Consul refuses to start if [`LAST_SEEN`] is damaged, or older than a week. So a cluster that was
-/// off for a week would never return. The deletion gives up Consul's guard against old servers,
-/// which only a cluster marker replaces. A user who sets `server_rejoin_age_max` keeps the guard.
+/// Consul refuses to start if [`LAST_SEEN`] is corrupt or more than a week old, so a cluster that
+/// was down for a week would never come back. Deleting it disables Consul's protection against
+/// stale servers, which only a cluster marker replaces. Setting `server_rejoin_age_max` keeps that
+/// protection.
 fn delete_spent_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {
@@ -346,8 +347,8 @@ fn delete_spent_files(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Handles a volume that is full or read-only: a client or a server with data starts anyway, and a
-/// server without data fails.
+/// Handles a full or read-only volume. That is fatal for an empty server, and only a warning for a
+/// client or a server with data.
 fn not_writable(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
     if context.config.role == Role::Server && !context.data.has_raft_data()? {

@@ -1,4 +1,4 @@
-//! The settings of an agent that another process has started: for probes, hooks and tools.
+//! Reconstructs the config of an agent that another process started, for probes, hooks and tools.
 
 use super::Config;
 use super::access::{http_addr, is_on_this_host, with_variables};
@@ -10,7 +10,7 @@ use convene_consul::agent_config::AgentConfig;
 use convene_network::dns::Dns;
 use std::path::Path;
 
-/// What is known of the user's settings of an agent.
+/// The user's agent config, and whether it is complete.
 enum Known {
     All(AgentConfig),
     /// The agent may have more settings.
@@ -18,10 +18,11 @@ enum Known {
 }
 
 impl Config {
-    /// The settings of an agent that another process started, for its probes and its preStop hook.
-    /// They are those with which convene last started the agent. If the state file does not have
-    /// them, they come from the command of the `running` agent, whose files may have changed since
-    /// it started. So do they after `convene init`, unless those files have changed.
+    /// Returns the config of an agent that another process started.
+    ///
+    /// Prefers the settings persisted at the last start, because the config files may have changed
+    /// since. Uses the `running` agent's command if none were persisted, or if `convene init`
+    /// persisted them and the files are unchanged.
     pub fn of_started(
         running: Option<AgentCommand>,
         state: Option<&State>,
@@ -36,8 +37,8 @@ impl Config {
         state: Option<&State>,
         data_dir: &Path,
     ) -> Self {
-        // `convene init` does not see the agent's container, so a command that is fully known
-        // counts more.
+        // `convene init` cannot inspect the agent's container, so a fully parsed command takes
+        // precedence.
         let is_command_known = running
             .as_ref()
             .is_some_and(|running| running.is_in_force && running.unclear.is_empty());
@@ -46,7 +47,7 @@ impl Config {
             .as_ref()
             .and_then(|running| running.check_prepared(data_dir, by_init));
         let saved = state.filter(|state| !(state.by_init && is_command_known));
-        // Only a server has a state file that convene did not write at a start.
+        // A state file that was not written at startup can only belong to a server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
         let (agent, has_unread_files) = match known_settings(saved, running, is_server) {
             Known::All(agent) => (agent, false),
@@ -77,8 +78,7 @@ impl Config {
         let Some(mut agent_client) = saved.and_then(|state| state.agent_client.clone()) else {
             return config;
         };
-        // The state file may have the address of an earlier Pod. Another agent may use that address
-        // by now.
+        // The state file may hold a previous Pod's IP, which another agent may have reused.
         if !is_on_this_host(&agent_client.local) {
             agent_client.local = config.agent_client.local;
             agent_client.listener_of = config.agent_client.listener_of;
@@ -87,8 +87,8 @@ impl Config {
         config
     }
 
-    /// The settings of `convene sync`. If the node's agent runs in another Pod, `CONSUL_HTTP_ADDR`
-    /// must have the agent's address.
+    /// Returns the config for `convene sync`. If the node's agent runs in another Pod,
+    /// `CONSUL_HTTP_ADDR` must point to it.
     pub fn for_sync(state: Option<&State>, data_dir: &Path) -> Result<Self, String> {
         let mut config = Self::of_started(None, state, data_dir);
         let given = http_addr().map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
@@ -100,8 +100,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The settings of `convene discover`. On another machine, there is neither an agent nor a
-    /// state file.
+    /// Returns the config for `convene discover`, which may run on a host with neither an agent nor
+    /// a state file.
     pub fn for_discovery(
         args: &DiscoveryArgs,
         running: Option<AgentCommand>,
@@ -111,7 +111,7 @@ impl Config {
         let knows_access =
             running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::started(args, running, state, data_dir);
-        // Use the certificates of Consul's CLI, such as `CONSUL_CACERT`.
+        // Use the Consul CLI's TLS settings, such as `CONSUL_CACERT`.
         if !knows_access && config.agent_client.tls != Tls::default() {
             config.agent_client.servers_tls = Some(config.agent_client.tls.clone());
         }
@@ -119,7 +119,7 @@ impl Config {
     }
 }
 
-/// Prefers the settings that were saved at the start, since the agent's files may have changed.
+/// Prefers the settings persisted at startup, because the config files may have changed since.
 fn known_settings(saved: Option<&State>, running: Option<AgentCommand>, is_server: bool) -> Known {
     if let Some(agent) = saved.and_then(|state| state.agent.clone()) {
         return Known::All(agent.into());

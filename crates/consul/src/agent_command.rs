@@ -1,5 +1,4 @@
-//! The agent's command line: its flags, and the configuration that results from them and from the
-//! files that they name.
+//! Parses the agent's command line, and the config that results from its flags and files.
 
 mod init_container;
 mod running;
@@ -17,17 +16,16 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// The file below the data directory with the settings that convene adds.
+/// The config file that convene renders, relative to the data directory.
 pub const RENDERED_CONFIG: &str = "convene/agent.json";
 
 #[derive(Clone, Default)]
 pub struct AgentCommand {
-    /// The command with its program. If the user's command begins with `agent`, the program was
-    /// added.
+    /// The full command line. If the user's command starts with `agent`, the binary is prepended.
     pub words: Vec<OsString>,
     /// Whether the user's command begins with `agent`.
     pub began_with_agent: bool,
-    /// The configuration from the command's flags and files, as far as convene can read them.
+    /// The merged config from the flags and all readable files.
     pub config: AgentConfig,
     /// The part of `config` that flags set. No file can override these settings.
     pub flags: AgentConfig,
@@ -35,23 +33,23 @@ pub struct AgentCommand {
     pub files: Vec<PathBuf>,
     /// The file [`RENDERED_CONFIG`] that the command loads, if any.
     pub rendered: Option<PathBuf>,
-    /// Whether this is the command of a running agent, and no file has changed since its start.
+    /// Whether this is a running agent's command and no config file has changed since it started.
     pub is_in_force: bool,
-    /// Whether the command starts an agent that keeps data. convene starts any other command
+    /// Whether the command starts an agent that persists data. convene runs any other command
     /// unchanged.
     pub keeps_data: bool,
-    /// Whether another program starts Consul, such as `su-exec`.
+    /// Whether a wrapper such as `su-exec` starts Consul.
     pub has_wrapper: bool,
-    /// The agent's working directory, from which it reads relative paths. `None` if it is unknown.
+    /// The agent's working directory, against which it resolves relative paths, if known.
     pub directory: Option<PathBuf>,
-    /// What could not be read, one line each. No line shows a configured value, which may be a
-    /// secret.
+    /// One message for each part that could not be read. Messages never include config values,
+    /// which may be secrets.
     pub unclear: Vec<String>,
-    /// Whether one of the agent's files has the text of `CONSUL_LOCAL_CONFIG`.
+    /// Whether one of the agent's files has the same content as `CONSUL_LOCAL_CONFIG`.
     pub has_local_config: bool,
 }
 
-/// Whether the file that convene wrote for the agent counts. It has none of the user's settings.
+/// Whether to read the config file that convene rendered, which contains no user settings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rendered {
     Skip,
@@ -64,9 +62,9 @@ struct Flag {
 }
 
 impl AgentCommand {
-    /// Reads a command and the files that it names. Fails if a flag and its value are in one word,
-    /// such as `"-encrypt KEY"`. convene refuses this itself, since Consul's error message would
-    /// show the value, which may be a secret.
+    /// Parses a command and the config files that it references. Fails if a flag and its value are
+    /// a single argument, such as `"-encrypt KEY"`, because Consul's own error would leak the
+    /// value.
     pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
         Self::read_in(words, env::current_dir().ok(), Rendered::Skip)
     }
@@ -128,8 +126,8 @@ impl AgentCommand {
         Ok(this)
     }
 
-    /// Returns the variables of this process that only the entrypoint of Consul's image reads, and
-    /// that have no effect on this command.
+    /// Returns this process's environment variables that have no effect on this command, because
+    /// only the entrypoint of Consul's image reads them.
     pub fn ignored_variables(&self) -> Vec<&'static str> {
         let command = self.words.join(OsStr::new(" "));
 
@@ -145,8 +143,8 @@ impl AgentCommand {
         ignored
     }
 
-    /// Whether programs of the user may inherit the command's environment: a wrapper, a watch, a
-    /// script check, or `consul exec`. The entrypoint of Consul's image does not count.
+    /// Whether user programs may inherit the command's environment: a wrapper, a watch, a script
+    /// check, or `consul exec`. The entrypoint of Consul's image is not considered one.
     pub fn runs_other_programs(&self) -> bool {
         let is_on = |key| self.config.boolean(key) == Some(true);
         !self.unclear.is_empty()
@@ -157,7 +155,7 @@ impl AgentCommand {
             || self.config.boolean("disable_remote_exec") == Some(false)
     }
 
-    /// Returns how many words come before Consul, or before the entrypoint of its image.
+    /// Returns the number of arguments before Consul or its image's entrypoint.
     pub fn wrapper_words(&self) -> usize {
         let program_at = self.words.windows(2).position(starts_agent);
         self.words
@@ -211,8 +209,7 @@ impl AgentCommand {
         }
         self.put_flags(flags);
         self.config.resolve_paths(self.directory.as_deref());
-        // Do not guess these settings. If one of them is unclear, convene starts the command
-        // unchanged.
+        // Never guess these settings. If one is invalid, convene runs the command unchanged.
         let Self {
             config, unclear, ..
         } = self;
@@ -234,7 +231,7 @@ impl AgentCommand {
         }
     }
 
-    /// Sets what the flags say, and then the values of `-hcl`.
+    /// Applies the flags, and then the `-hcl` values.
     fn put_flags(&mut self, flags: &[Flag]) {
         for Flag { name, value } in flags {
             let value = match name.as_str() {
@@ -246,14 +243,14 @@ impl AgentCommand {
         }
         for flag in flags.iter().filter(|flag| flag.name == "hcl") {
             self.merge("-hcl", flag.value.as_bytes(), Format::Hcl);
-            // An error is the same as in the line above.
+            // Any error was already recorded by the previous call.
             let _ = self.flags.merge(flag.value.as_bytes(), Format::Hcl);
         }
     }
 
-    /// Reads the files that Consul reads for a `-config-file` or `-config-dir`. Without `format`, a
-    /// file's name tells its language. `local` is a file that the image's entrypoint has not
-    /// written yet, with its content.
+    /// Reads the files of a `-config-file` or `-config-dir` as Consul does. Without `format`, the
+    /// extension determines it. `local` is the path and content of a file that the image's
+    /// entrypoint has yet to write.
     fn read_files(
         &mut self,
         path: &Path,
@@ -287,7 +284,7 @@ impl AgentCommand {
                      configuration there",
                 ));
             }
-            // Of a link in a directory, the name of its target counts.
+            // For a symlink in a directory, Consul uses the target's extension.
             if path.is_dir() {
                 file = fs::canonicalize(&file)?;
             }
@@ -318,7 +315,7 @@ impl AgentCommand {
     }
 }
 
-/// Adds the flags of an agent's command to what its files say.
+/// Applies an agent's flags on top of the config from its files.
 pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>) -> AgentConfig {
     let mut command = AgentCommand {
         config,
@@ -330,7 +327,7 @@ pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>)
     command.config
 }
 
-/// Returns the key that means the same as a flag in a configuration file.
+/// Returns the config file key that corresponds to a flag.
 fn key(flag: &str) -> String {
     let key = flag.replace('-', "_");
     match key.as_str() {
@@ -344,7 +341,7 @@ fn key(flag: &str) -> String {
     }
 }
 
-/// Reads flags as Go's `flag` package does.
+/// Parses flags like Go's `flag` package.
 fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
     let mut flags = Vec::new();
     let mut words = words.into_iter().peekable();
@@ -360,8 +357,8 @@ fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
             );
             return Err(Failure::new(Reason::InvalidConfiguration, message));
         }
-        // Consul refuses words that belong to no flag. So the next word is the value, unless it is
-        // a flag. `-1` is a value.
+        // Consul rejects positional arguments, so the next argument is the value unless it is a
+        // flag. `-1` is a value.
         let value = value
             .or_else(|| words.next_if(|next| !next.starts_with('-') || next.parse::<i64>().is_ok()))
             .unwrap_or_else(|| "true".to_owned());
@@ -373,8 +370,8 @@ fn parse_flags(words: Vec<String>) -> Result<Vec<Flag>, Failure> {
     Ok(flags)
 }
 
-/// Whether this container uses Consul's image. There, a command that begins with `agent` is for the
-/// image's entrypoint script.
+/// Whether this container uses Consul's image, in which a command that starts with `agent` goes to
+/// the entrypoint script.
 fn has_entrypoint() -> bool {
     let path = variable("PATH").unwrap_or_default();
     env::split_paths(&path).any(|directory| directory.join(ENTRYPOINT).is_file())
@@ -488,7 +485,7 @@ mod tests {
             let path = directory.path().join(path);
             assert_eq!(agent.config.text(key), path.to_str());
         }
-        // Another user's process does not tell its working directory.
+        // The working directory of another user's process is unreadable.
         let agent = read(None);
         assert!(agent.config.text("data_dir").is_none() && !agent.unclear.is_empty());
     }

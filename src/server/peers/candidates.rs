@@ -1,4 +1,4 @@
-//! Lists the addresses where other servers may be, without connecting to them.
+//! Resolves the discovery sources to candidate peer addresses, without connecting to them.
 
 use super::{Discovery, Peer};
 use crate::server::kubernetes::KubeApi;
@@ -16,21 +16,21 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::IpAddr;
 
-/// The Pod's annotation with Serf's port, as a number or as the name of a port. Consul's own
-/// go-discover reads it too.
+/// The Pod annotation that holds the Serf port, as a number or a port name. Consul's go-discover
+/// reads it too.
 const JOIN_PORT: &str = "consul.hashicorp.com/auto-join-port";
 
-/// With the value `cluster-ip`, this annotation of a server's own Service makes the server
-/// advertise the Service's ClusterIP.
+/// The per-Pod Service annotation that, if set to `cluster-ip`, makes the server advertise the
+/// ClusterIP instead of the load balancer's address.
 const ADVERTISE: &str = "convene.dev/advertise";
 
-/// The rule of a Role that a selector needs.
+/// The RBAC rule that a selector requires.
 const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#;
 
 type AnyError = Box<dyn Error>;
 
-/// Looks for servers in all configured sources, such as the StatefulSet and DNS. Does not query the
-/// servers. `own` has this server's addresses.
+/// Resolves all configured sources, such as the StatefulSet and DNS. `own` holds this server's
+/// addresses.
 pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     let found = config.sources.iter().map(async |source| match source {
         Source::StatefulSet => siblings(config, kube).await,
@@ -62,8 +62,8 @@ pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>
     all
 }
 
-/// Returns the Pods that `found` may have several times, each with the addresses of its own
-/// Service.
+/// Returns the Pods that may appear more than once in `found`, with their per-Pod Service
+/// addresses.
 pub(super) async fn pods_with_services(
     config: &Config,
     kube: &KubeApi,
@@ -90,16 +90,16 @@ pub(super) async fn pods_with_services(
     pods
 }
 
-/// Whether the servers of one source are outside of this server's StatefulSet, whose addresses are
-/// `inside`. A name with several addresses is that of a headless Service. If this Service has one
-/// server of the StatefulSet, the others may just be new.
+/// Whether all of a source's servers are outside this StatefulSet, whose addresses are `inside`.
+/// One match is enough to rule that out: the source is then a headless Service of the StatefulSet,
+/// and its other addresses may be new Pods.
 fn is_outside(peers: &[Peer], inside: &BTreeSet<IpAddr>) -> bool {
     let mut addresses = peers.iter().flat_map(Peer::all_addresses).peekable();
     addresses.peek().is_some() && !addresses.any(|ip| inside.contains(&ip))
 }
 
-/// Finds the StatefulSet's other servers. If the Kubernetes API does not return the StatefulSet,
-/// the user must set the number of servers.
+/// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the user must set the
+/// server count.
 async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError> {
     let ordinal = config
         .ordinal
@@ -118,18 +118,18 @@ async fn siblings(config: &Config, kube: &KubeApi) -> Result<Discovery, AnyError
         Ok(None) => {}
         Err(error) => reason = format!(" ({error})"),
     }
-    // A StatefulSet that was scaled to 0 does not show how many servers the cluster has.
+    // A StatefulSet scaled to 0 gives no indication of the cluster's size.
     let count = found.replicas.filter(|count| *count > 0).or(config.expect);
     let count =
         count.ok_or_else(|| format!("the number of servers is unknown{reason}: set --expect"))?;
-    // If the StatefulSet was scaled down, this Pod's own number may be too high for the range.
+    // After a scale-down, this Pod's ordinal may be outside the range.
     let others = (first..first.saturating_add(count)).filter(|number| *number != ordinal.number);
     let pods: Vec<String> = others
         .map(|number| format!("{}-{number}", ordinal.stateful_set))
         .collect();
     let peers = join_all(pods.iter().map(|pod| sibling(config, api, ordinal, pod))).await;
     for (pod, peer) in pods.iter().zip(peers) {
-        // A server with its own Service needs no name, since its address stays.
+        // A per-Pod Service has a stable address, so no hostname is needed.
         if !peer.as_ref().is_ok_and(|peer| !peer.service.is_empty()) {
             found.names.extend(pod_host(config, pod));
         }
@@ -163,7 +163,7 @@ async fn sibling(
             Peer::new(name, addresses, "has no address in DNS")
         }
     };
-    // A headless Service has the Pod's own address in DNS.
+    // A headless Service resolves to the Pod IP.
     peer.service = service.unwrap_or_default().addresses;
     peer.service.retain(|ip| !peer.addresses.contains(ip));
     Ok(peer)
@@ -181,20 +181,20 @@ async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyErr
     Ok(addresses)
 }
 
-/// The Service that has the same name as a server's Pod.
+/// The per-Pod Service: the Service with the same name as a server's Pod.
 #[derive(Debug, Default)]
 pub struct OwnService {
-    /// The Service's addresses. The first one is the best to advertise. Empty if the Service does
+    /// The Service's addresses, in order of preference for advertising. Empty if the Service does
     /// not exist or is headless.
     pub addresses: Vec<IpAddr>,
     /// Set if the Service has a load balancer without an IP address:
     /// [`Reason::LoadBalancerPending`] or [`Reason::LoadBalancerNamed`].
     pub problem: Option<Failure>,
-    /// Whether the Kubernetes API failed. DNS knows only the Service's ClusterIP.
+    /// Whether the Kubernetes API failed, leaving only the ClusterIP from DNS.
     pub api_fails: bool,
 }
 
-/// Finds the Service that has a Pod's name. Fails if neither the Kubernetes API nor DNS answers.
+/// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
 pub async fn service_addresses(
     config: &Config,
     kube: &KubeApi,
@@ -218,7 +218,7 @@ pub async fn service_addresses(
     })
 }
 
-/// Asks the Kubernetes API for the Service that has a Pod's name.
+/// Looks up a per-Pod Service through the Kubernetes API only.
 pub async fn service_by_api(
     config: &Config,
     kube: &KubeApi,
@@ -288,8 +288,8 @@ fn in_cluster(config: &Config, name: &str) -> String {
     format!("{name}.{namespace}.svc.{}.", config.dns.cluster_domain())
 }
 
-/// Returns a Pod's name in DNS. It contains the headless Service, which only this Pod's own name in
-/// /etc/hosts shows.
+/// Returns a sibling Pod's DNS name. The headless Service in that name is taken from this Pod's
+/// entry in /etc/hosts, the only place that has it.
 fn pod_host(config: &Config, pod: &str) -> Option<String> {
     let hosts = std::fs::read_to_string("/etc/hosts").ok()?;
     let domain = hosts
@@ -315,8 +315,8 @@ async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Disco
         }
         Err(cause) => found.failures.push(cause.to_string()),
     }
-    // Consul's own search finds only Pods that are ready, and by default in the namespace
-    // `default`. Outside of a Pod, it may ask another Kubernetes cluster than convene does.
+    // go-discover finds only ready Pods, and defaults to the `default` namespace. Outside a Pod, it
+    // may query a different Kubernetes cluster than convene does.
     if let Some(own) = &config.namespace
         && !config.retry_join_has(selector)
     {
@@ -345,7 +345,7 @@ async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError>
     }
 }
 
-/// Returns the server in a Pod. With `host_network`, its address is that of the Pod's node.
+/// Converts a Pod to a peer. With `host_network`, uses the node's IP address.
 fn peer_of(pod: &Pod, host_network: bool) -> Peer {
     let addresses = if host_network {
         pod.status
@@ -361,8 +361,8 @@ fn peer_of(pod: &Pod, host_network: bool) -> Peer {
     }
 }
 
-/// Finds Serf's port as go-discover does: the annotation has a number, or the name of a container's
-/// port.
+/// Resolves the Serf port as go-discover does: the annotation holds a number or a container port
+/// name.
 fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
     let named = annotation(pod, JOIN_PORT)?;
     if let Ok(port) = named.parse() {
@@ -389,8 +389,7 @@ async fn targets(
     Ok(at_hosts(config, &hosts, own).await)
 }
 
-/// Returns the servers at some hosts. If a host name has several addresses, each of them is a
-/// server.
+/// Resolves hosts to peers, one per address.
 async fn at_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Discovery {
     let resolved = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
@@ -403,9 +402,9 @@ async fn at_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Di
             BTreeSet::new()
         });
         let is_address = host.name.parse::<IpAddr>().is_ok();
-        // The agent stops trying as soon as it has joined itself, so it must not get its own name.
-        // A name that all servers share does no harm: if it leads here, later servers find this
-        // one.
+        // The agent stops retrying once it has joined itself, so it must not get its own hostname.
+        // A name shared by all servers is harmless: if it resolves to this server, later servers
+        // find this one.
         let leads_only_here = !addresses.is_empty() && addresses.is_subset(own);
         let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
         let is_own = is_pod_name || hosts.len() > 1 && leads_only_here;

@@ -1,28 +1,28 @@
-//! Decides what a server does when it starts. This code only computes: it reads and writes nothing.
+//! The start decision, as pure functions without I/O.
 //!
-//! Raft protects every server that remembers its log and its votes. So only a server that has
-//! forgotten them is held back, and only while another server remembers. [`decide`] tests these
-//! rules in this order, and the first one that fits counts. The log names the [`Rule`]:
+//! Raft is safe for any server that still has its log and its votes. Only a server that has lost
+//! them is held back, and only while another server still has its own. [`decide`] evaluates these
+//! rules in order, and the first match wins. The [`Rule`] is logged.
 //!
 //! | rule | the server's volume | decision |
 //! |---|---|---|
-//! | `Client` | is that of a client | join the servers (in [`super`]) |
-//! | `OtherVolume` | belongs to another server | refuse, unless a person adopted the volume |
-//! | | has a damaged state file, so it may belong to another server | refuse, unless a person adopted the volume |
-//! | | is empty or may be old, since the marker cannot be read | wait |
-//! | `OldData` | has data, but the cluster went on without it | wait for a leader, then join as an empty server |
+//! | `Client` | belongs to a client | join the servers (in [`super`]) |
+//! | `OtherVolume` | belongs to another server | refuse, unless the operator adopted the volume |
+//! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
+//! | | is empty or possibly stale, and the marker is unreadable | wait |
+//! | `OldData` | has stale data: the cluster continued without it | wait for a leader, then join as an empty server |
 //! | `Data` | has any other data | start |
-//! | `Join` | is empty, and there is a cluster with a leader | wait until the cluster cannot ask for this server's old vote any more, then join |
-//! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can return | vote for them |
-//! | | is empty, and the marker says that there is a cluster | wait for data |
-//! | `Bootstrap` | is empty, and there is no cluster | once the number of servers is known, wait for silent ones for a minute at most, then bootstrap |
+//! | `Join` | is empty, and a cluster with a leader exists | wait until the cluster can no longer request this server's previous vote, then join |
+//! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can come back | vote for the servers with data |
+//! | | is empty, and the marker records a cluster | wait for a server with data |
+//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait up to a minute for unresponsive peers, then bootstrap |
 //!
-//! In any case, an empty server waits if a flag would make its agent form a second cluster.
+//! Under any rule, an empty server waits if a flag would make its agent form a second cluster.
 //!
-//! A person can end most waits with a file on the volume: see [`start_now`].
+//! The operator can override most waits by creating a file on the volume: see [`start_now`].
 //!
-//! Another server's answer or the cluster marker can show that a cluster exists. A failed query
-//! never shows that there is none.
+//! A peer's response or the cluster marker can prove that a cluster exists. A failed query never
+//! proves that none does.
 
 mod join;
 mod vote;
@@ -43,57 +43,56 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 pub use vote::servers_with_data;
 
-/// How long an empty server waits for servers that do not answer, if nothing shows that a cluster
-/// exists. Network policies and DNS can delay a new Pod's first connections for that long.
+/// How long an empty server waits for unresponsive peers if there is no evidence of a cluster.
+/// NetworkPolicies and DNS can delay a new Pod's first connections for this long.
 const SILENT_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long that wait lasts outside of Kubernetes.
+/// The same timeout outside Kubernetes.
 const SILENT_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
 /// How long an empty server without a marker waits for a server that is starting with data.
 const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an empty server without a marker waits for Pods that do not listen yet. They start at
-/// about the same time after all servers have stopped.
+/// How long an empty server without a marker waits for peers that are not listening yet. After a
+/// full outage, the Pods start at roughly the same time.
 const START_SKEW: Duration = Duration::from_secs(15);
 
-/// How long a server with data waits for the cluster marker if another server sees a leader: then
-/// the marker may say that the data is old. The Kubernetes API can fail for that long while it
-/// starts.
+/// How long a server with data waits for the cluster marker if a peer reports a leader, in which
+/// case the marker may show the data to be stale. The API server can be unavailable for this long
+/// while it starts.
 const MARKER_TIMEOUT_WITH_LEADER: Duration = Duration::from_secs(30);
-/// How long a server with data waits for the cluster marker if no other server sees a leader. Then
-/// the cluster may need this server.
+/// How long a server with data waits for the cluster marker if no peer reports a leader, in which
+/// case the cluster may need this server for quorum.
 const MARKER_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(5);
-/// How long a new cluster waits for the cluster marker, although all of its servers are empty.
+/// How long a new cluster waits for the cluster marker even though all its servers are empty.
 const MARKER_TIMEOUT_IF_ALL_EMPTY: Duration = Duration::from_secs(60);
 
-/// The situation of a server that wants to start.
+/// The inputs of the start decision.
 #[derive(Debug, Clone)]
 pub struct StartFacts<'a> {
-    /// The cluster marker lists the server by this name.
+    /// The server's name in the cluster marker.
     pub pod_name: &'a str,
-    /// Consul lists the server by this name.
+    /// The server's name in Consul.
     pub node_name: &'a str,
     pub identity: Identity<'a>,
-    /// This server's addresses, also the one at which Consul lists it.
+    /// This server's addresses, including the one at which Consul lists it.
     pub own_addresses: BTreeSet<IpAddr>,
     pub expect: Expect,
-    /// The user's own `bootstrap_expect`.
+    /// The user-configured `bootstrap_expect`.
     pub user_expect: Option<u32>,
     pub adopt_volume: Option<AdoptVolume>,
-    /// Whether the agent forms a cluster alone if it has no data, whatever convene decides.
+    /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
     pub forces_bootstrap: bool,
     pub volume: Volume,
-    /// The node ID of the volume's data, if the user has configured another one.
+    /// The node ID stored with the data, if the user has configured a different one.
     pub replaced_id: Option<String>,
-    /// What is wrong with the volume's state file, if it is damaged.
+    /// The parse error, if the state file is damaged.
     pub damage: Option<String>,
-    /// Another server that still has its old PersistentVolumeClaim, while this volume is on a new
-    /// one. This volume may then be an older copy: see
-    /// [`crate::server::cluster::claims::peer_on_old_claim`].
+    /// A peer that is still on its original PVC while this volume is on a new one, which means that
+    /// this volume may be a stale copy. See [`crate::server::cluster::claims::peer_on_old_claim`].
     pub peer_on_old_claim: Option<String>,
     pub marker: MarkerStatus,
-    /// The UIDs of other servers' claims that were deleted. The marker may not show that yet.
+    /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
     pub deleted_claims: BTreeSet<String>,
     pub discovery: Discovery,
-    /// How long this server has already looked for the others.
+    /// The time since discovery started.
     pub waited: Duration,
 }
 
@@ -101,12 +100,14 @@ pub struct StartFacts<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expect {
     Servers(u32),
-    /// This server only joins others, as without `bootstrap_expect` in Consul itself.
+    /// This server only joins, like a Consul server without `bootstrap_expect`.
     ToJoin,
-    /// The Kubernetes API does not say how many servers the StatefulSet has.
+    /// The StatefulSet's replica count could not be read.
     Unknown,
 }
 
+/// The rule that allowed a start; see the table in the module docs. The variant names are logged
+/// through `Debug`, so they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     Client,
@@ -116,21 +117,21 @@ pub enum Rule {
     Join,
     Vote,
     Bootstrap,
-    /// A person ended the wait.
+    /// The operator forced the start.
     StartNow,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Start(Start),
-    /// The server decides again in a moment.
+    /// Wait briefly, then decide again.
     Wait(Failure),
-    /// As `Wait`, and this leader can now safely remove the server's old Raft peer.
+    /// Like `Wait`, but `leader` can now safely remove this server's previous Raft peer.
     RemovePredecessor {
         leader: IpAddr,
         obstacle: Failure,
     },
-    /// Waiting cannot help, so convene gives up.
+    /// Fail, because waiting cannot help.
     Refuse(Failure),
 }
 
@@ -151,8 +152,8 @@ impl StartFacts<'_> {
 }
 
 impl Expect {
-    /// See [`bootstrap_expect`]. Without a number of the user's, a server whose `retry_join` leads
-    /// out of its StatefulSet is meant to join.
+    /// See [`bootstrap_expect`]. If the user set no count and `retry_join` points outside the
+    /// StatefulSet, the server is meant to join an existing cluster.
     pub fn new(config: &Config, discovery: &Discovery) -> Self {
         let joins_outside = config.left_to_consul || discovery.has_outsider;
         match bootstrap_expect(config.expect, discovery.replicas) {
@@ -191,16 +192,17 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
         return wait(
             Reason::BootstrapForced,
             "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
-             lead a cluster of its own, beside the other servers. Remove that flag from the \
-             commands of both containers, and give the number of servers to convene, as in \
+             lead a cluster of its own, separate from the other servers. Remove that flag from \
+             the commands of both containers, and pass the number of servers to convene, as in \
              --expect=3. Then delete this Pod",
         );
     }
     decision
 }
 
-/// Whether this server starts with its data whatever the others answer, so that it need not wait
-/// for silent ones. `facts` are from before any wait. An answer can cancel a recovery.
+/// Whether this server starts with its data regardless of its peers' responses, so that it need not
+/// wait for unresponsive ones. `facts` must predate any wait. A pending recovery is excluded,
+/// because a response can cancel it.
 pub fn needs_no_answer(facts: &StartFacts<'_>) -> bool {
     facts
         .volume
@@ -221,8 +223,7 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
     if let Some(damage) = &facts.damage {
         return unknown_volume(facts, damage);
     }
-    // Outside of Kubernetes, a server may get a new name, as a container without a fixed host name
-    // does.
+    // Outside Kubernetes, a server's name can change, as in a container without a fixed hostname.
     let is_in_kubernetes = facts.identity.namespace.is_some();
     if let Some(state) = &facts.volume.state
         && (state.adopted || is_in_kubernetes && is_another_server(state, facts.identity))
@@ -243,7 +244,7 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
             Reason::ClusterMarkerExists,
             format!(
                 "waiting for another server to start with the cluster's data. This volume is \
-                 empty, but the cluster marker says that a cluster exists. If the data of all \
+                 empty, but the cluster marker shows that a cluster exists. If the data of all \
                  servers is permanently lost, delete the marker: kubectl delete configmap {}",
                 marker_name(facts.identity.stateful_set.unwrap_or("STATEFULSET"))
             ),
@@ -252,7 +253,7 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// Waits for a marker that cannot be read, unless it is certain that no cluster exists.
+/// Waits for an unreadable marker, unless it is certain that no cluster exists.
 fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
         return Decision::Start(Start {
@@ -262,8 +263,8 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     }
     let then = match (facts.volume.has_data, facts.user_expect) {
         (true, _) => &format!(
-            "The server has data, so it waits up to {} s, and only {} s if no other server sees a \
-             leader",
+            "The server has data, so it waits up to {} s, or only {} s if no other server reports \
+             a leader",
             MARKER_TIMEOUT_WITH_LEADER.as_secs(),
             MARKER_TIMEOUT_WITHOUT_LEADER.as_secs()
         ),
@@ -273,8 +274,8 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
              NetworkPolicy may prevent"
         }
         (false, Some(_)) if !finds_all(facts) => &format!(
-            "This wait lasts until the API answers, since convene does not find all servers \
-             without it{}. Let the Pods reach the API. Or find the servers by a headless \
+            "This wait lasts until the API responds, because convene cannot find all servers \
+             without it{}. Let the Pods reach the API, or discover the servers through a headless \
              Service, with --discover=dns:NAME",
             facts
                 .discovery
@@ -284,7 +285,7 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
                 .collect::<String>()
         ),
         (false, Some(_)) => &format!(
-            "A new cluster forms without the Kubernetes API after {} s, if all servers answer and \
+            "A new cluster forms without the Kubernetes API after {} s, if all servers respond and \
              are empty",
             MARKER_TIMEOUT_IF_ALL_EMPTY.as_secs()
         ),
@@ -295,8 +296,7 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     )
 }
 
-/// Whether this server has waited long enough for a marker that cannot be read. A server without
-/// data waits for ever.
+/// Whether the wait for an unreadable marker has timed out. It never does for an empty server.
 fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
     let has_leader = facts
         .discovery
@@ -310,8 +310,9 @@ fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
     facts.volume.has_data && facts.waited >= timeout
 }
 
-/// `StartNow`: returns how the server starts if a person ends this wait. An empty server does not
-/// bootstrap, but may get its predecessor's vote. Old data and another server's volume never start.
+/// Returns the start to use if the operator overrides this wait, or `None` if it cannot be
+/// overridden. An empty server never bootstraps this way, but may take over its predecessor's vote.
+/// Stale data and another server's volume are never started.
 pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
     let may_start = if facts.volume.has_data {
         obstacle.reason == Reason::ClusterMarkerUnreadable
@@ -323,8 +324,9 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
     (may_start && is_safe).then_some(start)
 }
 
-/// Whether to offer [`start_now`]. Without a leader, an empty server helps only if it completes a
-/// majority, in its predecessor's place. It cannot help a cluster that has not formed yet.
+/// Whether to suggest [`start_now`] to the operator. Without a leader, an empty server helps only
+/// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
+/// formed yet.
 pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
     let helps = match obstacle.reason {
         Reason::ClusterMarkerExists => false,
@@ -337,9 +339,9 @@ pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
     helps && start_now(facts, obstacle).is_some()
 }
 
-/// Whether a server that [`start_now`] lets into a cluster without a leader keeps its predecessor's
-/// node ID. With a new ID, the next leader removes the old one, and can lose its quorum by that.
-/// But while the earlier data can return, only a new ID makes that data old.
+/// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
+/// ID. With a new ID, the next leader removes the previous one, which can cost it its quorum. But
+/// while the previous data can come back, only a new ID marks that data as stale.
 pub fn takes_old_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
     let is_possible = match &facts.marker {
@@ -350,16 +352,16 @@ pub fn takes_old_vote(facts: &StartFacts<'_>) -> bool {
     is_possible && discovery.in_cluster().next().is_some() && discovery.leader().is_none()
 }
 
-/// Returns the node ID that an empty server takes over from its predecessor, if there is no marker
-/// to remember it. With this ID, the server has its predecessor's vote at once.
+/// Returns the node ID that an empty server inherits from its predecessor when there is no marker
+/// to record it. With that ID, the server is a voter immediately.
 pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -> Option<String> {
     let inherits = matches!(start.rule, Rule::Vote | Rule::StartNow);
     discovery.listed_id(node_name).filter(|_| inherits).cloned()
 }
 
-/// Whether all servers of the user's `bootstrap_expect` answer and are empty, so that there is no
-/// cluster. But that number may be older than the other servers, and volumes may be mounted late.
-/// So wait for the marker first.
+/// Whether as many servers as the user's `bootstrap_expect` respond and all are empty, so that no
+/// cluster exists. This only holds after a timeout, because that count may predate a scale-up and
+/// volumes may be mounted late.
 fn all_are_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && finds_all(facts)
@@ -370,14 +372,14 @@ fn all_are_empty(facts: &StartFacts<'_>) -> bool {
             .all(|peer| matches!(peer.status, Status::Uninitialized | Status::Empty))
 }
 
-/// Whether convene knows the addresses of as many servers as the user's `bootstrap_expect`.
+/// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
 fn finds_all(facts: &StartFacts<'_>) -> bool {
     let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
     facts.user_expect.is_some() && facts.user_expect <= count
 }
 
-/// Whether a state file belongs to another server: one of another namespace or StatefulSet, or
-/// another Pod of a StatefulSet. Any other name may change, such as that of `-node=$(POD_IP)`.
+/// Whether a state file belongs to another server, that is, to a different namespace, StatefulSet
+/// or StatefulSet Pod. Other node names, such as `-node=$(POD_IP)`, are allowed to change.
 pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
     let differs =
         |old: Option<&String>, new: Option<&str>| old.zip(new).is_some_and(|(old, new)| old != new);
@@ -388,9 +390,9 @@ pub fn is_another_server(state: &State, identity: Identity<'_>) -> bool {
         || differs(state.stateful_set.as_ref(), identity.stateful_set)
 }
 
-/// `OtherVolume`: the volume belongs to another server, or is a copy that `convene recover --adopt`
-/// chose. Such a copy starts only with the `peers.json` of that recovery. Without this file, the
-/// agent would contact the servers of the original cluster.
+/// `OtherVolume`: the volume belongs to another server, or is a copy chosen with `convene recover
+/// --adopt`. Such a copy starts only with that recovery's `peers.json`, without which the agent
+/// would contact the original cluster.
 fn other_volume(facts: &StartFacts<'_>, previous: &State) -> Decision {
     if previous.adopted && facts.volume.has_peers_json {
         return Decision::Start(Rule::OtherVolume.start());
@@ -419,7 +421,7 @@ fn other_volume(facts: &StartFacts<'_>, previous: &State) -> Decision {
     ))
 }
 
-/// The state file is damaged, and nothing else shows that this volume is this server's own.
+/// Decides for a volume with a damaged state file and no other evidence of ownership.
 fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     if facts.adopt_volume == Some(AdoptVolume::Fresh) {
         return adopt_fresh(facts);
@@ -427,16 +429,16 @@ fn unknown_volume(facts: &StartFacts<'_>, damage: &str) -> Decision {
     let obstacle = Failure::new(
         Reason::StateFileDamaged,
         format!(
-            "{STATE} is damaged ({damage}), so convene cannot tell whether this volume has the \
+            "{STATE} is damaged ({damage}), so convene cannot verify that this volume has the \
              latest data of {}. Consul's data is not affected. If the volume was neither restored \
              nor left out of a recovery, delete that file, and the server starts with its data. \
              If the other servers have a leader, you can also set --adopt-volume=fresh: the server \
-             then archives its data, and gets theirs",
+             then archives its data and replicates theirs",
             facts.pod_name
         ),
     );
     match &facts.marker {
-        // The marker may still show that the volume is this server's own.
+        // Once readable, the marker may prove that this server owns the volume.
         MarkerStatus::Unreadable(_) => Decision::Wait(obstacle),
         MarkerStatus::Present(_) | MarkerStatus::Unused => Decision::Refuse(obstacle),
     }
@@ -461,8 +463,8 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// Whether the cluster went on without this volume. Only the cluster marker can show that. Data
-/// that a person chose with `convene recover` is never old.
+/// Whether the data is stale, because the cluster continued without this volume. Only the cluster
+/// marker can prove that. Data chosen with `convene recover` is never stale.
 fn is_old(facts: &StartFacts<'_>) -> bool {
     let Volume { state, node_id, .. } = &facts.volume;
     let went_on = facts.marker.content().is_some_and(|marker| {
@@ -471,8 +473,8 @@ fn is_old(facts: &StartFacts<'_>) -> bool {
     !facts.volume.has_peers_json && (went_on || facts.peer_on_old_claim.is_some())
 }
 
-/// `OldData`: join the cluster as an empty server. This needs a leader, since this volume's data
-/// could still be the only copy.
+/// `OldData`: archives stale data and joins as an empty server. This requires a leader, because the
+/// volume could otherwise hold the only copy.
 fn with_old_data(facts: &StartFacts<'_>) -> Decision {
     if let (None, Some(other)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
         let this = facts.pod_name;
@@ -490,10 +492,10 @@ fn with_old_data(facts: &StartFacts<'_>) -> Decision {
     if facts.discovery.leader().is_none() {
         return wait(
             Reason::VolumeOutdated,
-            "waiting until the cluster has a leader. This volume's data is old: the cluster was \
-             deleted, continued without this volume, or removed this server. So this server will \
-             join as an empty one. If no leader can be elected, run `convene rescue` on your own \
-             machine",
+            "waiting until the cluster has a leader. This volume's data is stale: the cluster was \
+             deleted, continued without this volume, or removed this server. This server will \
+             therefore join as an empty one. If no leader can be elected, run `convene rescue` on \
+             your own machine",
         );
     }
     match join(facts) {
@@ -506,9 +508,9 @@ fn with_old_data(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// `Data`: start. Consul writes a Raft log at its first start, even if no cluster forms. So a
-/// server with a log may still have to bootstrap a cluster. If the log has entries, the setting
-/// does no harm: Consul then ignores `bootstrap_expect`.
+/// `Data`: starts with the existing data. Consul creates a Raft log at its first start even if no
+/// cluster forms, so a server with a log may still need to bootstrap. Setting `bootstrap_expect` is
+/// harmless, because Consul ignores it once the log has entries.
 fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
     let state = facts.volume.state.as_ref();
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
@@ -517,8 +519,8 @@ fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
     } else if let Decision::Start(start) = bootstrap(facts) {
         start.bootstrap_expect
     } else {
-        // A cluster may exist, since not all servers answer. With `bootstrap_expect = 1`, Consul
-        // would not ask them.
+        // Some peers are unresponsive, so a cluster may exist. With `bootstrap_expect = 1`, Consul
+        // would bootstrap without querying them.
         state
             .and_then(|state| state.bootstrap_expect)
             .filter(|expect| *expect > 1)
@@ -529,9 +531,9 @@ fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
     }
 }
 
-/// Without a marker, only a running agent shows that a cluster exists. If this server's agent
-/// started before the others, they could ask it for the vote of the server that had its address.
-/// So this server gives them time to start.
+/// Gives peers time to start when there is no marker, since only a running agent can then prove
+/// that a cluster exists. If this agent started first, they could request its vote in place of the
+/// server that previously had its address.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     if facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
         return None;
@@ -545,10 +547,10 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
         });
     let problem = match starting {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
-            format!("{} starts with data", peer.name)
+            format!("{} is starting with data", peer.name)
         }
         _ if facts.waited < START_SKEW && !are_most_empty => {
-            "most servers have not answered yet".to_owned()
+            "most servers have not responded yet".to_owned()
         }
         _ => return None,
     };
@@ -583,7 +585,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     }
     let must_know = match facts.expect {
         Expect::Servers(_) => facts.waited < timeout,
-        // A server that only joins others needs to know nothing about them.
+        // A server that only joins does not depend on its peers' state.
         Expect::ToJoin => false,
         Expect::Unknown => true,
     };
@@ -608,8 +610,8 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// Whether one server is enough for a new cluster, but this Pod's number shows that there are more.
-/// Then only the first Pod bootstraps. If the replicas are known, [`bootstrap_expect`] does better.
+/// Whether `bootstrap_expect` is 1 although this Pod's ordinal implies more servers. Only the first
+/// Pod bootstraps then. If the replica count is known, [`bootstrap_expect`] handles this case.
 fn is_later_pod_of_one(facts: &StartFacts<'_>) -> bool {
     facts.expect == Expect::Servers(1)
         && facts.discovery.replicas.is_none()

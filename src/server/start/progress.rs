@@ -1,4 +1,4 @@
-//! Reports what a start waits for: in the log, in Events, in a metric, and to the probes.
+//! Reports what is blocking startup through logs, Events, a metric and the probes.
 
 use crate::server::context::Context;
 use crate::settings::Container;
@@ -11,17 +11,17 @@ use tokio::time::{Instant, sleep};
 use tracing::field::display;
 use tracing::warn;
 
-/// How often a waiting server tries again.
+/// The delay between retries.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long a wait must last before convene writes an Event about it.
+/// How long a wait must last before an Event is published.
 const EVENT_AFTER: Duration = Duration::from_secs(5);
-/// How often the Event is written again. Kubernetes deletes Events after an hour.
+/// How often the Event is republished. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// One wait of a start. It ends when this is dropped.
+/// Reports one wait during startup. Dropping it clears the reported obstacle.
 pub(super) struct Progress<'a> {
     context: &'a Context,
-    /// Why the server waits now, and since when.
+    /// The current reason for waiting, first observed at `since`.
     reason: Option<Reason>,
     since: Instant,
     /// The wiring mistake behind the obstacle, if there is one.
@@ -53,24 +53,24 @@ impl<'a> Progress<'a> {
         self.cause = cause;
     }
 
-    /// Reports an obstacle, and waits until it is time for the next try.
+    /// Reports an obstacle, and sleeps until the next retry.
     pub(super) async fn wait(&mut self, obstacle: Failure) {
         self.wait_with(obstacle, "").await;
     }
 
-    /// Works like [`Self::wait`], and also offers [`START_NOW`].
+    /// Like [`Self::wait`], but also suggests [`START_NOW`].
     pub(super) async fn wait_or_start_now(&mut self, obstacle: Failure) {
         self.wait_with(obstacle, &self.way_out()).await;
     }
 
-    /// Says how a person can end the wait.
+    /// Returns the instructions for forcing the start.
     fn way_out(&self) -> String {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
         let command = match &config.namespace {
             None => format!("touch {path}"),
-            // convene's image has no other program.
+            // convene's image has no `touch`.
             Some(namespace) if config.container == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=restricted --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
@@ -87,7 +87,7 @@ impl<'a> Progress<'a> {
         )
     }
 
-    /// Names a cause that only an init container has.
+    /// Returns a hint about service meshes, which only affect init containers.
     fn hint(&self, reason: Reason) -> &'static str {
         let is_about_network = matches!(
             reason,

@@ -1,4 +1,4 @@
-//! Finds the agents that run in this container or on this machine, and reads their commands.
+//! Finds running agents through `/proc` and parses their commands.
 
 use super::{AgentCommand, RENDERED_CONFIG, Rendered};
 use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR};
@@ -12,17 +12,17 @@ use std::time::{Duration, SystemTime};
 
 /// The unit of a process's start time in `/proc`, in milliseconds.
 const TICK_MS: u64 = 10;
-/// How long a process may take until it reads its files. The entrypoint of Consul's image first
-/// writes one.
+/// How long after its start a process may take to read its config files. The entrypoint of Consul's
+/// image writes one of them first.
 const READ_AFTER: Duration = Duration::from_secs(1);
 
-/// An agent that runs in this container or on this machine.
+/// An agent process in this container or on this host.
 pub struct RunningAgent {
     pub pid: Pid,
     pub data_dir: PathBuf,
-    /// The command without what convene has added.
+    /// The command without the arguments that convene added.
     pub command: AgentCommand,
-    /// All words of the command.
+    /// The full command line.
     words: Vec<OsString>,
 }
 
@@ -33,7 +33,7 @@ impl RunningAgent {
         running_agents().find(|agent| agent.data_dir == wanted)
     }
 
-    /// Returns the user's settings together with convene's.
+    /// Returns the effective config, including the settings that convene added.
     pub fn all_settings(&self) -> Option<AgentConfig> {
         let directory = self.command.directory.clone();
         let command = AgentCommand::read_in(self.words.clone(), directory, Rendered::Read);
@@ -46,7 +46,8 @@ impl RunningAgent {
             .is_some_and(|settings| settings.boolean("skip_leave_on_interrupt") == Some(false))
     }
 
-    /// Reads a process's directory in `/proc`. Returns `None` for any other program.
+    /// Parses a process's `/proc` directory. Returns `None` if it is not an agent that persists
+    /// data.
     fn of_process(process: &Path) -> Option<Self> {
         let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
         let words: Vec<_> = fs::read(process.join("cmdline"))
@@ -55,7 +56,7 @@ impl RunningAgent {
             .filter(|word| !word.is_empty())
             .map(|word| OsStr::from_bytes(word).to_owned())
             .collect();
-        // Look for the agent itself, and not for a program that starts it, such as convene.
+        // Match only the agent, not a wrapper such as convene.
         if words.get(1).is_none_or(|word| word != "agent") {
             return None;
         }
@@ -73,8 +74,8 @@ impl RunningAgent {
 }
 
 impl AgentCommand {
-    /// Reads the command of a running agent, and returns its data directory too. Leaves out the
-    /// last argument if convene added it at the start: it has none of the user's settings.
+    /// Parses a running agent's command, and also returns its data directory. Drops the last
+    /// argument if convene added it, since it contains no user settings.
     fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
         let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
         let read = |words: &[OsString]| {
@@ -83,7 +84,7 @@ impl AgentCommand {
             let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
             Some((directory, agent))
         };
-        // Read the files only once, since this happens in each exec probe.
+        // Read the files only once, because this runs in every exec probe.
         if let Some((last, others)) = words.split_last()
             && let Some(last) = last.as_bytes().strip_prefix(b"-hcl=").and_then(as_json)
             && let Some((directory, mut agent)) = read(others)
@@ -97,15 +98,14 @@ impl AgentCommand {
     }
 }
 
-/// Returns the agents that run here and keep their data.
+/// Returns the running agents that persist data.
 fn running_agents() -> impl Iterator<Item = RunningAgent> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|entry| RunningAgent::of_process(&entry.path()))
 }
 
-/// Returns the agent that runs in this container, and its data directory. On a machine with several
-/// agents, `data_dir` tells which one is meant. Returns `None` if there is none, or if it is not
-/// clear which one is meant.
+/// Returns the running agent's data directory and command. `data_dir` selects among several agents
+/// on one host. Returns `None` if there is no match, or more than one.
 pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)> {
     let wanted = data_dir.and_then(|wanted| fs::canonicalize(wanted).ok());
     let mut found: Option<(PathBuf, AgentCommand)> = None;
@@ -122,10 +122,10 @@ pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)>
     found
 }
 
-/// Returns when a process started. The kernel counts that time from the machine's boot.
+/// Returns a process's start time, which the kernel reports relative to boot.
 fn started_at(process: &Path) -> Option<SystemTime> {
     let stat = fs::read_to_string(process.join("stat")).ok()?;
-    // The start is field 22. Field 2 is the program's name in brackets, which can contain spaces.
+    // `starttime` is field 22. Field 2 is the parenthesized command name, which may contain spaces.
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
     let uptime = fs::read_to_string("/proc/uptime").ok()?;
     let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
@@ -171,7 +171,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let files = [file.path().to_owned()];
         assert!(!are_older(&files, started - READ_AFTER));
-        // This program was built before it started.
+        // The test binary was built before it started.
         let program = [std::env::current_exe().unwrap()];
         assert!(are_older(&program, started + READ_AFTER));
         assert!(!are_older(&["/missing".into()], SystemTime::now()));
