@@ -1,5 +1,4 @@
-//! Tests `convene discover` with simulated agents, a simulated Kubernetes API and a simulated
-//! nameserver.
+//! Tests `convene discover` against mock agents, a mock Kubernetes API and a mock nameserver.
 
 use crate::common::commands::init;
 use crate::common::fake_agent::{ALONE, agent, fake};
@@ -31,22 +30,22 @@ fn discover(server: &mut Server, options: &[&str]) -> (i32, Value) {
 }
 
 #[test]
-fn each_server_has_a_status() {
+fn reports_a_status_for_each_server() {
     let [member, empty, intercepted, absent] = ["a", "b", "c", "d"].map(Server::new);
     serve_peer(member.ip, healthy(&member));
     serve_peer(
         empty.ip,
         json!({"/v1/status/peers": [], "/v1/status/leader": ""}),
     );
-    // This server is behind a service mesh. The mesh accepts every connection, and closes the
-    // connection if no program listens at the port.
+    // This server is behind a service mesh, whose proxy accepts every connection and then closes it
+    // if nothing listens on the port.
     [8300, 8500]
         .into_iter()
         .for_each(|port| accept(SocketAddr::new(intercepted.ip, port), drop));
     let all = [&member, &empty, &intercepted, &absent].map(|server| server.ip.to_string());
     let all = format!("--discover=static:{}", all.join(","));
-    // On a busy machine, the mesh may close a connection so late that convene does not notice it.
-    let (code, found) = until("a hint at the mesh", || {
+    // On a busy machine, the proxy may close the connection too late for convene to notice.
+    let (code, found) = until("the service mesh hint", || {
         let answer = discover(&mut Server::new("e"), &[&all]);
         let message = answer.1["peers"][2]["message"].as_str()?;
         message.contains("8301").then_some(answer)
@@ -71,9 +70,9 @@ fn each_server_has_a_status() {
     }
 }
 
-/// The selector finds a server at its Pod's address, and the cluster lists it at that of its Service.
+/// The selector finds a server at its Pod IP, while Raft lists it at its per-Pod Service address.
 #[test]
-fn the_table_has_each_server_once_in_aligned_columns() {
+fn table_lists_each_server_once_in_aligned_columns() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let (pod, service) = (new_ip(), new_ip());
     let listed = format!("{service}:8300");
@@ -121,7 +120,7 @@ fn the_table_has_each_server_once_in_aligned_columns() {
 }
 
 #[test]
-fn the_datacenter_is_that_of_the_servers_own_agent() {
+fn datacenter_is_taken_from_the_local_agent() {
     let peer = Server::new("a");
     let mut answers = healthy(&peer);
     answers["/v1/catalog/datacenters"] = json!(["eu-west"]);
@@ -134,10 +133,10 @@ fn the_datacenter_is_that_of_the_servers_own_agent() {
 }
 
 #[test]
-fn a_service_without_the_server_port_is_no_server_that_may_run() {
+fn service_without_the_server_port_is_reported_as_not_running() {
     let peer = new_ip();
-    // The queue of this socket is full, so new connections get no answer. A Service without this
-    // port behaves in the same way.
+    // This socket's backlog is full, so new connections time out, as they do for a Service that
+    // lacks the port.
     let full = socket(
         AddressFamily::Inet,
         SockType::Stream,
@@ -169,7 +168,7 @@ fn a_service_without_the_server_port_is_no_server_that_may_run() {
 }
 
 #[test]
-fn a_pods_host_port_counts_on_the_host_network() {
+fn host_port_is_used_on_the_host_network() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let node = new_ip();
     kubernetes.pod("consul-abcde", node);
@@ -193,7 +192,7 @@ fn a_pods_host_port_counts_on_the_host_network() {
 }
 
 #[test]
-fn the_kubernetes_api_is_asked_by_a_companys_proxy() {
+fn kubernetes_api_is_reached_through_https_proxy() {
     let mut server = Server::new("consul-server-0");
     server.in_kubernetes(&Kubernetes::start(SocketAddr::new(new_ip(), 6443)));
     let config = std::fs::read_to_string(server.file("kubeconfig")).unwrap();
@@ -223,13 +222,13 @@ fn the_kubernetes_api_is_asked_by_a_companys_proxy() {
 }
 
 #[test]
-fn a_nameserver_that_knows_no_service_is_a_failure_and_no_empty_answer() {
+fn nxdomain_for_every_name_is_a_failure_not_an_empty_result() {
     let nameserver = UdpSocket::bind(SocketAddr::new(new_ip(), 0)).unwrap();
     let address = nameserver.local_addr().unwrap();
     std::thread::spawn(move || {
         let mut message = [0; 512];
         while let Ok((length, from)) = nameserver.recv_from(&mut message) {
-            // Answers each question with the code NXDOMAIN: the name does not exist.
+            // Respond to every query with NXDOMAIN.
             (message[2], message[3]) = (message[2] | 0x80, 0x83);
             let _ = nameserver.send_to(&message[..length], from);
         }
@@ -254,7 +253,7 @@ fn a_nameserver_that_knows_no_service_is_a_failure_and_no_empty_answer() {
 
 #[test]
 #[ignore = "slow: each source waits for servers to appear"]
-fn an_empty_answer_names_the_source() {
+fn empty_result_names_the_source() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let nameserver = format!("--nameserver={}", serve_names(&[("consull.test", &[])]));
     for (source, name) in [
@@ -283,9 +282,10 @@ fn an_empty_answer_names_the_source() {
     }
 }
 
-/// Consul would hold that read until there is a leader, which may need the server that asks.
+/// Consul would block that read until there is a leader, and the election may need the server that
+/// sends the query.
 #[test]
-fn a_server_that_has_heard_nobody_is_not_asked_for_its_raft_configuration() {
+fn raft_configuration_is_not_queried_from_a_server_without_leader_contact() {
     for (contact, is_asked) in [("never", false), ("1m3s", true)] {
         let other = Server::new("a");
         let mut answers = healthy(&other);

@@ -1,5 +1,5 @@
 //! Tests `convene run` in a Pod: the cluster marker, the restart lock, Events, and how a server
-//! finds out why it stops.
+//! determines its shutdown mode.
 
 use crate::common::fake_agent::{ALONE, RUNS, agent, fake, run_fake, write_file};
 use crate::common::mock_agent::{healthy, serve_agent};
@@ -23,7 +23,7 @@ pub fn event_type(kubernetes: &Kubernetes, reason: &str) -> Value {
 
 #[test]
 #[ignore = "slow: runs nine shutdowns in sequence"]
-fn kubernetes_tells_why_a_server_stops() {
+fn shutdown_cause_is_derived_from_kubernetes() {
     const POD: &str = "pods/consul-server-0";
     let deleted = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     for (object, change, cause, plan) in [
@@ -76,7 +76,7 @@ fn kubernetes_tells_why_a_server_stops() {
 }
 
 #[test]
-fn the_marker_is_read_and_written_before_the_agent_starts() {
+fn marker_is_read_and_written_before_the_agent_starts() {
     for method in ["GET", "POST"] {
         let (kubernetes, mut server) = one();
         kubernetes.fail(method, "configmaps", 500);
@@ -95,7 +95,7 @@ fn the_marker_is_read_and_written_before_the_agent_starts() {
 }
 
 #[test]
-fn an_empty_volume_waits_while_the_marker_says_that_a_cluster_exists() {
+fn empty_server_waits_while_the_marker_records_a_cluster() {
     let (kubernetes, mut server) = one();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     server.run(&[], &agent(&server));
@@ -110,7 +110,7 @@ fn an_empty_volume_waits_while_the_marker_says_that_a_cluster_exists() {
 }
 
 #[test]
-fn the_label_of_its_service_is_set_as_soon_as_the_api_answers() {
+fn reachable_label_is_set_as_soon_as_the_api_responds() {
     let (kubernetes, mut server) = one();
     kubernetes.fail("PATCH", "pods", 500);
     server.set("FAKE_AGENT", RUNS);
@@ -124,7 +124,7 @@ fn the_label_of_its_service_is_set_as_soon_as_the_api_answers() {
 }
 
 #[test]
-fn a_server_keeps_its_load_balancers_address_while_the_api_fails() {
+fn server_keeps_its_load_balancer_address_while_the_api_fails() {
     let (kubernetes, mut server) = one();
     let state = json!({"node_name": server.name, "advertise": "192.0.2.7", "outlives_pod": true});
     write_file(&server, "convene/state.json", state.to_string());
@@ -134,7 +134,7 @@ fn a_server_keeps_its_load_balancers_address_while_the_api_fails() {
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_silent_api() {
+fn shutdown_does_not_wait_for_a_failing_api() {
     let (kubernetes, mut server) = one();
     server.set("FAKE_AGENT", RUNS);
     run_fake(&mut server, &[]);
@@ -147,7 +147,7 @@ fn a_stop_does_not_wait_for_a_silent_api() {
 }
 
 #[test]
-fn a_volume_whose_log_was_deleted_counts_as_empty() {
+fn volume_without_a_raft_log_counts_as_empty() {
     let (kubernetes, mut server) = one();
     fs::create_dir_all(server.data.join("raft/snapshots/2-9-1")).unwrap();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
@@ -163,7 +163,7 @@ fn a_volume_whose_log_was_deleted_counts_as_empty() {
 }
 
 #[test]
-fn a_damaged_state_file_keeps_a_server_with_data_from_starting() {
+fn corrupt_state_file_blocks_the_start_of_a_server_with_data() {
     for text in [
         "{",
         "",
@@ -175,7 +175,7 @@ fn a_damaged_state_file_keeps_a_server_with_data_from_starting() {
         write_file(&server, "convene/state.json", text);
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 78, "{text}");
         server.until_logged("StateFileDamaged");
-        // The repair that the message names.
+        // Apply the fix that the message suggests.
         fs::remove_file(server.data.join("convene/state.json")).unwrap();
         assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7, "{text}");
         assert_eq!(fs::read(server.data.join("raft/raft.db")).unwrap(), b"data");
@@ -183,7 +183,7 @@ fn a_damaged_state_file_keeps_a_server_with_data_from_starting() {
 }
 
 #[test]
-fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
+fn corrupt_state_file_is_replaced_only_on_the_servers_own_volume() {
     for (damaged, pod, code) in [
         (&b""[..], "consul-server-0", 7),
         (b"\0\xff\xfe", "consul-server-0", 7),
@@ -208,10 +208,10 @@ fn a_damaged_state_file_is_replaced_only_on_the_servers_own_volume() {
     }
 }
 
-/// `convene recover` on another server changes neither the node IDs nor the claims in the marker.
+/// `convene recover` on another server changes neither the node IDs nor the PVCs in the marker.
 #[test]
-fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_server() {
-    // After a stop of all servers, Consul knows no name for a server that does not run.
+fn with_a_marker_corrupt_state_is_replaced_only_if_raft_lists_the_server() {
+    // After all servers have restarted, Consul has no name for a server that is still down.
     for (listed, name, recorded, code) in [
         ("own", "consul-server-0", "other", 7),
         ("other", "consul-server-0", "own", 78),
@@ -248,12 +248,12 @@ fn with_a_marker_a_damaged_state_file_is_replaced_only_if_the_cluster_lists_the_
     }
 }
 
-/// Three servers stop at the same time. The restart lock belongs to a fourth server, which does not
-/// exist any more. Only one of the three may take over the lock.
+/// Three servers stop at the same time. The restart lock is held by a fourth server that no longer
+/// exists. Only one of the three may take it over.
 #[test]
 #[ignore = "slow: waits out a 30 s grace period"]
-fn one_server_takes_the_lock_of_one_that_is_gone() {
-    // A server can take over the lock after half of the grace period, and until 5 s before its end.
+fn only_one_server_takes_over_an_abandoned_lock() {
+    // A takeover is possible from half of the grace period until 5 s before it expires.
     let (kubernetes, mut servers) = installed::<3>("30s");
     for server in &mut servers {
         let address = format!("{}:8500", server.ip);
@@ -274,14 +274,14 @@ fn one_server_takes_the_lock_of_one_that_is_gone() {
     assert_eq!(
         kubernetes.get(LOCK)["spec"]["leaseTransitions"],
         1,
-        "one took it"
+        "exactly one takeover"
     );
 }
 
-/// `kubectl delete -k` first deletes the Role, and then the ServiceAccount, whose token stays valid
-/// for some seconds.
+/// `kubectl delete -k` deletes the Role first and then the ServiceAccount, whose token stays valid
+/// for a few seconds.
 #[test]
-fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
+fn uninstalled_server_does_not_wait_for_its_peers() {
     let (kubernetes, mut server) = one();
     let address = SocketAddr::new(server.ip, 8500);
     server
@@ -289,7 +289,7 @@ fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
         .set("CONSUL_HTTP_ADDR", &address.to_string());
     server.set("CONVENE_GRACE_PERIOD", "1h");
     run_fake(&mut server, &ALONE);
-    // The other two servers have already stopped. This one still sees a leader.
+    // The other two servers have already stopped, but this one still reports a leader.
     let mut answers = healthy(&server);
     let gone = [new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
     answers["/v1/status/peers"] = json!([format!("{}:8300", server.ip), gone[0], gone[1]]);
@@ -298,7 +298,7 @@ fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
     kubernetes.fail("PUT", "", 403);
     kubernetes.terminate(&server.name);
     server.signal(Signal::SIGTERM);
-    server.until("its cause", || {
+    server.until("the shutdown cause", || {
         server
             .log()
             .iter()
@@ -311,16 +311,16 @@ fn a_server_that_is_uninstalled_does_not_wait_for_the_others() {
 }
 
 #[test]
-fn a_server_without_a_volume_starts_as_with_consul_alone() {
+fn server_without_a_volume_starts_like_plain_consul() {
     let (_kubernetes, mut server) = one();
     fs::remove_dir(&server.data).unwrap();
     assert_eq!(server.run_to_end(&ALONE, &agent(&server)), 7);
 }
 
 #[test]
-fn without_its_role_it_goes_on_without_the_api() {
-    // Test two cases: convene has no rights at all, or can only read Pods. Consul's own
-    // `provider=k8s` needs a Role with only that right.
+fn server_without_its_role_starts_without_the_api() {
+    // convene either has no permissions at all, or can only read Pods, which is all that the Role
+    // for Consul's own `provider=k8s` grants.
     for refused in [&[""][..], &["configmaps", "services", "statefulsets"]] {
         let (kubernetes, mut server) = one();
         refused
@@ -334,8 +334,8 @@ fn without_its_role_it_goes_on_without_the_api() {
     }
 }
 
-/// Turns the server's own Service into a load balancer with the addresses in `ingress`. The
-/// Service's ClusterIP does not work.
+/// Turns the per-Pod Service into a LoadBalancer with the addresses in `ingress`. Its ClusterIP is
+/// unreachable.
 fn balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
     let spec = json!({"type": "LoadBalancer", "clusterIPs": [new_ip()]});
     let status = json!({"loadBalancer": {"ingress": ingress}});
@@ -344,7 +344,7 @@ fn balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
 }
 
 #[test]
-fn a_load_balancers_address_is_advertised_as_soon_as_there_is_one() {
+fn load_balancer_address_is_advertised_once_assigned() {
     let (kubernetes, mut server) = one();
     balancer(&kubernetes, &json!(null), json!({}));
     server.run(&[], &agent(&server));
@@ -359,7 +359,7 @@ fn a_load_balancers_address_is_advertised_as_soon_as_there_is_one() {
 }
 
 #[test]
-fn a_load_balancer_without_an_address_is_78() {
+fn load_balancer_with_only_a_hostname_exits_with_78() {
     let (kubernetes, mut server) = one();
     balancer(
         &kubernetes,
@@ -375,7 +375,7 @@ fn a_load_balancer_without_an_address_is_78() {
 }
 
 #[test]
-fn a_person_ends_a_wait_for_one_start() {
+fn start_now_overrides_the_wait_for_one_start() {
     let (kubernetes, mut server) = one();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
     let told = server.data.join("convene/start-now");
@@ -384,7 +384,7 @@ fn a_person_ends_a_wait_for_one_start() {
     fs::write(&told, "").unwrap();
     assert_eq!(server.end(), 7);
     assert!(!told.exists());
-    // The server only joins a cluster.
+    // The server may join a cluster, but must not bootstrap one.
     assert_eq!(server.rendered()["bootstrap_expect"], 0);
     assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");
     server.run(&[], &agent(&server));
