@@ -46,9 +46,9 @@ fn reports_a_status_for_each_server() {
     let all = format!("--discover=static:{}", all.join(","));
     // On a busy machine, the proxy may close the connection too late for convene to notice.
     let (code, found) = until("the service mesh hint", || {
-        let answer = discover(&mut Server::new("e"), &[&all]);
-        let message = answer.1["peers"][2]["message"].as_str()?;
-        message.contains("8301").then_some(answer)
+        let result = discover(&mut Server::new("e"), &[&all]);
+        let message = result.1["peers"][2]["message"].as_str()?;
+        message.contains("8301").then_some(result)
     });
     let statuses: Vec<_> = found["peers"]
         .as_array()
@@ -122,9 +122,9 @@ fn table_lists_each_server_once_in_aligned_columns() {
 #[test]
 fn datacenter_is_taken_from_the_local_agent() {
     let peer = Server::new("a");
-    let mut answers = healthy(&peer);
-    answers["/v1/catalog/datacenters"] = json!(["eu-west"]);
-    serve_peer(peer.ip, answers);
+    let mut responses = healthy(&peer);
+    responses["/v1/catalog/datacenters"] = json!(["eu-west"]);
+    serve_peer(peer.ip, responses);
     let mut server = fake("exit 7");
     let command = [agent(&server), vec!["-datacenter=eu-west".to_owned()]].concat();
     assert_eq!(server.run_to_end(&ALONE, &command), 7);
@@ -155,8 +155,8 @@ fn service_without_the_server_port_is_reported_as_not_running() {
             TcpStream::connect_timeout(&SocketAddr::new(peer, 8300), Duration::from_millis(50))
         })
         .collect();
-    for serf_answers in [false, true] {
-        if serf_answers {
+    for serf_responds in [false, true] {
+        if serf_responds {
             accept(SocketAddr::new(peer, 8301), drop);
         }
         let (_, found) = discover(
@@ -196,11 +196,11 @@ fn kubernetes_api_is_reached_through_https_proxy() {
     let mut server = Server::new("consul-server-0");
     server.in_kubernetes(&Kubernetes::start(SocketAddr::new(new_ip(), 6443)));
     let config = std::fs::read_to_string(server.file("kubeconfig")).unwrap();
-    let (begin, _) = config.split_once("http://").unwrap();
+    let (prefix, _) = config.split_once("http://").unwrap();
     let end = config.split_once(":6443").unwrap().1;
     std::fs::write(
         server.file("kubeconfig"),
-        format!("{begin}https://kubernetes.example:6443{end}"),
+        format!("{prefix}https://kubernetes.example:6443{end}"),
     )
     .unwrap();
     let (proxy, (sender, receiver)) = (SocketAddr::new(new_ip(), 3128), channel());
@@ -286,18 +286,18 @@ fn empty_result_names_the_source() {
 /// sends the query.
 #[test]
 fn raft_configuration_is_not_queried_from_a_server_without_leader_contact() {
-    for (contact, is_asked) in [("never", false), ("1m3s", true)] {
+    for (contact, expects_query) in [("never", false), ("1m3s", true)] {
         let other = Server::new("a");
-        let mut answers = healthy(&other);
-        answers["/v1/status/leader"] = json!("");
-        answers["Status.RaftStats"] = json!({"LastContact": contact});
-        let calls = serve_peer_recording(other.ip, answers);
+        let mut responses = healthy(&other);
+        responses["/v1/status/leader"] = json!("");
+        responses["Status.RaftStats"] = json!({"LastContact": contact});
+        let calls = serve_peer_recording(other.ip, responses);
         let source = format!("--discover=static:{}", other.ip);
         let (_, found) = discover(&mut Server::new("b"), &[&source]);
         assert_eq!(found["peers"][0]["status"], "InCluster");
-        let was_asked = calls
+        let was_queried = calls
             .try_iter()
             .any(|call| call == "Operator.RaftGetConfiguration");
-        assert_eq!(was_asked, is_asked, "{contact}");
+        assert_eq!(was_queried, expects_query, "{contact}");
     }
 }

@@ -38,10 +38,10 @@ fn running_with(kubernetes: &Kubernetes, leader: usize, flags: &[&str]) -> (Serv
     for file in ["node-id", "raft/raft.db"] {
         std::fs::copy(format!("{volume}/{file}"), server.data.join(file)).unwrap();
     }
-    let mut answers = healthy(&server);
-    answers["/v1/status/leader"] = json!(SocketAddr::new(ips[leader], SERVER_PORT));
+    let mut responses = healthy(&server);
+    responses["/v1/status/leader"] = json!(SocketAddr::new(ips[leader], SERVER_PORT));
     let api = SocketAddr::new(server.ip, 8500);
-    serve_agent(api, answers);
+    serve_agent(api, responses);
     server
         .in_kubernetes(kubernetes)
         .set("CONSUL_HTTP_ADDR", &api.to_string());
@@ -116,16 +116,16 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
             (kubernetes, server, silence(ips[2], SERVER_PORT))
         });
 
-    let silent = silence(ips[2], SERVER_PORT);
+    let blocked = silence(ips[2], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 1).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "True", "False"]);
 
     // The node comes back, and another one fails.
-    drop(silent);
+    drop(blocked);
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     allowed.apply("pods/consul-server-2", ready);
-    let _silent = silence(ips[1], SERVER_PORT);
+    let _blocked = silence(ips[1], SERVER_PORT);
     leader.until("an Event", || (marks(&allowed) == 2).then_some(()));
     let all = [0, 1, 2].map(|number| readiness(&allowed, number));
     assert_eq!(all, ["True", "False", "True"]);
@@ -133,7 +133,7 @@ fn only_a_leader_with_permission_marks_an_unresponsive_server() {
     assert_eq!(warnings(&leader), ["ServerSilent"]);
 
     leader.until("a refusal", || (forbidden.failed() > 0).then_some(()));
-    for (kubernetes, server, _silent) in &others {
+    for (kubernetes, server, _blocked) in &others {
         assert!(kubernetes.access_reviews() > 0);
         assert_eq!(readiness(kubernetes, 2), "True");
         assert_eq!(marks(kubernetes), 0);
@@ -161,7 +161,7 @@ fn auto_repair_flag_prevents_marking_until_the_annotation_overrides_it() {
     let kubernetes = api();
     kubernetes.allow(&status_permission());
     let (leader, ips) = running_with(&kubernetes, 0, &["--auto-repair=false"]);
-    let _silent = silence(ips[2], SERVER_PORT);
+    let _blocked = silence(ips[2], SERVER_PORT);
     leader.until_logged("RepairSkipped");
     assert_eq!(readiness(&kubernetes, 2), "True");
 
@@ -177,7 +177,7 @@ fn auto_repair_annotation_survives_api_errors() {
     kubernetes.allow(&status_permission());
     let (leader, ips) = running(&kubernetes, 0);
     set_auto_repair(&kubernetes, &leader, false);
-    let _silent = silence(ips[2], SERVER_PORT);
+    let _blocked = silence(ips[2], SERVER_PORT);
     leader.until_logged("RepairSkipped");
 
     kubernetes.fail("GET", "pods/consul-server-0", 500);

@@ -265,9 +265,9 @@ fn only_one_server_takes_over_an_abandoned_lock() {
         .map(|server| format!("{}:8300", server.ip))
         .collect();
     for server in &servers {
-        let mut answers = healthy(server);
-        answers["/v1/status/peers"] = json!(peers);
-        serve_agent(SocketAddr::new(server.ip, 8500), answers);
+        let mut responses = healthy(server);
+        responses["/v1/status/peers"] = json!(peers);
+        serve_agent(SocketAddr::new(server.ip, 8500), responses);
     }
     kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-3"}}));
     delete_all(&kubernetes, &mut servers);
@@ -290,10 +290,10 @@ fn uninstalled_server_does_not_wait_for_its_peers() {
     server.set("CONVENE_GRACE_PERIOD", "1h");
     run_fake(&mut server, &ALONE);
     // The other two servers have already stopped, but this one still reports a leader.
-    let mut answers = healthy(&server);
+    let mut responses = healthy(&server);
     let gone = [new_ip(), new_ip()].map(|ip| format!("{ip}:8300"));
-    answers["/v1/status/peers"] = json!([format!("{}:8300", server.ip), gone[0], gone[1]]);
-    serve_agent(address, answers);
+    responses["/v1/status/peers"] = json!([format!("{}:8300", server.ip), gone[0], gone[1]]);
+    serve_agent(address, responses);
     kubernetes.fail("GET", "", 403);
     kubernetes.fail("PUT", "", 403);
     kubernetes.terminate(&server.name);
@@ -336,7 +336,7 @@ fn server_without_its_role_starts_without_the_api() {
 
 /// Turns the per-Pod Service into a LoadBalancer with the addresses in `ingress`. Its ClusterIP is
 /// unreachable.
-fn balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
+fn set_load_balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
     let spec = json!({"type": "LoadBalancer", "clusterIPs": [new_ip()]});
     let status = json!({"loadBalancer": {"ingress": ingress}});
     let service = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": status});
@@ -346,14 +346,14 @@ fn balancer(kubernetes: &Kubernetes, ingress: &Value, annotations: Value) {
 #[test]
 fn load_balancer_address_is_advertised_once_assigned() {
     let (kubernetes, mut server) = one();
-    balancer(&kubernetes, &json!(null), json!({}));
+    set_load_balancer(&kubernetes, &json!(null), json!({}));
     server.run(&[], &agent(&server));
     server.until_logged("LoadBalancerPending");
-    balancer(&kubernetes, &json!([{"ip": server.ip}]), json!({}));
+    set_load_balancer(&kubernetes, &json!([{"ip": server.ip}]), json!({}));
     assert_eq!(server.end(), 7);
     assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
     // Remove the load balancer's address. The server must keep advertising that address.
-    balancer(&kubernetes, &json!(null), json!({}));
+    set_load_balancer(&kubernetes, &json!(null), json!({}));
     assert_eq!(server.run_to_end(&[], &agent(&server)), 7);
     assert_eq!(server.rendered()["advertise_addr"], json!(server.ip));
 }
@@ -361,7 +361,7 @@ fn load_balancer_address_is_advertised_once_assigned() {
 #[test]
 fn load_balancer_with_only_a_hostname_exits_with_78() {
     let (kubernetes, mut server) = one();
-    balancer(
+    set_load_balancer(
         &kubernetes,
         &json!([{"hostname": "balancer.example"}]),
         json!({}),
@@ -378,12 +378,12 @@ fn load_balancer_with_only_a_hostname_exits_with_78() {
 fn start_now_overrides_the_wait_for_one_start() {
     let (kubernetes, mut server) = one();
     kubernetes.apply(MARKER, json!({"data": {"formed": "true"}}));
-    let told = server.data.join("convene/start-now");
+    let start_now = server.data.join("convene/start-now");
     server.run(&[], &agent(&server));
     server.until_logged("ClusterMarkerExists");
-    fs::write(&told, "").unwrap();
+    fs::write(&start_now, "").unwrap();
     assert_eq!(server.end(), 7);
-    assert!(!told.exists());
+    assert!(!start_now.exists());
     // The server may join a cluster, but must not bootstrap one.
     assert_eq!(server.rendered()["bootstrap_expect"], 0);
     assert_eq!(event_type(&kubernetes, "WaitOverridden"), "Warning");

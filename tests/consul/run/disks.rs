@@ -15,12 +15,13 @@ use support::server::{Server, has_ended};
 use support::wait::within;
 
 /// WAL segments so small that a few writes fill one.
-const SMALL_FILES: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
+const SMALL_SEGMENTS: &str =
+    r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
 
 const LOGS_PIPELINES: &str = "-log-level=info";
 
 /// Free bytes that are too few for a new WAL segment.
-const NO_ROOM: u64 = 600_000;
+const TOO_FEW_BYTES: u64 = 600_000;
 
 /// Servers with a disk each. Server 0 is the leader. ACLs are enabled, and convene has no token.
 struct Cluster {
@@ -44,7 +45,7 @@ impl Cluster {
         );
         let flags = [
             CALM,
-            SMALL_FILES,
+            SMALL_SEGMENTS,
             KEEPS_VOTERS,
             STAYS_ALIVE,
             LOGS_PIPELINES,
@@ -61,13 +62,13 @@ impl Cluster {
         });
         let cluster = Self { disks, pods };
         put(&cluster.pods.servers[0], "before", "value");
-        cluster.until_whole("before");
+        cluster.until_healthy("before");
         make_leader(&cluster.pods.servers[0]);
         cluster
     }
 
     /// Waits until each server is ready, accepts a write, and has `key` in its local state.
-    fn until_whole(&self, key: &str) {
+    fn until_healthy(&self, key: &str) {
         for server in &self.pods.servers {
             server.until("readiness", || {
                 (probe(server, "/ready")?.0 == 200 && probe(server, "/serving")?.0 == 200)
@@ -83,7 +84,7 @@ impl Cluster {
     fn fill_under_load(&self, followers: &[usize]) -> bool {
         let servers = &self.pods.servers;
         for follower in followers {
-            self.disks[*follower].fill(NO_ROOM).unwrap();
+            self.disks[*follower].fill(TOO_FEW_BYTES).unwrap();
             servers[*follower].until_logged("VolumeNotWritable");
         }
         let api = SocketAddr::new(servers[0].ip, 8500);
@@ -159,13 +160,13 @@ fn has_key(server: &Server, key: &str) -> bool {
     server.get(&format!("/v1/kv/{key}?stale&token={TOKEN}"))[0]["Key"] == key
 }
 
-fn until_refused(server: &Server, path: &str, reason: &str) {
+fn until_probe_fails(server: &Server, path: &str, reason: &str) {
     server.until(&format!("{path}: {reason}"), || {
         (probe(server, path)? == (503, reason.to_owned())).then_some(())
     });
 }
 
-fn until_metric(server: &Server, name: &str, least: u64) {
+fn until_metric(server: &Server, name: &str, minimum: u64) {
     server.until(name, || {
         let (_, text) = request(
             SocketAddr::new(server.ip, PROBE_PORT),
@@ -174,7 +175,7 @@ fn until_metric(server: &Server, name: &str, least: u64) {
             "",
         )?;
         let value = text.lines().find_map(|line| line.strip_prefix(name))?;
-        (value.trim().parse::<u64>().unwrap() >= least).then_some(())
+        (value.trim().parse::<u64>().unwrap() >= minimum).then_some(())
     });
 }
 
@@ -201,7 +202,7 @@ fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
     make_leader(leader);
     let frozen = cluster.disks[0].freeze().unwrap();
     put(follower, "meanwhile", "value");
-    until_refused(leader, "/serving", "DiskHangs");
+    until_probe_fails(leader, "/serving", "DiskHangs");
     // The killed agent's ports are still open. Probe repeatedly, since the first results are
     // cached.
     for _ in 0..5 {
@@ -210,20 +211,20 @@ fn leader_with_a_hung_disk_is_replaced_and_rejoins() {
     }
     until_metric(leader, "convene_disk_wait_seconds", 10);
     drop(frozen);
-    cluster.until_whole("meanwhile");
+    cluster.until_healthy("meanwhile");
     assert_eq!(cluster.restarts(), [1, 0, 0]);
 }
 
-/// Creates the files of a snapshot restore that Raft started at `begun` and is still fsyncing.
-fn imitate_restore(server: &Server, megabytes: u64, begun: SystemTime) {
+/// Creates the files of a snapshot restore that Raft started at `started` and is still fsyncing.
+fn simulate_restore(server: &Server, megabytes: u64, started: SystemTime) {
     let term = server.until("its term", || {
         let agent = server.get(&format!("/v1/agent/self?token={TOKEN}"));
         agent["Stats"]["raft"]["term"].as_str().map(str::to_owned)
     });
-    let begun = begun.duration_since(UNIX_EPOCH).unwrap().as_millis();
+    let started = started.duration_since(UNIX_EPOCH).unwrap().as_millis();
     let directory = server
         .data
-        .join(format!("raft/snapshots/{term}-1000000-{begun}.tmp"));
+        .join(format!("raft/snapshots/{term}-1000000-{started}.tmp"));
     fs::create_dir(&directory).unwrap();
     File::create(directory.join("state.bin"))
         .unwrap()
@@ -238,8 +239,8 @@ fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
     let cluster = Cluster::formed(3, "5s");
     let (leader, follower) = (&cluster.pods.servers[0], &cluster.pods.servers[1]);
     // If this leftover were taken into account, the test would time out before the kill.
-    imitate_restore(leader, 900, before_start);
-    imitate_restore(leader, 25, SystemTime::now());
+    simulate_restore(leader, 900, before_start);
+    simulate_restore(leader, 25, SystemTime::now());
     let frozen = cluster.disks[0].freeze().unwrap();
     until_metric(leader, "convene_disk_wait_seconds", 18);
     assert_eq!(
@@ -249,7 +250,7 @@ fn restore_in_progress_delays_the_kill_but_a_leftover_does_not() {
     leader.until_logged("AgentRestarted");
     put(follower, "meanwhile", "value");
     drop(frozen);
-    cluster.until_whole("meanwhile");
+    cluster.until_healthy("meanwhile");
 }
 
 #[test]
@@ -266,7 +267,7 @@ fn leader_with_a_slow_disk_transfers_leadership() {
     follower.until("another leader", || {
         follower.leader().filter(|ip| *ip != leader.ip)
     });
-    cluster.until_whole("before");
+    cluster.until_healthy("before");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
 }
 
@@ -294,8 +295,8 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
     let frozen = cluster.disks[2].freeze().unwrap();
     put(leader, "meanwhile", "value");
     stopping.signal(Signal::SIGTERM);
-    until_refused(hung, "/serving", "NotStoring");
-    until_refused(hung, "/ready", "NotStoring");
+    until_probe_fails(hung, "/serving", "NotStoring");
+    until_probe_fails(hung, "/ready", "NotStoring");
     until_metric(hung, "convene_log_stalled_seconds", 30);
     hung.until("an exec probe that fails", || {
         let output = hung.convene(["check", "ready"]).output().unwrap();
@@ -307,7 +308,7 @@ fn follower_with_a_hung_disk_does_not_count_toward_quorum() {
     drop(frozen);
     assert_eq!((stopping.end(), stopping.count("Restarting")), (0, 1));
     cluster.pods.start(1);
-    cluster.until_whole("later");
+    cluster.until_healthy("later");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
 }
 
@@ -332,7 +333,7 @@ fn servers_stay_ready_and_running_when_all_disks_hang() {
     }
     drop(leader);
     drop(followers);
-    cluster.until_whole("before");
+    cluster.until_healthy("before");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
 }
 
@@ -358,14 +359,14 @@ fn single_server_with_a_hung_disk_runs_until_sigterm() {
 fn follower_catches_up_after_its_disk_was_full() {
     let cluster = Cluster::formed(3, "20s");
     let (leader, full) = (&cluster.pods.servers[0], &cluster.pods.servers[2]);
-    cluster.disks[2].fill(NO_ROOM).unwrap();
+    cluster.disks[2].fill(TOO_FEW_BYTES).unwrap();
     full.until_logged("VolumeNotWritable");
     until_sealed(full, leader);
     put(leader, "meanwhile", "value");
     assert_eq!(cluster.restarts(), [0, 0, 0]);
     let is_stuck = cluster.is_replication_stuck(&[2]);
     cluster.disks[2].make_space().unwrap();
-    cluster.until_whole("meanwhile");
+    cluster.until_healthy("meanwhile");
     cluster.assert_restarts(is_stuck, [0, 1]);
 }
 
@@ -376,7 +377,7 @@ fn leader_with_stuck_replication_to_one_follower_transfers_leadership() {
     let leader = &cluster.pods.servers[0];
     let is_stuck = cluster.fill_under_load(&[2]);
     put(leader, "meanwhile", "value");
-    cluster.until_whole("meanwhile");
+    cluster.until_healthy("meanwhile");
     assert!(leader.count("ReplicationStuck") <= usize::from(is_stuck));
     assert_eq!(cluster.restarts(), [0, 0, 1]);
 }
@@ -387,7 +388,7 @@ fn leader_with_stuck_replication_to_all_followers_restarts() {
     let cluster = Cluster::formed(3, "20s");
     let is_stuck = cluster.fill_under_load(&[1, 2]);
     put(&cluster.pods.servers[0], "after", "value");
-    cluster.until_whole("after");
+    cluster.until_healthy("after");
     cluster.assert_restarts(is_stuck, [1, 1]);
 }
 
@@ -397,7 +398,7 @@ fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
     let cluster = Cluster::formed(3, "20s");
     let servers = &cluster.pods.servers;
     for (disk, server) in cluster.disks.iter().zip(servers) {
-        disk.fill(NO_ROOM).unwrap();
+        disk.fill(TOO_FEW_BYTES).unwrap();
         server.until_logged("VolumeNotWritable");
     }
     until_sealed(&servers[0], &servers[0]);
@@ -410,7 +411,7 @@ fn all_servers_recover_when_full_disks_are_freed_one_by_one() {
     for disk in &cluster.disks[1..] {
         disk.make_space().unwrap();
     }
-    cluster.until_whole("before");
+    cluster.until_healthy("before");
     assert_eq!(cluster.restarts(), [1, 1, 1]);
 }
 
@@ -431,7 +432,7 @@ fn almost_full_volume_without_failed_writes_causes_no_restart() {
         sleep(Duration::from_secs(1));
     }
     lost.iter_mut().for_each(Server::kill);
-    until_refused(survivor, "/ready", "NoLeader");
+    until_probe_fails(survivor, "/ready", "NoLeader");
     // With a sealed log, the agent would be restarted after 15 s.
     sleep(Duration::from_secs(20));
     survivor.until("the key", || has_key(survivor, "after").then_some(()));
