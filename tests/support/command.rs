@@ -38,7 +38,8 @@ pub fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set: see tests/e2e/images"))
 }
 
-/// Runs the program that manages the test cluster, which must succeed.
+/// Runs the program that manages the test cluster, which the environment variable `CLUSTER` names.
+/// Panics if it fails.
 #[track_caller]
 pub fn cluster(arguments: &[&str]) {
     run(Command::new(variable("CLUSTER")).args(arguments)).unwrap();

@@ -15,7 +15,8 @@ const CALLS: [(&str, &str); 4] = [
     ("ConnectCA.Roots", "/v1/connect/ca/roots"),
 ];
 
-/// Serves the RPC port at `ip`. Methods that are missing from `responses` fail.
+/// Serves the RPC port at `ip`. Methods that are missing from `responses` fail with "Permission
+/// denied".
 pub fn serve_peer(ip: IpAddr, responses: Value) {
     serve_peer_while(ip, responses, || true);
 }
@@ -65,7 +66,9 @@ fn handle_connection(
     responses: &Value,
     on_call: impl Fn(&str),
 ) -> std::io::Result<()> {
+    // Discard the byte that selects the protocol.
     stream.read_exact(&mut [0])?;
+    // Each request is a header followed by the arguments, which the mock ignores.
     while let (Ok(call), Ok(_)) = (
         rmp_serde::from_read(&stream),
         rmp_serde::from_read::<_, Value>(&stream),
@@ -88,6 +91,8 @@ fn handle_connection(
     Ok(())
 }
 
+/// Looks up the response to `method`. Unless `Status.RaftStats` is given explicitly, it is derived
+/// from the Raft stats in `/v1/agent/self`.
 fn response_for(method: &str, responses: &Value) -> Option<Value> {
     if method == "Status.RaftStats" && responses.get(method).is_none() {
         let number = |name: &str| {

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// 20 writes a second.
+/// The default interval between writes: 20 per second.
 pub const WRITE_EVERY: Duration = Duration::from_millis(50);
 /// The number of voters is sampled once per this many writes.
 const WRITES_PER_COUNT: u32 = 4;
@@ -177,7 +177,7 @@ impl Writes {
     pub fn assert_steady(&self) {
         self.assert_kept();
         assert_eq!(self.fewest_voters(), 3);
-        // The limit allows for a busy machine. An idle one pauses for about a tenth of it.
+        // The limit allows for a busy machine. On an idle one, the pause is about a tenth of it.
         assert!(self.pause() < Duration::from_secs(3));
     }
 }

@@ -12,20 +12,22 @@ pub const HTTP_PORT: u16 = 8500;
 pub const HTTPS_PORT: u16 = 8501;
 
 /// A sensitive string, such as an ACL token or a private key. Its `Debug` output is redacted.
+/// Unrelated to the Kubernetes resource of the same name.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
 /// The source of an ACL token.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Token {
-    /// `CONSUL_HTTP_TOKEN`.
+    /// The token itself, from `CONSUL_HTTP_TOKEN`.
     Given(Secret),
     /// `CONSUL_HTTP_TOKEN_FILE`. The file is read on every request, because it may be created or
     /// replaced at any time.
     File(PathBuf),
 }
 
-/// Paths of the TLS files. They are read on every request, because they may be rotated at any time.
+/// TLS client settings. The files are read on every request, because they may be rotated at any
+/// time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tls {
@@ -33,8 +35,12 @@ pub struct Tls {
     pub ca_path: Option<PathBuf>,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// Whether to skip hostname verification of a peer's certificate
-    /// (`CONSUL_HTTP_SSL_VERIFY=false`). The ACL token is never sent to such a peer.
+    /// Whether to relax verification of the other side's certificate:
+    ///
+    /// - For RPC to a peer (`verify_server_hostname` is off), the CA is still verified but the
+    ///   hostname is not, and the ACL token is not sent.
+    /// - For HTTPS to a remote agent (`CONSUL_HTTP_SSL_VERIFY=false`), nothing is verified, and the
+    ///   ACL token is still sent.
     pub unverified: bool,
 }
 
@@ -56,10 +62,11 @@ pub enum Endpoint {
 /// Persisted in the state file, except for the fields that serde skips.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AgentClient {
+    /// The address of the agent's HTTP API. Despite the name, see [`Self::is_remote`].
     pub local: Endpoint,
-    /// The agent's data directory, set if the listen address cannot be derived from the config. In
-    /// that case only the port in `local` is valid, and each request looks up the address among the
-    /// sockets of the process that uses this directory.
+    /// The agent's data directory, set only if the listen address cannot be derived from the
+    /// config. In that case only the port in `local` is valid. Each request then finds the agent's
+    /// process by this directory, and looks up the address among that process's sockets.
     #[serde(default)]
     pub listener_of: Option<PathBuf>,
     /// Whether the agent runs on another host, which `convene sync` supports. If so, its

@@ -272,7 +272,8 @@ impl Member {
             ..self.clone()
         };
         match self.state {
-            // Keeping the incarnation voids the update if the member has since refuted its failure.
+            // Reuse the incarnation, so that agents ignore this update if the member has since
+            // refuted its failure.
             State::Alive | State::Suspect => vec![update(State::Left, self.incarnation)],
             // memberlist has no transition from dead to left, so revive the member first. Consul
             // handles that as a join from the member's address.

@@ -1,7 +1,7 @@
 //! Consul's HTTP API, RPC and gossip protocols, command line, file formats and quorum rules.
 //!
 //! [`AgentClient`] is a typed client for the HTTP endpoints that convene needs. Every request has a
-//! timeout. The ACL token is sent to the local agent, and to peers only over verified TLS.
+//! timeout. The ACL token is sent to the configured agent, and to peers only over verified TLS.
 
 pub mod access;
 pub mod acl;
@@ -155,8 +155,8 @@ impl AgentClient {
         self.leader_with_timeout(TIMEOUT).await
     }
 
-    /// Like [`Self::leader`], with a timeout that outlasts the 7 s for which a client agent retries
-    /// its servers.
+    /// Like [`Self::leader`], but with a longer timeout, because a client agent retries its servers
+    /// for 7 s before it responds.
     pub async fn leader_patiently(&self) -> Result<Option<SocketAddr>, Error> {
         self.leader_with_timeout(JOIN_TIMEOUT).await
     }

@@ -9,12 +9,15 @@ pub enum Logged {
     /// An agent is starting. Earlier lines in the same container belong to a previous process.
     Started,
     Error,
+    /// An attempt to join another agent failed.
     JoinFailed,
     /// Both agents have a gossip key, but the keys differ.
     GossipKeyDiffers,
     /// Only one of two agents has a gossip key.
     GossipKeyMissing,
+    /// A gossip member was rejected, because it belongs to another datacenter.
     WrongDatacenter,
+    /// A gossip member was rejected, because another member has the same node ID.
     SameNodeId,
     /// A request was denied by ACLs.
     Denied,
@@ -28,8 +31,8 @@ pub enum Logged {
     /// table.
     LeaderNotTracked,
     NoSpace,
-    /// The WAL failed to rotate to a new segment. It then rejects all writes until the agent
-    /// restarts, even after disk space is freed (raft-wal 0.4.1).
+    /// Raft's write-ahead log (WAL) failed to rotate to a new segment. It then rejects all writes
+    /// until the agent restarts, even after disk space is freed (raft-wal 0.4.1).
     LogSealed,
     /// The agent lacks permission to open a file.
     FileForbidden,
@@ -70,7 +73,9 @@ impl Logged {
                 &["x509: ", "agent.server.raft"],
                 &["remote error: tls: ", "agent.server.raft"],
             ],
-            // The kernel accepts connections under any load, so only a failed dial is conclusive.
+            // A timed-out request may only mean that the peer is overloaded. A failed dial shows
+            // that its port is unreachable, because the kernel accepts connections even for a busy
+            // process.
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
@@ -85,6 +90,7 @@ impl Logged {
             Self::BadPeersJson => &[&["recovery failed"]],
             Self::SplitWrite => &[
                 &["panic: failed to decode request", "eof"],
+                // convene's own reason, `RecoveryWouldCrash`.
                 &["recoverywouldcrash"],
             ],
             Self::BadNodeId => &[&["nodeid in ", " is invalid"]],
@@ -120,6 +126,7 @@ pub fn is_about_gossip_key(line: &str) -> bool {
 
 /// Extracts the node name from a line that reports a rejected gossip member.
 pub fn refused_member(line: &str) -> Option<&str> {
+    // Matches both `Member '` and `member '`.
     line.split_once("ember '")?.1.split('\'').next()
 }
 

@@ -1,8 +1,8 @@
 //! Reads the Raft files on a volume to determine which cluster it belongs to. This works while the
-//! agent is stopped, and for volumes that were only ever used without convene.
+//! agent is stopped, and for volumes that convene has never managed.
 //!
 //! Raft stores its configuration in the log as MessagePack, and in each snapshot as JSON. The
-//! cluster ID is part of the Connect CA config, which is in the log or in a snapshot (Consul
+//! cluster ID is part of the Connect CA config, which is in the log or in a snapshot (as of Consul
 //! 1.22.6). Entries are decoded by type instead of searched for byte patterns, because a KV value
 //! can contain anything, including another cluster's log.
 
@@ -155,6 +155,7 @@ impl Configuration {
 fn cluster_id_in(state: &Extent) -> Option<String> {
     let mut file = BufReader::new(state.open().ok()?);
     let mut kind = [0];
+    // The first iteration skips the header, and each later one skips a record of another type.
     while kind != [CA_RECORD] {
         rmp_serde::from_read::<_, IgnoredAny>(&mut file).ok()?;
         file.read_exact(&mut kind).ok()?;

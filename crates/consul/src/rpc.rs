@@ -42,8 +42,8 @@ pub type LogEnd = (u64, u64);
 /// The indexes of the last KV change and the last health check change in a server's state store.
 /// They lag while the server is still applying its log.
 pub type DataEnd = [u64; 2];
-/// A KV key and node name that does not exist. Querying it returns the index of the last change to
-/// any KV entry or health check.
+/// A name that exists neither as a KV key nor as a node. Querying it returns the index of the last
+/// change to any KV entry or health check.
 const NONEXISTENT_NAME: &str = "convene/nothing";
 
 static CERTIFICATES: CertificateCache = CertificateCache::new(None);

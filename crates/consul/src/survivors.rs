@@ -51,9 +51,10 @@ impl Memory {
         })
     }
 
-    /// Whether there is enough memory for temporary agents to recover a copy of `size` bytes of
-    /// data. Current usage is a second estimate: it captures the overhead of many small objects,
-    /// but only once the running agent has applied its log.
+    /// Whether there is enough free memory for temporary agents to recover a copy of `size` bytes
+    /// of data. Their need is estimated from `size` and from the container's current usage,
+    /// whichever is higher. The usage reflects the overhead of many small objects, but only once
+    /// the running agent has applied its log.
     pub fn holds_copy(self, size: u64) -> bool {
         let data = size.saturating_mul(MEMORY_PER_BYTE).max(self.used);
         self.limit.saturating_sub(self.used) >= data.saturating_add(BASE_MEMORY)

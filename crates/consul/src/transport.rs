@@ -17,7 +17,8 @@ use std::time::Duration;
 /// not include it.
 const FALLBACK_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 85));
 
-/// Starts with an empty fallback, because most agents do not require a client certificate.
+/// The last certificates that worked for the agent's HTTP API. The initial fallback is to use none,
+/// because most agents do not require a client certificate.
 static CERTIFICATES: CertificateCache = CertificateCache::new(Some(Certificates {
     ca_bundle: Vec::new(),
     identity: None,

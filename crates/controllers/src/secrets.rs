@@ -7,8 +7,8 @@
 //! - The server certificate that convene issued is renewed monthly.
 //! - The CA that convene created is replaced if its private key is lost.
 //! - A policy that convene created is updated when its file changes.
-//! - The management token in the servers' Secret is updated after the user rotates the one in
-//!   `consul-management-acl`.
+//! - The copy of the management token in `consul-server-acl` is updated after the user rotates the
+//!   one in `consul-management-acl`.
 //!
 //! Anything else that the user created or modified is left alone. Each change is a single API
 //! request, so the controller can be stopped at any time.
@@ -49,11 +49,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times to try the management token before starting a new reconciliation.
 const MAX_TOKEN_ATTEMPTS: u32 = 60;
 
-/// Files written to an in-memory volume, for the `consul` CLI in this container and for the startup
-/// probe.
+/// The credentials for the `consul` CLI in this container, written to an in-memory volume.
 const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "client.pem";
 const TOKEN_FILE: &str = "management-token";
+/// An empty file that is created once a reconciliation has succeeded. The startup probe checks it.
 const COMPLETE_FILE: &str = "complete";
 
 #[derive(Debug, thiserror::Error)]
@@ -91,6 +91,7 @@ pub struct SecretsConfig {
     pub interval: Duration,
 }
 
+/// The `convene secrets` controller.
 pub struct Secrets {
     objects: ObjectStore,
     config: SecretsConfig,
@@ -126,7 +127,8 @@ impl Secrets {
     /// Runs the reconciliation loop. Only returns on an error that needs manual intervention.
     pub async fn run(mut self) -> Failure {
         let retry = RETRY_INTERVAL.min(self.config.interval);
-        // The file survives a container restart.
+        // The volume survives a container restart, so remove the previous run's file. Otherwise the
+        // startup probe would pass before the first reconciliation.
         let _ = std::fs::remove_file(self.config.files.join(COMPLETE_FILE));
         loop {
             let reconcile = async {
@@ -160,8 +162,10 @@ impl Secrets {
         let names = self.names()?;
         let name = names.required.first().cloned().unwrap_or_default();
         if let Some(problem) = gossip::ensure(&self.objects).await? {
-            // New servers wait for their token's Secret, so failing here keeps them from starting
-            // unencrypted. Existing servers still need their certificate renewed.
+            // The gossip Secret has no key. On a new installation, fail before creating
+            // `consul-server-acl`: servers cannot start without it, so none starts with unencrypted
+            // gossip. Otherwise only warn, because existing servers still need their certificate
+            // renewed.
             if self.objects.secret(tokens::SERVERS).await?.is_none() {
                 return Err(Error::Unusable(problem));
             }
@@ -189,7 +193,7 @@ impl Secrets {
         })
     }
 
-    /// Warns once a day if the last trusted CA is about to expire, after which the servers would
+    /// Warns once a day if every CA in the bundle is about to expire, after which the servers would
     /// reject each other's certificates.
     fn warn_if_ca_expiring(&mut self, ca_bundle: &str) {
         let Some(end) = certificate::ends(ca_bundle).max() else {
@@ -230,8 +234,8 @@ impl Secrets {
         ))
     }
 
-    /// Creates the missing policies and tokens in Consul. Returns false if Consul did not accept
-    /// the management token in time.
+    /// Creates the missing policies and tokens in Consul. Returns false if Consul has not accepted
+    /// the management token, in which case the caller starts a new reconciliation.
     async fn reconcile_consul(
         &mut self,
         credentials: &Credentials,
@@ -261,8 +265,9 @@ impl Secrets {
         Ok(true)
     }
 
-    /// Waits until Consul accepts the management token, and returns false if it does not in time.
-    /// If the user rotated the token, uses the old one to create the new one.
+    /// Waits until Consul accepts the management token. Returns false after [`MAX_TOKEN_ATTEMPTS`],
+    /// or as soon as a request times out. If the user rotated the token, uses the old one to create
+    /// the new one.
     async fn wait_for_management_token(
         &mut self,
         acl: &Acl,
@@ -296,8 +301,9 @@ impl Secrets {
         let Some(denial) = denial else {
             return Ok(false);
         };
-        // Consul accepts neither the old token nor the new one. Put the new one in the servers'
-        // Secret, from which the next leader creates it.
+        // Consul accepts neither the old token nor the new one. Store the new one as
+        // `initial_management` in `consul-server-acl`, so that a leader creates it after the
+        // servers restart.
         if let Some(old) = &tokens.replaced {
             tokens::replace_management_token(&self.objects, &old.0, &tokens.management.0).await?;
         }
@@ -346,7 +352,7 @@ impl Secrets {
         }
     }
 
-    /// Completes a management token rotation by updating the token file and the servers' Secret.
+    /// Completes a management token rotation by updating the token file and `consul-server-acl`.
     /// Running servers keep the old token until they restart.
     async fn finish_rotation(
         &mut self,
@@ -403,7 +409,8 @@ impl Error {
     /// Returns the reason to log, and whether the error is fatal.
     fn reason(&self) -> (Reason, bool) {
         match self {
-            // Exit on missing RBAC permissions: a crashing container is more visible than a log.
+            // Exit on missing RBAC permissions, because `CrashLoopBackOff` is easier to notice than
+            // a log line.
             Self::Kubernetes(error) if error.is_forbidden() => {
                 (Reason::KubernetesUnavailable, true)
             }

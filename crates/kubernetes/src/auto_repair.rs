@@ -1,4 +1,4 @@
-//! The auto-repair switch, as `convene run` and `convene doctor` both read it.
+//! Parses the auto-repair setting, for both `convene run` and `convene doctor`.
 
 /// The Pod annotation that overrides `--auto-repair`.
 pub const ANNOTATION: &str = "convene.dev/auto-repair";

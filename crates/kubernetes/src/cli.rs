@@ -33,8 +33,8 @@ pub enum CredentialPlugins {
 }
 
 impl Kube {
-    /// Creates a client from the kubeconfig and context that these kubectl flags select. Without
-    /// flags or a default kubeconfig, uses this Pod's ServiceAccount.
+    /// Creates a client from the kubeconfig and context that these kubectl flags select. If neither
+    /// flag is set, uses the default kubeconfig, and falls back to this Pod's ServiceAccount.
     pub async fn for_cli(
         kubeconfig: Option<&Path>,
         context: Option<&str>,
@@ -66,8 +66,9 @@ impl Kube {
         ))
     }
 
-    /// Creates a client that sends all requests to a proxy on a Unix socket. `proxy` is dropped
-    /// with the last clone of the client.
+    /// Creates a client that sends all requests to a proxy on a Unix socket. `proxy` provides the
+    /// socket's path, and can be a guard that owns the proxy process: it is kept until the last
+    /// clone of the client is dropped.
     pub fn through_proxy(
         proxy: impl AsRef<Path> + Send + 'static,
         destination: Destination,

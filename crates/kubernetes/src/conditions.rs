@@ -10,13 +10,14 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-/// A separate request target for access reviews, so that a slow authorizer does not shorten the
-/// timeout of other requests.
+/// The target name for access reviews. After a timeout, further requests to the same target get a
+/// much shorter one (see `request.rs`). A separate name keeps a slow authorizer from triggering
+/// that for all other API requests.
 const AUTHORIZER: &str = "authorizer";
 
 impl Kube {
-    /// Whether RBAC allows patching this Pod's status. The access review itself needs no
-    /// permission.
+    /// Whether RBAC allows patching the status of the Pod named `pod`. The access review itself
+    /// needs no permission.
     pub async fn may_set_conditions(&self, pod: &str) -> Result<bool, Error> {
         let review = SelfSubjectAccessReview {
             spec: SelfSubjectAccessReviewSpec {

@@ -38,7 +38,7 @@ pub use cli::{CredentialPlugins, Destination};
 
 /// The timeout of one API request from a Pod. Writes get longer: see `request.rs`.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For this long after the client is created, a 403 on `/readyz` is taken to mean that the API
+/// For this long after the client is created, a 403 on `/readyz` is treated as a sign that the API
 /// server is still starting.
 const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// How many seconds a watch lasts before it is renewed. If the API server's host loses power, the
@@ -52,7 +52,8 @@ const MAX_PAGES: usize = 200;
 /// How far back to read a container's log, in seconds. `CrashLoopBackOff` can delay a restart by
 /// five minutes.
 const LOG_SINCE_SECONDS: i64 = 600;
-/// Enough for two minutes, even if Consul logs ten errors a second.
+/// The maximum number of log lines to read. Covers two minutes, even if Consul logs ten errors a
+/// second.
 const LOG_TAIL_LINES: i64 = 1500;
 
 /// A failed API request. `name` is the object's name, or the selector of a list.
@@ -250,6 +251,7 @@ impl Kube {
         }
     }
 
+    /// Sends a GET request to `url` and returns the body. `name` identifies the request in errors.
     async fn get_text(&self, target: &str, name: &str, url: &str) -> Result<String, Error> {
         self.request_to::<Pod, _, _>(target, "get", name, || async {
             let request = Request::get(url).body(Vec::new());

@@ -9,8 +9,8 @@ use std::time::SystemTime;
 /// The label that a per-Pod Service selects on. A server sets it to `false` when it shuts down, so
 /// that connections to the Service are refused instead of timing out.
 pub const REACHABLE: &str = "convene.dev/reachable";
-/// The annotation that overrides whether this Pod's server leaves the cluster on shutdown: `always`
-/// or `never`.
+/// The annotation that overrides whether this Pod's server leaves the cluster on shutdown:
+/// `always`, `never` or `auto`.
 pub const LEAVE: &str = "convene.dev/leave";
 
 /// The volume types whose content is deleted with the Pod.

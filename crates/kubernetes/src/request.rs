@@ -56,8 +56,8 @@ impl Kube {
             .await
     }
 
-    /// Sends a request with a timeout. `target` is who must respond: the API server, or a Pod
-    /// behind its proxy.
+    /// Sends a request with a timeout. Timeouts are tracked per `target`, which names the component
+    /// that must respond: the API server, its authorizer, or a Pod behind its proxy.
     pub(super) async fn request_to<
         K: Resource<DynamicType = ()>,
         T,

@@ -5,7 +5,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::parse_x509_certificate;
 
-/// How long before a CA certificate expires convene starts to warn.
+/// convene warns about a CA certificate that expires within this time.
 pub const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(90 * 24);
 
 /// Returns the expiry time of each certificate in a PEM bundle.

@@ -20,7 +20,8 @@ use std::{fmt, fs};
 
 /// Static host entries, including a Pod's `hostAliases`.
 const HOSTS: &str = "/etc/hosts";
-/// The timeout of one lookup, including its retry.
+/// The timeout of one DNS query, including its retry. A lookup can take longer, because it may try
+/// several search domains.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Kubernetes' default cluster domain, used if resolv.conf has none.
 const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
@@ -42,6 +43,8 @@ pub struct Host {
 
 #[derive(Debug, Clone)]
 pub struct Dns {
+    /// The error if the resolver could not be configured. It is reported by each DNS query, so that
+    /// lookups in /etc/hosts still work.
     resolver: Result<TokioResolver, String>,
     search: Vec<String>,
 }
@@ -85,16 +88,17 @@ impl Dns {
             self.records(name, RecordType::A).await,
             self.qualify_in_namespace(&hosts, name),
         ) {
-            // A nameserver without an upstream returns an error instead of NXDOMAIN for a name that
-            // could be outside the cluster. Retry with the fully qualified name.
+            // The cluster's DNS server forwards a short name that it does not know. If it has no
+            // working upstream, that yields an error instead of NXDOMAIN. Retry with the fully
+            // qualified name, which is not forwarded.
             (Err(_), Some(name)) => self.records(&name, RecordType::A).await,
             (records, _) => records,
         };
         Ok(records?.iter().filter_map(RData::ip_addr).collect())
     }
 
-    /// Qualifies `name` if it is short for a Service in this namespace, or for a Pod behind this
-    /// Pod's own headless Service.
+    /// Appends `NAMESPACE.svc` to `name` if it has the form `SERVICE`, or `POD.SERVICE` where
+    /// `SERVICE` is this Pod's own headless Service according to `hosts`. Otherwise returns `None`.
     fn qualify_in_namespace(&self, hosts: &str, name: &str) -> Option<String> {
         let domain = format!("{}.svc", self.namespace()?);
         name.split_once('.')

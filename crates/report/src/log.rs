@@ -13,9 +13,10 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// How many lines may wait for a stalled reader. Further lines are dropped.
+/// How many lines are queued while the process that reads stderr is stalled. Further lines are
+/// dropped.
 const QUEUED_LINES: usize = 4096;
-/// How long [`flush`] waits for a stalled reader.
+/// How long [`flush`] waits for the queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue of the thread that writes the log. `None` while lines are written synchronously.
@@ -32,7 +33,8 @@ pub enum LogFormat {
     Plain,
 }
 
-/// Installs the global subscriber. A second call does nothing.
+/// Installs the global subscriber. A second call does nothing. The caller resolves
+/// [`LogFormat::Auto`] where another format applies; here it means plain text without timestamps.
 pub fn start(format: LogFormat, level: Level) {
     let base = tracing_subscriber::fmt()
         .with_max_level(level)

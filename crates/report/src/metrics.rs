@@ -21,14 +21,14 @@ pub struct Metrics {
     phase: Family<Labels, Gauge>,
     waiting: Family<Labels, Gauge>,
     restart_step: Family<Labels, Gauge<f64, AtomicU64>>,
-    /// How often convene made the running agent join a server.
+    /// How many times convene made the running agent join a server.
     pub joins: Counter,
     pub kubernetes_failures: Counter,
     /// 1 if convene could not read the agent's config and started its command unchanged.
     pub unprotected: Gauge,
-    /// In seconds.
+    /// How long a small write to the server's volume has been waiting for the disk, in seconds.
     pub disk_wait: Gauge,
-    /// In seconds.
+    /// How long the server's Raft log has been stalled behind the leader's, in seconds.
     pub log_stalled: Gauge,
     volume_free: Gauge,
     volume_size: Gauge,

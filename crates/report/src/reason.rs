@@ -57,8 +57,8 @@ reasons! {
     // Reasons that report normal events.
     /// The server is a healthy voter.
     Ready => Done,
-    /// The server is restarting while its peers keep running. As a warning: the wait timed out
-    /// before the peers had quorum without this server.
+    /// The server is restarting while its peers keep running. This is a warning if convene timed
+    /// out waiting for the peers to have quorum without this server.
     Restarting => Done,
     /// The server left the cluster.
     Left => Done,
@@ -70,35 +70,37 @@ reasons! {
     /// The server lost its volume and is starting without data, so the leader removed its old Raft
     /// peer.
     PredecessorRemoved => Done,
-    /// The server has a new address, and its previous agent did not leave. convene announced to the
-    /// peers that the old address has left, so they accept the new one immediately.
+    /// The server has a new address, and its previous agent did not leave. convene marked the
+    /// gossip member at the old address as `left`, so the peers accept the new address immediately.
     OldAddressLeft => Done,
-    /// The server has a new address, but convene could not announce to the peers that the old one
-    /// has left. The agent starts anyway. To do: Wait a minute. If the server is still not a voter,
-    /// look for a second agent with the same name, such as one that runs on a copy of its volume.
+    /// The server has a new address, but convene could not mark the gossip member at the old
+    /// address as `left`. The agent starts anyway. To do: Wait a minute. If the server is still not
+    /// a voter, look for a second agent with the same name, such as one that runs on a copy of its
+    /// volume.
     OldAddressKept => Done,
     /// convene moved stale data to `convene/archive` on the volume. To do: Delete the archived data
     /// when you no longer need it. convene never deletes it.
     DataArchived => Done,
     /// The agent starts although convene would have waited, because the operator created the file
-    /// `convene/start-now` on the volume. To do: If writes are missing, they were on the servers
-    /// that are not running.
+    /// `convene/start-now` on the volume. To do: Check for missing writes. Any that are missing
+    /// were stored only on the servers that are not running.
     WaitOverridden => Done,
-    /// `convene recover` was cancelled, because a cluster has a leader or the recovery was
-    /// interrupted.
+    /// convene cancelled the recovery that `convene recover` had prepared on this volume, because
+    /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
+    /// run on another server.
     RecoveryVoid => Done,
     /// Consul 1.22 and later can drop intentions when this server starts. To do: If you use
     /// Consul's service mesh, [use `convene
     /// run`](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Done,
     /// The ServiceAccount lacks the RBAC permission named in the message. Servers then fall back to
-    /// DNS. To do: Apply the Role in `deploy/server/access.yaml`, or that of `convene sync`, unless
-    /// you omitted it on purpose: see [permissions](permissions.md).
+    /// DNS. To do: Unless you omitted the permission on purpose, apply `deploy/server/access.yaml`,
+    /// or `deploy/sync/access/access.yaml` for `convene sync`: see [permissions](permissions.md).
     KubernetesForbidden => Done,
 
-    // Reasons for which a start waits.
-    /// This server cannot start safely yet, because a peer is unresponsive, is still starting with
-    /// its data, or does not report the leader. To do: Wait, or start the peer. If its disk is
+    // Reasons why convene delays the agent's start.
+    /// This server cannot start safely yet, because a peer is unresponsive, has data but is still
+    /// starting, or does not report the leader. To do: Wait, or start the peer. If its disk is
     /// permanently lost, [replace it](../runbook.md#a-disk-or-node-is-gone-for-ever), or remove its
     /// Raft peer with the command in the message.
     PeerUnknown => TryAgain,
@@ -182,10 +184,10 @@ reasons! {
     /// restarts the agent. If that does not help, make sure that the servers can reach the client's
     /// gossip port 8301, and that no other agent has the same name.
     NotAMember => No,
-    /// The agent could not join a server, because their gossip keys differ. To do: Updating the
-    /// Secret does not change the key: see [a new gossip key](../security.md#a-new-gossip-key). If
-    /// only one of the two has a key, see [a gossip key on some
-    /// servers](../runbook.md#a-gossip-key-on-some-servers).
+    /// The agent could not join a server, because their gossip keys differ. To do: Follow the steps
+    /// for [a new gossip key](../security.md#a-new-gossip-key), because updating the Secret alone
+    /// does not change an agent's key. If only one of the two agents has a key, see [a gossip key
+    /// on some servers](../runbook.md#a-gossip-key-on-some-servers).
     GossipKeyDiffers => TryAgain,
     /// The agent accepts connections, but does not respond. To do: Nothing: the liveness probe
     /// restarts it.
@@ -197,8 +199,9 @@ reasons! {
 
     // Reasons that `convene sync` reports about an application's Pod.
     /// A Pod annotation is invalid, or Consul's DNS cannot resolve the service name. To do: Correct
-    /// the annotation as described in the message: see
-    /// [annotations](labels.md#pods-of-applications), or for a server [stop](servers.md#stop).
+    /// the annotation as described in the message. See the [annotations for application
+    /// Pods](labels.md#pods-of-applications), or [how a server stops](servers.md#stop) for
+    /// `convene.dev/leave`.
     AnnotationInvalid => Usage,
     /// The agent rejected a request to register or look up the Pod's service. To do: If Consul uses
     /// ACLs, attach the required [policy](../security.md#tokens) to the token of `convene sync`.
@@ -261,8 +264,9 @@ reasons! {
     /// The agent's command in the init container differs from the real one in `-server` or in its
     /// data directory. To do: Use the same command and volume mounts in both containers.
     InitMismatch => Usage,
-    /// convene has `--expect`, but the agent's command describes a client. To do: Add `-server` to
-    /// the command that convene gets. For a client, remove `--expect`.
+    /// `--expect` is set, but the agent's command starts a client. To do: Add `-server` to the
+    /// agent's command, and to its copy in the init container if there is one. For a client, remove
+    /// `--expect`.
     NotAServer => Usage,
     /// ACLs are enabled, and convene has no token. The message lists what convene cannot do without
     /// one. To do: Give convene [a token](../security.md#tokens).
@@ -330,11 +334,11 @@ reasons! {
     /// The StatefulSet was scaled before a cluster had formed, so the agent restarts with a new
     /// `bootstrap_expect`. To do: Nothing: Kubernetes restarts the container.
     ExpectChanged => TryAgain,
-    /// The load balancer of the per-Pod Service has a host name instead of an IP address. To do:
+    /// The load balancer of the per-Pod Service reports a DNS name instead of an IP address. To do:
     /// Use a load balancer that reports an IP address, or set `advertise_addr` for each server.
     LoadBalancerNamed => NeedsPerson,
-    /// Another process uses the port of `--probe-port`.
-    /// To do: Choose a free port. With `hostNetwork`, each Pod of a node needs a port of its own.
+    /// The port set by `--probe-port` is already in use. To do: Choose a free port. With
+    /// `hostNetwork`, each Pod on a node needs a different port.
     ProbePortUnavailable => Unavailable,
     /// The data directory does not exist or cannot be read. To do: Mount the volume at the data
     /// directory, and give the agent's user read and write permission.
@@ -347,13 +351,14 @@ reasons! {
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// empty. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsPerson,
-    /// Too few servers have data to elect a leader, and the data of the others is lost. The empty
-    /// servers therefore vote, and the cluster continues without the writes that only the lost
-    /// volumes had. To do: Check whether your applications are missing writes.
+    /// So many servers have lost their data that the rest cannot elect a leader. convene therefore
+    /// lets the servers with empty volumes vote, and the cluster continues without the writes that
+    /// only the lost volumes had. To do: Check whether your applications are missing writes.
     DataLost => NeedsPerson,
-    /// In a recovery, Consul 1.22 and later drops the newest intentions, proxies and configuration
-    /// entries, and convene cannot prevent that here. To do: Follow the message. After the recovery,
-    /// [get the entries back](../runbook.md#intentions-are-missing-after-a-recovery).
+    /// During a recovery, Consul 1.22 and later drops the intentions, proxy registrations and
+    /// configuration entries written since its last snapshot, and convene cannot prevent that on
+    /// this server. To do: Follow the message. After the recovery, [get the entries
+    /// back](../runbook.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsPerson,
     /// Consul would crash on every start with `peers.json`, because a chunked log entry (a large
     /// value) is not in a snapshot yet. To do: Follow the message, or hold [an
@@ -380,8 +385,9 @@ reasons! {
 }
 
 impl Reason {
-    /// Whether the operator can skip this wait with the file `convene/start-now`. A server whose
-    /// data is stale or in use never starts.
+    /// Whether the operator can make a server with an empty volume skip this wait, by creating the
+    /// file `convene/start-now`. Waits for a stale volume, or for one that is in use, cannot be
+    /// skipped.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
-/// A session expires unless it is renewed within this time. Consul's Go client uses the same TTL.
+/// A session expires unless it is renewed within this time. This is the default for locks in
+/// Consul's Go client.
 const TTL: &str = "15s";
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 

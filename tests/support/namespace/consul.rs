@@ -17,7 +17,8 @@ use std::time::Duration;
 
 /// The timeout for requests to an agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A `doctor` run takes seconds of CPU time, and a finding can persist for a minute.
+/// The delay between `doctor` runs. It is long because a run takes seconds of CPU time, and a
+/// finding can persist for a minute.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(8);
 
 impl Servers {
@@ -199,8 +200,9 @@ impl Servers {
         (writes, voters)
     }
 
-    /// Waits until `convene doctor` reports no findings, since it also reports transient conditions
-    /// such as an election. Ignores `WritesFail`, which is a bug in some Consul versions.
+    /// Reruns `convene doctor` until it reports no findings, because it also reports transient
+    /// conditions such as an election. Ignores `WritesFail`, which is caused by a bug in some
+    /// Consul versions.
     #[track_caller]
     pub fn assert_no_findings(&self, token: &str) {
         self.until("doctor to report no findings", || {

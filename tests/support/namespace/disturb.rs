@@ -1,4 +1,7 @@
 //! Disrupts servers on Kubernetes. None of these functions waits for the servers to recover.
+//!
+//! `cluster heal` and `cluster up` below are commands of the program that manages the test cluster:
+//! see [`cluster`].
 
 use super::Servers;
 use crate::command::cluster;
@@ -88,7 +91,8 @@ pub fn cut(node: usize, other: usize) {
 }
 
 /// Simulates a node that loses power, until `cluster heal` and `cluster up`. The node is
-/// partitioned first, because after `kill-node` alone its addresses would still refuse connections.
+/// partitioned first, so that connections to it time out. After `kill-node` alone, they would be
+/// refused immediately.
 pub fn let_die(node: usize) {
     for other in NODES.into_iter().filter(|other| *other != node) {
         cut(node, other);

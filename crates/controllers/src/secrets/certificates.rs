@@ -20,7 +20,7 @@ const SERVER_SECRET: &str = "consul-server-tls";
 const CERTIFICATE_KEY: &str = "tls.crt";
 const PRIVATE_KEY: &str = "tls.key";
 /// The certificate is renewed when less than this validity remains. New certificates are valid for
-/// a year, so renewal happens monthly.
+/// 365 days, so they are renewed after 30.
 const RENEW_BEFORE: Duration = Duration::from_hours(335 * 24);
 
 /// Ensures that the servers have a valid certificate for `names`, and returns the CA bundle that
@@ -67,7 +67,8 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     }
     let mut new = authority.sign(&names.all, now)?;
     if !is_accepted(&new.certificate, &trusted, &names.required, now) {
-        // A user-provided CA may have name constraints.
+        // A user-provided CA may have name constraints that exclude the optional names, so retry
+        // with only the required ones.
         new = authority.sign(&names.required, now)?;
     }
     if !is_accepted(&new.certificate, &trusted, &names.required, now) {
@@ -103,10 +104,12 @@ pub fn problem(servers: &Pair, ca_bundle: &str, servers_name: &str) -> Option<St
             "the Secret {SERVER_SECRET} needs the entries {CERTIFICATE_KEY} and {PRIVATE_KEY}"
         ));
     }
-    // Backups and `helm test` need `localhost`, and this container's CLI uses the `consul` Service.
+    // Backups and `helm test` connect to `localhost`, and the `consul` CLI in this controller's
+    // container connects to the `consul` Service.
     let mut names = vec![servers_name, "localhost", "consul"];
     let now = SystemTime::now();
     names.retain(|name| !is_accepted(&servers.certificate, ca_bundle, &[(*name).into()], now));
+    // Only the names that failed verification remain. If there are none, there is no problem.
     names.first()?;
     Some(format!(
         "the certificate in the Secret {SERVER_SECRET} is not valid for {}. It must include \

@@ -21,10 +21,10 @@ const CONFIG_KEY: &str = "token.hcl";
 
 pub struct Tokens {
     pub management: Secret,
-    /// Whether the servers' Secret sets `initial_management`.
+    /// Whether the Secret [`SERVERS`] sets `initial_management`.
     pub has_initial: bool,
-    /// The previous management token, if the user has rotated the one in `consul-management-acl`
-    /// and the servers' Secret has not been updated yet.
+    /// The previous management token, if the user has rotated the one in [`MANAGEMENT`] and
+    /// [`SERVERS`] has not been updated yet.
     pub replaced: Option<Secret>,
     /// The token for each policy, keyed by the policy's file name. `None` if a user-provided Secret
     /// has no token.
@@ -51,8 +51,8 @@ pub async fn ensure(
             ))
         })?,
         None => {
-            // If convene manages the servers' Secret, the user deleted the management token in
-            // order to rotate it. Otherwise, adopt the token from the user's Secret.
+            // If convene manages `consul-server-acl`, the user deleted the management token in
+            // order to rotate it. Otherwise, adopt the token from that user-provided Secret.
             let is_managed = servers.as_ref().is_some_and(|secret| secret.is_managed);
             let token = match old.clone().filter(|_| !is_managed) {
                 Some(token) => token,
@@ -88,7 +88,7 @@ pub async fn ensure(
     })
 }
 
-/// Replaces the management token in the servers' Secret, even if that is user-provided, and
+/// Replaces the management token in the Secret [`SERVERS`], even if that is user-provided, and
 /// preserves the rest of its config.
 pub async fn replace_management_token(
     objects: &ObjectStore,

@@ -57,6 +57,7 @@ pub fn changes<'a>(
         let sent = sent
             .get(&service.id)
             .filter(|_| found.is_some_and(|found| found.is(service)));
+        // Ignore the health here, because a change of health needs no new registration.
         match sent.filter(|(sent, _)| {
             Service {
                 health: service.health,
@@ -77,8 +78,8 @@ pub fn changes<'a>(
         .filter(|id| !desired.contains_key(*id))
         .map(|id| Change::Deregister(id));
     let changes = desired.values().filter_map(change).chain(stale);
-    // Exponential backoff: wait as long as the change has been failing. This keeps brief rejections
-    // cheap, such as from an agent with ACLs that has not joined the cluster yet.
+    // Exponential backoff: wait as long as the change has been failing. A transient rejection, such
+    // as from an agent with ACLs that has not joined the cluster yet, is therefore retried soon.
     changes
         .filter(|change| {
             let (id, service) = change.service();
