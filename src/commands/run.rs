@@ -1,5 +1,5 @@
-//! `convene run -- consul agent …`, for a container's entrypoint. Exit code 0 after a shutdown, 75
-//! for a restart, else the agent's own.
+//! `convene run -- consul agent …`, used as a container entrypoint. Exits with 0 after a graceful
+//! shutdown, with 75 to request a container restart, and otherwise with the agent's exit code.
 
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
@@ -9,7 +9,7 @@ use crate::server::monitor::observer::Observer;
 use crate::server::observe::disk::Disk;
 use crate::server::run::probes::{ProbePort, Probes};
 use crate::server::run::process::{Launch, Signals, exec, find};
-use crate::server::run::{Preparation, prepare_start, run as run_agent, run_as_it_is, stand_in};
+use crate::server::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
 use crate::server::thread::Thread;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
@@ -27,8 +27,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// How long the start of an unchanged command may wait for its Event. Only a process that becomes
-/// the command must wait.
+/// How long to wait for the Event before `exec` replaces this process with an unchanged command.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
@@ -67,11 +66,11 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     .await
 }
 
-/// Reads the settings, and logs the warnings about them.
+/// Reads the config, and logs any warnings about it.
 fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
     let mut config = Config::read(args, command, Container::OfAgent);
     if !config.create_data_dir && !config.data_dir.exists() {
-        // Only warn, since Consul without convene would start here too.
+        // Only warn, because plain Consul would start here too.
         let directory = config.data_dir.display();
         config.warnings.push(format!(
             "no volume is mounted at {directory}: this server loses its data when its container \
@@ -83,8 +82,8 @@ fn read_config(args: &StartArgs, command: &AgentCommand) -> Config {
     config
 }
 
-/// Starts a command that keeps no data, or that convene cannot understand. convene neither prepares
-/// its start nor its shutdown.
+/// Starts a command that persists no data, or that convene cannot parse. convene manages neither
+/// its startup nor its shutdown.
 async fn run_unchanged(
     signals: Signals,
     command: &AgentCommand,
@@ -102,21 +101,22 @@ async fn run_unchanged(
         METRICS.unprotected.set(1);
         event = Some(tokio::spawn(publish(config.clone(), message)));
     }
-    // PID 1 must supervise the command, and so must convene if it answers probes.
+    // convene has to keep running if it is PID 1 or serves probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
         let observer = Observer::new(&config, Disk::default());
         Probes::start(probe_port, watch::Sender::new(None).subscribe(), observer);
-        return run_as_it_is(signals, &command.words).await;
+        return run_unprepared(signals, &command.words).await;
     }
-    // Become the command, so that signals for a whole process group reach it as without convene.
+    // Exec the command, so that signals to the process group reach it as they would without
+    // convene.
     if let Some(event) = event {
         let _ = timeout(EVENT_TIMEOUT, event).await;
     }
     Err(exec(&command.words, Launch::Unchanged))
 }
 
-/// Writes an Event about a command that starts unchanged.
+/// Publishes an Event that reports a command as started unchanged.
 async fn publish(config: Config, message: String) {
     let Some(namespace) = config.namespace.as_deref() else {
         return;

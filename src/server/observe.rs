@@ -1,7 +1,8 @@
-//! Asks this server's agent, its disk, the other servers and Kubernetes, and fills
-//! [a view](super::view). [`answer_of`] says what a failed call means.
+//! Queries the local agent, its disk, the other servers and Kubernetes, and builds [a
+//! view](super::view) from the responses. [`answer_of`] classifies a failed request.
 //!
-//! There are two ways to ask a server's own agent: its HTTP API, and else its server port.
+//! The local agent can be queried in two ways: through its HTTP API or, as a fallback, through its
+//! server RPC port.
 
 pub mod catch_up;
 pub mod disk;
@@ -21,20 +22,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a healthy follower may take for a write that the leader has just stored.
+/// How long a healthy follower may take to persist an entry that the leader already has.
 pub const REPLICATION_TIME: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The ways to this server's agent.
+/// The HTTP API and the server port of the local agent.
 #[derive(Clone)]
 pub struct Local {
     pub agent: AgentClient,
-    /// The addresses of the server port.
+    /// All addresses at which the server port may be reachable.
     pub own: Servers,
     pub advertised: Option<SocketAddr>,
 }
 
-/// Returns what a call for the leader has brought.
+/// Classifies the result of a leader query.
 pub fn answer_of(result: &Result<Option<SocketAddr>, Error>) -> Answer {
     match result {
         Ok(leader) => (*leader).into(),
@@ -48,28 +49,28 @@ pub fn answer_of(result: &Result<Option<SocketAddr>, Error>) -> Answer {
     }
 }
 
-/// Says why the agent's API has not answered, and what to do.
+/// Turns an error from the agent's HTTP API into a failure with a suggested fix.
 pub fn unavailable(error: &Error) -> Failure {
     let fix = match error {
         Error::Refused { .. } | Error::NotOpen { .. } => {
-            "see the container's log. If the agent runs, set CONSUL_HTTP_ADDR to the address of \
-             its API"
+            "check the container's log. If the agent is running, set CONSUL_HTTP_ADDR to the \
+             address of its HTTP API"
         }
         Error::Status {
             status: 429 | 503, ..
-        } => "see the agent's setting `limits`",
-        Error::File { .. } | Error::Tls { .. } => "repair that file",
-        Error::Timeout { .. } | Error::Status { .. } => "see the container's log",
+        } => "check `limits` in the agent's config",
+        Error::File { .. } | Error::Tls { .. } => "fix that file",
+        Error::Timeout { .. } | Error::Status { .. } => "check the container's log",
         _ => {
-            "if the agent demands a client certificate, set CONSUL_CLIENT_CERT and \
-             CONSUL_CLIENT_KEY. If its API has another address, set CONSUL_HTTP_ADDR"
+            "if the agent requires a client certificate, set CONSUL_CLIENT_CERT and \
+             CONSUL_CLIENT_KEY. If its HTTP API has a different address, set CONSUL_HTTP_ADDR"
         }
     };
     Failure::new(Reason::AgentUnavailable, format!("{error}; {fix}"))
 }
 
-/// Fails if the agent's member list has servers, and none of them is alive. Without `node:read`,
-/// the list is empty.
+/// Fails if the agent's member list contains servers, but none of them is alive. An empty list
+/// passes, because that is what a token without `node:read` gets.
 pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
     let servers = agent.servers().await.unwrap_or_default();
     if servers.is_empty() || servers.iter().any(Member::is_alive) {
@@ -81,8 +82,8 @@ pub async fn check_members(agent: &AgentClient) -> Result<(), Failure> {
     ))
 }
 
-/// Asks a slow agent again and again about itself. With ACLs, the agent first asks a server, which
-/// may have restarted.
+/// Reads `/v1/agent/self`, retrying timeouts until the deadline. With ACLs, the agent first
+/// resolves the token on a server, which may have just restarted.
 pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, Error> {
     loop {
         match agent.describe().await {
@@ -92,8 +93,8 @@ pub async fn describe(agent: &AgentClient, until: Instant) -> Result<AgentSelf, 
     }
 }
 
-/// Whether the agent leaves, for example after `consul leave`. Such an agent sees no leader either.
-/// To join again would make it a failed server.
+/// Whether the agent is leaving, for example after `consul leave`. Such an agent has no leader
+/// either, but rejoining would make it a failed member once it exits.
 pub async fn is_leaving(agent: &AgentClient) -> bool {
     let member = agent.describe().await.ok().and_then(|agent| agent.member);
     member.is_some_and(|member| !member.is_alive())
@@ -123,7 +124,7 @@ impl Local {
         }
     }
 
-    /// Asks this server's own port, first at the advertised address.
+    /// Queries the local server port, trying the advertised address first.
     pub async fn report(&self) -> Option<Report> {
         let mut addresses = Vec::from_iter(&self.own);
         addresses.sort_by_key(|address| Some(**address) != self.advertised);
@@ -135,7 +136,7 @@ impl Local {
         None
     }
 
-    /// Fails with the error of the API, if the server port does not tell either.
+    /// Returns the Raft peers. If the server port fails too, returns the HTTP API's error.
     pub async fn raft_peers(&self) -> Result<Servers, Error> {
         match self.agent.raft_peers().await {
             Ok(peers) => Ok(Servers::from_iter(peers)),
@@ -143,16 +144,18 @@ impl Local {
         }
     }
 
-    /// Asks this server, its Raft peers, and the `earlier` ones. Followers get time to reach the
-    /// end of the leader's log: [`REPLICATION_TIME`], or `patience` if the majority depends on
-    /// them.
+    /// Queries this server, its current Raft peers, and the `earlier` ones.
+    ///
+    /// Followers that are behind are polled until they reach the leader's last log index, for at
+    /// most [`REPLICATION_TIME`], or for `patience` if there is no majority without them.
     pub async fn cluster(&self, earlier: &Servers, patience: Duration) -> ClusterView {
         let mut view = self.own_view().await;
         let peers = view.peers.clone().unwrap_or_default();
         let (leader, mut followers): (Servers, Servers) = (&peers | earlier)
             .difference(&self.own)
             .partition(|server| view.answer == Answer::Leader(**server));
-        // A server that is cut off fails requests for as long as it waits for the lost leader.
+        // Use a shorter timeout without a leader. If this server is partitioned, it stays in its
+        // Services and fails requests for as long as this query takes.
         let wait = port::ANSWER_TIMEOUT
             / if view.answer == Answer::NoLeader {
                 2
@@ -177,7 +180,7 @@ impl Local {
         }
     }
 
-    /// Asks only this server, in both ways at once.
+    /// Queries only the local agent, through the HTTP API and the server port concurrently.
     pub async fn own_view(&self) -> ClusterView {
         let (leader, peers, configuration, report) = tokio::join!(
             self.agent.leader(),

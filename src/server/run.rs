@@ -1,7 +1,6 @@
-//! Runs the agent: prepares its start, watches it while it runs, and does the steps before it
-//! stops.
+//! Supervises the agent: prepares its start, monitors it while it runs, and shuts it down.
 //!
-//! What touches the volume runs on another thread: see [`Thread`].
+//! Anything that touches the volume runs on a separate thread: see [`Thread`].
 
 mod http;
 pub mod probes;
@@ -40,19 +39,19 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-/// How long the steps of a shutdown may continue after the agent has exited, for example to release
-/// the restart lock of a server that was scaled down.
+/// How long the shutdown steps may continue after the agent has exited, for example to release the
+/// restart lock of a scaled-down server.
 const STEPS_AFTER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an agent runs at least before convene restarts it since it has lost the cluster. This
-/// time doubles with each such restart, so that restarts that do not help become rare.
-const MIN_RUN: Duration = Duration::from_secs(60);
-const MAX_MIN_RUN: Duration = Duration::from_secs(3600);
-/// How long a client that convene restarts may take to stop. It first leaves, which takes 4 s.
+/// The bounds of the restart backoff, which is how long an agent must have run before auto-repair
+/// may restart it. It doubles with each restart, so that ineffective restarts become rare.
+const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(3600);
+/// How long a client may take to exit during a restart. It leaves first, which takes 4 s.
 const CLIENT_KILL_AFTER: Duration = Duration::from_secs(8);
-/// The pause before a leader whose disk has hung starts again. There is none the first time. Then
-/// it doubles, but stays short, since the cluster lacks a voter meanwhile.
-const MIN_DISK_PAUSE: Duration = Duration::from_secs(5);
-const MAX_DISK_PAUSE: Duration = Duration::from_secs(30);
+/// The bounds of the delay before restarting a leader that was killed for a hung disk. The first
+/// restart is immediate. The maximum is low, because the cluster lacks a voter in the meantime.
+const MIN_DISK_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_DISK_BACKOFF: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The agent's process, and the signals that convene receives while it runs.
@@ -62,35 +61,35 @@ struct Supervisor<'a> {
     signals: &'a mut Signals,
     monitor: &'a Monitor,
     args: &'a ShutdownArgs,
-    /// Whether convene was asked to stop while the agent was already being stopped. It then exits
-    /// instead of starting the agent again.
+    /// Set if a termination signal arrived while the agent was already being stopped. convene then
+    /// exits instead of restarting the agent.
     must_exit: bool,
 }
 
 /// Why [`Supervisor::supervise`] returned.
-enum End<T> {
+enum SuperviseOutcome<T> {
     Done(T),
-    /// This signal asks convene to stop: SIGTERM or SIGINT.
-    Stopped(Signal),
+    /// convene received SIGTERM or SIGINT.
+    Signaled(Signal),
     Exited(ExitCode),
 }
 
-/// What follows one run of the agent.
-enum Next {
+/// What to do after one run of the agent.
+enum AfterRun {
     Exit(ExitCode),
     Restart(RestartCause),
 }
 
-/// How the preparation of a start has ended.
+/// The outcome of [`prepare_start`].
 pub enum Preparation {
     Done(Prepared),
-    /// The start is prepared, and a recovery is complete. The server has no log to apply then.
+    /// Like `Done`, after completing a recovery. The server then has no log left to apply.
     Recovered(Prepared),
-    /// A signal has stopped convene, or the agent of a recovery has failed.
+    /// convene received a termination signal, or the recovery agent failed.
     Exit(ExitCode),
 }
 
-/// Prepares the agent's start, and completes a recovery if `peers.json` asks for one.
+/// Prepares the agent's start, and completes a recovery if `peers.json` exists.
 pub async fn prepare_start(
     signals: &mut Signals,
     context: &Arc<Context>,
@@ -104,7 +103,7 @@ pub async fn prepare_start(
             return Ok(Preparation::Done(prepared));
         }
         info!(
-            "a first agent applies peers.json, and ends. It may log that its gossip port is taken"
+            "applying peers.json with a temporary agent, which may log that its gossip port is in use"
         );
         Ok(
             match complete_recovery(context, command, &prepared.config_argument).await? {
@@ -118,8 +117,8 @@ pub async fn prepare_start(
         .unwrap_or_else(|code| Ok(Preparation::Exit(code)))
 }
 
-/// Runs `work` until it is done, or until a signal such as SIGTERM arrives: then the error is the
-/// exit code. Use this only while no agent runs, since it forwards no signal.
+/// Runs `work` to completion, or returns an exit code as the error if a termination signal arrives
+/// first. Use this only while no agent is running, because it does not forward signals.
 pub async fn until_stopped<T>(
     signals: &mut Signals,
     work: impl Future<Output = T>,
@@ -135,8 +134,8 @@ pub async fn until_stopped<T>(
     }
 }
 
-/// Runs an agent until it exits. Returns 0 after a planned shutdown, although Consul itself exits
-/// with 1 after SIGTERM.
+/// Runs the agent until it exits, restarting it whenever the monitor requires that. Returns 0 after
+/// a graceful shutdown, although Consul itself exits with 1 on SIGTERM.
 pub async fn run(
     mut signals: Signals,
     context: Context,
@@ -157,12 +156,12 @@ pub async fn run(
         monitor.context.obstacle.subscribe(),
         monitor.observer.clone(),
     );
-    // A server's first restart has no pause: all servers may be waiting for it.
-    let mut min_run = match monitor.context.config.role {
+    // A server's first restart has no backoff, because the whole cluster may be waiting for it.
+    let mut restart_backoff = match monitor.context.config.role {
         Role::Server => Duration::ZERO,
-        Role::Client => MIN_RUN,
+        Role::Client => MIN_RESTART_BACKOFF,
     };
-    let (mut disk_pause, mut sealed_at) = (Duration::ZERO, None);
+    let (mut disk_backoff, mut sealed_at) = (Duration::ZERO, None);
     if !auto_repair.is_enabled() {
         info!(
             auto_repair = false,
@@ -171,11 +170,11 @@ pub async fn run(
     }
     loop {
         monitor.history().auto_repair = auto_repair;
-        monitor.history().earliest_restart = min_run;
+        monitor.history().earliest_restart = restart_backoff;
         monitor.history().sealed_at = sealed_at;
         let restart = match run_once(&mut signals, &monitor, command, args).await? {
-            Next::Exit(code) => return Ok(code),
-            Next::Restart(restart) => restart,
+            AfterRun::Exit(code) => return Ok(code),
+            AfterRun::Restart(restart) => restart,
         };
         auto_repair = monitor.history().auto_repair.clone();
         if restart == RestartCause::VolumeHasSpace {
@@ -184,20 +183,23 @@ pub async fn run(
         match restart {
             RestartCause::AddressChanged(_) => {}
             RestartCause::DiskHangs(_) => {
-                let disk_answers = async {
+                let disk_recovered = async {
                     disk.next_write().await;
-                    sleep(disk_pause).await;
+                    sleep(disk_backoff).await;
                 };
-                if let Err(code) = until_stopped(&mut signals, disk_answers).await {
+                if let Err(code) = until_stopped(&mut signals, disk_recovered).await {
                     return Ok(code);
                 }
-                disk_pause = (disk_pause * 2).clamp(MIN_DISK_PAUSE, MAX_DISK_PAUSE);
+                disk_backoff = (disk_backoff * 2).clamp(MIN_DISK_BACKOFF, MAX_DISK_BACKOFF);
             }
             // convene exits, and the container restarts.
             RestartCause::ExpectChanged { .. } => {
                 return Err(Failure::from_error(restart.reason(), &restart));
             }
-            _ => min_run = (min_run * 2).clamp(MIN_RUN, MAX_MIN_RUN),
+            _ => {
+                restart_backoff =
+                    (restart_backoff * 2).clamp(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF)
+            }
         }
         monitor.observer = Observer::new(&monitor.context.config, disk.clone());
         probes.observer.send_replace(monitor.observer.clone());
@@ -205,25 +207,24 @@ pub async fn run(
     }
 }
 
-/// Prepares one start of the agent, runs the agent, and stops it.
+/// Prepares, runs and stops the agent once.
 async fn run_once(
     signals: &mut Signals,
     monitor: &Monitor,
     command: &AgentCommand,
     args: &ShutdownArgs,
-) -> Result<Next, Failure> {
+) -> Result<AfterRun, Failure> {
     let Monitor {
         context, thread, ..
     } = monitor;
     METRICS.enter("preparing");
-    // `prepared` also has the lock of the data directory, which convene must hold as long as the
-    // agent may run.
+    // `prepared` also holds the data directory lock, so it must live as long as the agent.
     let (prepared, stand_in) = match prepare_start(signals, context, thread, command).await? {
         Preparation::Done(prepared) => {
             (prepared, StandIn::for_start(command, &context.config).await)
         }
         Preparation::Recovered(prepared) => (prepared, None),
-        Preparation::Exit(code) => return Ok(Next::Exit(code)),
+        Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
     };
     let words = command.with_flag(&prepared.config_argument);
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
@@ -237,40 +238,39 @@ async fn run_once(
     };
     info!("started the agent");
     METRICS.enter("running");
-    // The monitor must end before the shutdown, which needs its thread.
-    let end = agent
+    // The monitor must be dropped before the shutdown starts, because they share an executor.
+    let outcome = agent
         .supervise(pin!(despite_panics("monitor", || monitor.run())))
         .await;
-    match end {
-        End::Done(restart) => {
-            agent.stop_for(restart).await;
+    match outcome {
+        SuperviseOutcome::Done(restart) => {
+            agent.stop_for_restart(restart).await;
             if !agent.must_exit {
-                return Ok(Next::Restart(restart));
+                return Ok(AfterRun::Restart(restart));
             }
         }
-        End::Exited(code) => return Ok(Next::Exit(code)),
-        End::Stopped(signal) => agent.shut_down_on_signal(signal, &words).await?,
+        SuperviseOutcome::Exited(code) => return Ok(AfterRun::Exit(code)),
+        SuperviseOutcome::Signaled(signal) => agent.shut_down_on_signal(signal, &words).await?,
     }
-    Ok(Next::Exit(ExitCode::SUCCESS))
+    Ok(AfterRun::Exit(ExitCode::SUCCESS))
 }
 
-/// Gives up the steps of a shutdown, which may wait for the disk for ever. A server whose disk
-/// hangs does not count for a majority anyway.
-fn without_steps() -> Outcome {
-    warn!(reason = %Reason::DiskHangs, "stopping the agent at once, since its disk hangs");
+/// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk
+/// does not contribute to the quorum anyway.
+fn skip_shutdown_steps() -> Outcome {
+    warn!(reason = %Reason::DiskHangs, "disk is hung; stopping the agent immediately");
     Outcome::default()
 }
 
-/// Waits until the API of an agent that was just started answers.
-async fn until_answering(agent: &AgentClient) {
+/// Waits until the HTTP API of a newly started agent responds.
+async fn until_responding(agent: &AgentClient) {
     while agent.answers().await.is_err() {
         sleep(START_POLL_INTERVAL).await;
     }
 }
 
-/// Runs a command that convene does not prepare. Forwards all signals to it, and returns its exit
-/// code.
-pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<ExitCode, Failure> {
+/// Runs a command without preparing it. Forwards all signals, and returns its exit code.
+pub async fn run_unprepared(mut signals: Signals, words: &[OsString]) -> Result<ExitCode, Failure> {
     let mut process = Process::start(words, Launch::Unchanged)?;
     loop {
         match signals.next().await {
@@ -279,7 +279,7 @@ pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<Ex
                     return Ok(code.into());
                 }
             }
-            // A terminal sends these signals to all processes of the command.
+            // A terminal would send these to the whole process group.
             signal @ (Signal::SIGINT | Signal::SIGQUIT) => process.signal_group(signal),
             signal => process.signal(signal),
         }
@@ -287,63 +287,67 @@ pub async fn run_as_it_is(mut signals: Signals, words: &[OsString]) -> Result<Ex
 }
 
 impl Supervisor<'_> {
-    /// Runs `work` until it is done, the agent exits, or convene is asked to stop. Forwards all
-    /// other signals to the agent.
-    async fn supervise<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> End<T> {
+    /// Runs `work` until it completes, the agent exits, or a termination signal arrives. All other
+    /// signals are forwarded to the agent.
+    async fn supervise<T>(
+        &mut self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> SuperviseOutcome<T> {
         loop {
             tokio::select! {
                 signal = self.signals.next() => match signal {
-                    Signal::SIGTERM | Signal::SIGINT => return End::Stopped(signal),
+                    Signal::SIGTERM | Signal::SIGINT => return SuperviseOutcome::Signaled(signal),
                     Signal::SIGCHLD => if let Some(code) = self.process.reap() {
-                        return End::Exited(code.into());
+                        return SuperviseOutcome::Exited(code.into());
                     },
                     signal => self.process.signal(signal),
                 },
-                done = &mut work => return End::Done(done),
+                done = &mut work => return SuperviseOutcome::Done(done),
             }
         }
     }
 
-    /// Shuts the agent down after a signal. If its leave breaks off, starts the command `words`
-    /// again to complete it: the other servers may have no quorum without this one.
+    /// Shuts the agent down in response to a signal. If its leave is interrupted, starts the
+    /// command `words` again to complete it, because the peers may have no quorum without this
+    /// server.
     async fn shut_down_on_signal(
         &mut self,
         signal: Signal,
         words: &[OsString],
     ) -> Result<(), Failure> {
-        let (begun, trigger) = (Instant::now(), Trigger::Signal(signal));
-        while let Some(outcome) = self.shut_down(begun, trigger).await
+        let (started, trigger) = (Instant::now(), Trigger::Signal(signal));
+        while let Some(outcome) = self.shut_down(started, trigger).await
             && let Some(until) = outcome.complete_before
             && Instant::now() < until
             && !self.must_exit
         {
             warn!(reason = %Reason::AgentRestarted, "restarting the agent to complete its leave");
             self.process = Process::start(words, self.launch)?;
-            let answers = timeout_at(
+            let responding = timeout_at(
                 until,
-                until_answering(&self.monitor.context.config.agent_client),
+                until_responding(&self.monitor.context.config.agent_client),
             );
-            if self.finish(pin!(answers)).await.is_none() {
+            if self.while_stopping(pin!(responding)).await.is_none() {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Does the steps of a shutdown that has `begun`, and then stops the agent. Returns `None` if
-    /// the agent has exited, and the steps did not end.
-    async fn shut_down(&mut self, begun: Instant, trigger: Trigger) -> Option<Outcome> {
+    /// Runs the steps of a shutdown that started at `started`, and then stops the agent. Returns
+    /// `None` if the agent exited and the steps did not finish.
+    async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<Outcome> {
         METRICS.enter("stopping");
         let (thread, disk) = (&self.monitor.thread, &self.monitor.observer.disk);
         let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
-        let steps = thread.run(async move || shut_down(&context, &args, begun, trigger).await);
+        let steps = thread.run(async move || shut_down(&context, &args, started, trigger).await);
         let mut steps = pin!(async {
             tokio::select! {
                 outcome = steps => outcome,
-                () = disk.until_hangs() => without_steps(),
+                () = disk.until_hangs() => skip_shutdown_steps(),
             }
         });
-        match self.finish(steps.as_mut()).await {
+        match self.while_stopping(steps.as_mut()).await {
             Some(outcome) => {
                 self.stop(outcome.signal, outcome.kill_after).await;
                 Some(outcome)
@@ -352,8 +356,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Says why the agent restarts, and stops it.
-    async fn stop_for(&mut self, restart: RestartCause) {
+    /// Reports the cause of a restart, and stops the agent.
+    async fn stop_for_restart(&mut self, restart: RestartCause) {
         let Context {
             config,
             events,
@@ -361,8 +365,8 @@ impl Supervisor<'_> {
             ..
         } = &*self.monitor.context;
         if let RestartCause::DiskHangs(_) = restart {
-            // This ends the agent's heartbeats. But a thread that waits for the disk remains, and
-            // keeps the ports open.
+            // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
+            // though, and keeps the ports open.
             self.process.kill();
             obstacle.send_replace(Some(Failure::from_error(Reason::DiskHangs, &restart)));
         }
@@ -374,21 +378,24 @@ impl Supervisor<'_> {
                     .await;
             }
             _ if config.role == Role::Client => self.stop(Signal::SIGTERM, CLIENT_KILL_AFTER).await,
-            // A server keeps its vote, also if the user's settings make it leave on SIGTERM.
+            // A server must keep its vote, even if it is configured to leave on SIGTERM.
             _ if config.leaves_on(Signal::SIGTERM) => self.stop(Signal::SIGKILL, KILL_AFTER).await,
             _ => self.stop(Signal::SIGTERM, KILL_AFTER).await,
         }
     }
 
-    /// Runs `work` while the agent is being stopped. Another request to stop then only means that
-    /// convene must not start the agent again. Returns `None` if the agent exits first.
-    async fn finish<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+    /// Runs `work` while the agent is being stopped. A further termination signal only prevents a
+    /// restart. Returns `None` if the agent exits first.
+    async fn while_stopping<T>(
+        &mut self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
         loop {
             match self.supervise(work.as_mut()).await {
-                End::Done(done) => return Some(done),
-                // Only people send SIGINT. The second one means that the agent must stop at once.
-                // Consul does that when it gets two signals, and it may have got none so far.
-                End::Stopped(signal) => {
+                SuperviseOutcome::Done(done) => return Some(done),
+                // SIGINT comes from a user, and a second one means "exit now". Consul does that on
+                // its second signal, and may not have received any yet, so send two.
+                SuperviseOutcome::Signaled(signal) => {
                     self.must_exit = true;
                     if signal == Signal::SIGINT {
                         self.process.signal(Signal::SIGTERM);
@@ -399,17 +406,16 @@ impl Supervisor<'_> {
                         }
                     }
                 }
-                End::Exited(_) => return None,
+                SuperviseOutcome::Exited(_) => return None,
             }
         }
     }
 
-    /// Sends `signal` to the agent, and waits until it has exited. Kills an agent that takes too
-    /// long.
+    /// Sends `signal` to the agent and waits for it to exit. Kills it after `kill_after`.
     async fn stop(&mut self, signal: Signal, kill_after: Duration) {
         self.process.signal(signal);
-        let takes_too_long = self.finish(pin!(sleep(kill_after))).await.is_some();
-        if takes_too_long {
+        let has_timed_out = self.while_stopping(pin!(sleep(kill_after))).await.is_some();
+        if has_timed_out {
             warn!(reason = %Reason::AgentKilled, "the agent did not stop in time: killing it");
             self.process.kill();
             self.until_exited().await;
@@ -417,6 +423,6 @@ impl Supervisor<'_> {
     }
 
     async fn until_exited(&mut self) {
-        self.finish(pin!(pending::<()>())).await;
+        self.while_stopping(pin!(pending::<()>())).await;
     }
 }

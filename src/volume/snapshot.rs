@@ -1,5 +1,5 @@
-//! A snapshot in `raft/snapshots`. Raft names its directory `TERM-INDEX-MILLISECONDS`, with `.tmp`
-//! at the end until the snapshot is complete.
+//! Reads a snapshot in `raft/snapshots`. Raft names its directory `TERM-INDEX-MILLISECONDS`, with
+//! the suffix `.tmp` until the snapshot is complete.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,11 +13,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns `None` if this is no snapshot, or if it was begun before `start`.
+    /// Returns `None` if `directory` is not a snapshot, or if it was created before `start`.
     pub(super) fn read(directory: &Path, start: SystemTime) -> Option<Self> {
         let (term, rest) = directory.file_stem()?.to_str()?.split_once('-')?;
-        let (index, begun) = rest.split_once('-')?;
-        if begun.parse::<u128>().ok()? < start.duration_since(UNIX_EPOCH).ok()?.as_millis() {
+        let (index, created_ms) = rest.split_once('-')?;
+        if created_ms.parse::<u128>().ok()? < start.duration_since(UNIX_EPOCH).ok()?.as_millis() {
             return None;
         }
         Some(Self {

@@ -1,12 +1,12 @@
-//! Whether the volume has room for a recovery. A server that cannot write its snapshot crashes at
-//! each start.
+//! Estimates whether the volume has enough space for a recovery. A server that cannot write its
+//! recovery snapshot crashes on every start.
 
 use super::DataDir;
 use convene_consul::survivors::{has_room_for_copy, space_for_recovery};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// All numbers are bytes.
+/// The volume's free space and the size of the Raft data, in bytes.
 #[derive(Debug)]
 pub struct Space {
     free: u64,
@@ -28,20 +28,21 @@ impl Space {
         })
     }
 
-    /// The need is only an upper limit, so it forbids nothing.
+    /// Returns a warning if space may run out. The estimate is an upper bound, so it never blocks a
+    /// recovery.
     pub fn warning(&self) -> Option<String> {
         let needed = space_for_recovery(self.raft, &self.snapshots);
         (self.free < needed).then(|| {
             format!(
-                "LittleSpace: this volume has {} MB of free space, but the server may need up to \
-                 {} MB for a snapshot of all data. Without enough space, it crashes at each start",
+                "LittleSpace: this volume has {} MB free, but the server may need up to {} MB for \
+                 a full snapshot. Without enough space, it crashes on every start",
                 self.free / 1_000_000,
                 needed.div_ceil(1_000_000)
             )
         })
     }
 
-    /// Whether another copy of the data leaves enough space.
+    /// Whether the recovery would still fit after making a copy of the Raft data.
     pub fn has_room_for_copy(&self) -> bool {
         has_room_for_copy(self.free, self.raft, &self.snapshots)
     }
@@ -66,7 +67,7 @@ mod tests {
     use convene_consul::survivors::SEGMENT;
 
     #[test]
-    fn the_log_and_one_snapshot_must_fit_before_a_copy_does() {
+    fn copy_needs_room_beyond_the_log_and_one_snapshot() {
         let data = tempfile::tempdir().unwrap();
         for (file, length) in [
             ("wal/1", 7),

@@ -1,9 +1,9 @@
-//! Checks whether this server has applied the log of its cluster since its agent started. Before
-//! that, its own answers lack data, and writes would pause if it became the leader.
+//! Checks whether this server has applied the cluster's Raft log since its agent started. Until
+//! then, its stale reads are incomplete, and writes would pause if it became the leader.
 //!
-//! The leader's log grows all the time. So the check is about the log's end when the agent first
-//! saw this leader, and it succeeds only once for each start of the agent. `convene check ready` is
-//! a new process each time, so this is remembered on the volume.
+//! The leader's log keeps growing, so the target is its last index at the time the agent first
+//! reported this leader. Once reached, the check passes until the agent restarts. The progress is
+//! stored on the volume, because each `convene check ready` is a new process.
 
 use super::vote::{NotProved, no};
 use super::{Local, port};
@@ -16,21 +16,21 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Consul hands at most this many entries at once from its log to its data (`MaxAppendEntries` in
+/// The maximum number of entries that Raft hands to the FSM in one batch (`MaxAppendEntries` in
 /// hashicorp/raft).
 const BATCH: u64 = 64;
-/// The time between two queries of the agent. In this time, the agent applies one batch.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay between two samples, long enough for the agent to apply one batch.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What convene remembers of one start of the agent.
+/// The persisted progress of one agent process.
 #[derive(Serialize, Deserialize)]
 struct CatchUp {
-    /// The sockets of the agent's server port. They tell the agent's starts apart.
+    /// The listening sockets of the server port, which identify the agent process.
     agent: Vec<String>,
     leader: Option<SocketAddr>,
-    /// The end of the leader's log when the agent first saw this leader.
+    /// The leader's last log index when the agent first reported this leader.
     log_end: u64,
-    /// Whether the server has caught up, as far as convene can tell.
+    /// Whether the server has caught up, as far as convene can determine.
     is_applied: bool,
 }
 
@@ -40,12 +40,12 @@ impl CatchUp {
     }
 }
 
-/// How far an agent has applied its log.
+/// A sample of how far the agent has applied its log.
 #[derive(Clone, Copy)]
 struct Applied {
-    /// The last entry that left the log. It may still be in the queue.
+    /// The last index that was handed to the FSM. The entry may still be queued.
     index: u64,
-    /// The batches in the queue.
+    /// The number of batches in the FSM's queue.
     pending: u64,
 }
 
@@ -57,9 +57,11 @@ impl Applied {
         })
     }
 
-    /// Whether the entry `log_end` is in the server's data. `later` is from a second query.
-    /// The agent takes a batch out of the queue before it applies the batch, so one empty queue
-    /// proves nothing. And under constant load, the queue may never be empty.
+    /// Whether the FSM has applied the entry at `log_end`, given a `later` second sample.
+    ///
+    /// A batch is dequeued before it is applied, so a single sample with an empty queue proves
+    /// nothing. Under constant load the queue may never be empty, so the check also passes once the
+    /// index is beyond `log_end` by more than the queued entries.
     fn has(self, later: Self, log_end: u64) -> bool {
         let is_idle = self.index >= log_end && self.pending == 0 && later.pending == 0;
         let unfinished = (later.pending + 1) * BATCH;
@@ -67,14 +69,14 @@ impl Applied {
     }
 }
 
-/// Whether an earlier check has found the running agent ready, and no later one the opposite.
+/// Whether an earlier check found the running agent ready, and no later one contradicted it.
 pub fn was_proved(local: &Local, data: &DataDir) -> bool {
     let sockets = sockets(local);
     CatchUp::read(data)
         .is_some_and(|known| known.is_applied && known.agent.iter().any(|it| sockets.contains(it)))
 }
 
-/// A server that has lost its vote must prove again that it is ready.
+/// Discards the progress, so that a server that lost its vote has to pass the check again.
 pub(super) fn forget(data: &DataDir) {
     let _ = data.delete_file(LOG_APPLIED);
 }
@@ -83,11 +85,12 @@ fn sockets(local: &Local) -> Vec<String> {
     local.own.iter().copied().flat_map(names_at).collect()
 }
 
-/// Fails until this server has applied what the leader's log had when the agent first saw this
-/// leader. Succeeds if that cannot be remembered, for example since the volume is full.
+/// Fails until this server has applied the target index. Passes if the progress cannot be stored,
+/// for example because the volume is full.
 ///
-/// Without `agent:read`, nothing is `described`, and it is enough that the log has arrived. If the
-/// server ports do not tell that either, the server counts as caught up: they might never tell.
+/// Without `agent:read`, `described` is `None`, and it is sufficient that the entries have been
+/// received. If the server ports do not report that either, the check passes, because they might
+/// never do so.
 pub(super) async fn check(
     local: &Local,
     described: Option<&AgentSelf>,
@@ -107,7 +110,7 @@ pub(super) async fn check(
     let (index, is_applied) = match described.and_then(Applied::of) {
         Some(applied) if applied.index < log_end => (applied.index, false),
         Some(applied) => {
-            sleep(PAUSE).await;
+            sleep(SAMPLE_INTERVAL).await;
             let later = Applied::of(&local.agent.describe().await?);
             (
                 applied.index,
@@ -133,14 +136,14 @@ pub(super) async fn check(
         return Ok(());
     }
     let message = format!(
-        "this server still catches up with the leader's log, so its own answers lack data: it has \
-         reached entry {index} of {log_end}"
+        "this server is still catching up with the leader's log, so its stale reads are \
+         incomplete: it has reached index {index} of {log_end}"
     );
     no(Reason::NotCaughtUp, &message)
 }
 
-/// The index of the last entry in the leader's log. If the leader does not tell, this is the last
-/// entry that this server knows to be committed.
+/// The leader's last log index. Falls back to this server's commit index if the leader does not
+/// respond.
 async fn leaders_index(
     local: &Local,
     described: Option<&AgentSelf>,
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_counts_as_applied_when_it_has_left_the_queue() {
+    fn entry_is_applied_once_it_has_left_the_fsm_queue() {
         for (first, later, expected) in [
             ((100, 0), (100, 0), true),
             ((99, 0), (100, 0), false),

@@ -1,4 +1,5 @@
-//! Finds out whether a server's disk works: a small synced write to the volume must return.
+//! Measures the health of a server's disk by repeatedly writing one byte to the volume and timing
+//! the fsync.
 
 mod device;
 
@@ -10,50 +11,52 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The pause between two writes.
+/// The delay between two fsyncs, and between two samples of the device counter.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The disk of a server. The default is a disk that nobody writes to, and that never hangs.
+/// A handle to the background threads that measure the disk. The default starts no threads and
+/// always reports a healthy disk.
 #[derive(Clone, Default)]
 pub struct Disk {
-    writes: watch::Sender<Writes>,
+    history: watch::Sender<FsyncHistory>,
     timeout: Duration,
 }
 
 #[derive(Default)]
-struct Writes {
-    /// When the write began that has not returned yet.
+struct FsyncHistory {
+    /// When the pending fsync started.
     pending: Option<Instant>,
-    /// When the last writes began and returned.
-    returned: Vec<Range<Instant>>,
+    /// The start and end times of the recent fsyncs.
+    completed: Vec<Range<Instant>>,
     error: Option<String>,
     /// When the block device's write counter last changed. `None` if there is no counter.
     device_progress: Option<Instant>,
 }
 
 impl Disk {
-    /// Writes to the volume again and again, on a thread of its own. A `timeout` of 0 means none.
+    /// Starts measuring the volume at `data`. A `timeout` of zero means that it never counts as
+    /// hung.
     pub fn watch(data: DataDir, timeout: Duration) -> Self {
         let this = Self {
             timeout,
             ..Self::default()
         };
-        let (writes, directory) = (this.writes.clone(), data.path.clone());
-        std::thread::spawn(move || sample_device(&directory, &writes));
-        let writes = this.writes.clone();
+        let (history, directory) = (this.history.clone(), data.path.clone());
+        std::thread::spawn(move || sample_device(&directory, &history));
+        let history = this.history.clone();
         std::thread::spawn(move || {
             loop {
                 std::thread::sleep(INTERVAL);
-                let begun = Instant::now();
-                writes.send_modify(|writes| writes.pending = Some(begun));
+                let started = Instant::now();
+                history.send_modify(|history| history.pending = Some(started));
                 let error = data.check_disk().err();
-                writes.send_modify(|writes| {
-                    writes.pending = None;
-                    writes
-                        .returned
-                        .retain(|write| write.end.elapsed() < DiskView::WINDOW);
-                    writes.returned.push(begun..Instant::now());
-                    writes.error = error.map(|error| error.to_string());
+                history.send_modify(|history| {
+                    history.pending = None;
+                    history
+                        .completed
+                        .retain(|fsync| fsync.end.elapsed() < DiskView::WINDOW);
+                    history.completed.push(started..Instant::now());
+                    history.error = error.map(|error| error.to_string());
                 });
             }
         });
@@ -61,21 +64,21 @@ impl Disk {
     }
 
     pub fn view(&self) -> DiskView {
-        let writes = self.writes.borrow();
+        let history = self.history.borrow();
         let age = |time: Instant| time.elapsed().min(DiskView::WINDOW);
         DiskView {
-            waited: writes
+            waited: history
                 .pending
-                .map_or(Duration::ZERO, |begun| begun.elapsed()),
-            busy: writes
-                .returned
+                .map_or(Duration::ZERO, |started| started.elapsed()),
+            busy: history
+                .completed
                 .iter()
-                .map(|write| age(write.start).saturating_sub(age(write.end)))
-                .chain(writes.pending.map(age))
+                .map(|fsync| age(fsync.start).saturating_sub(age(fsync.end)))
+                .chain(history.pending.map(age))
                 .sum(),
-            error: writes.error.clone(),
+            error: history.error.clone(),
             timeout: Some(self.timeout).filter(|timeout| !timeout.is_zero()),
-            device_idle: writes.device_progress.map(|at| at.elapsed()),
+            device_idle: history.device_progress.map(|at| at.elapsed()),
         }
     }
 
@@ -90,19 +93,19 @@ impl Disk {
         }
     }
 
-    /// Waits until a write has returned that begins after this call.
+    /// Waits until an fsync that starts after this call has returned.
     pub async fn next_write(&self) {
         let now = Instant::now();
-        let mut writes = self.writes.subscribe();
-        let _ = writes
-            .wait_for(|writes| writes.returned.iter().any(|write| write.start > now))
+        let mut history = self.history.subscribe();
+        let _ = history
+            .wait_for(|history| history.completed.iter().any(|fsync| fsync.start > now))
             .await;
     }
 }
 
 /// Samples the write counter of the block device behind `directory`, forever. This needs its own
 /// thread, because the counter matters most while the fsync thread is blocked.
-fn sample_device(directory: &Path, writes: &watch::Sender<Writes>) {
+fn sample_device(directory: &Path, history: &watch::Sender<FsyncHistory>) {
     let Some(device) = BlockDevice::of(directory) else {
         return;
     };
@@ -110,7 +113,8 @@ fn sample_device(directory: &Path, writes: &watch::Sender<Writes>) {
     loop {
         let sectors = device.sectors_written();
         if sectors != previous {
-            writes.send_modify(|writes| writes.device_progress = sectors.map(|_| Instant::now()));
+            history
+                .send_modify(|history| history.device_progress = sectors.map(|_| Instant::now()));
             previous = sectors;
         }
         std::thread::sleep(INTERVAL);
@@ -132,10 +136,10 @@ mod tests {
             ("idle device", None, ago(21), false),
         ] {
             let disk = Disk {
-                writes: watch::Sender::new(Writes {
+                history: watch::Sender::new(FsyncHistory {
                     pending,
                     device_progress,
-                    ..Writes::default()
+                    ..FsyncHistory::default()
                 }),
                 timeout: Duration::from_secs(20),
             };

@@ -1,4 +1,4 @@
-//! Calls at the server port of any server. The questions need no token.
+//! RPCs to the server port of any server. They need no ACL token unless noted otherwise.
 
 use crate::server::view::{Report, Servers};
 use convene_consul::rpc::{Connection, DataEnd, connect, connect_within};
@@ -11,13 +11,14 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a server usually has for its first answer.
+/// The default timeout for a server's first response.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection may take if a start or a stop waits for it.
-const QUICK_CONNECT: Duration = Duration::from_millis(250);
+/// The connect timeout on the critical path of a startup or shutdown.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Whether a kernel answers at this address, which it does under any load. A refusal is an answer
-/// too. `None` if convene could not try, for example without a free descriptor.
+/// Whether the kernel at this address responds to a TCP connect, which it does under any load. A
+/// refusal is a response too. `None` if the attempt failed locally, for example for lack of file
+/// descriptors.
 pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
     let Ok(connected) = timeout(limit, TcpStream::connect(server)).await else {
         return Some(false);
@@ -29,9 +30,9 @@ pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
     }
 }
 
-/// Whether anything listens at this address, or behind this Service.
+/// Whether anything listens at this address, which may be that of a Service.
 pub async fn accepts(server: SocketAddr) -> bool {
-    connect_within(server, QUICK_CONNECT).await.is_ok()
+    connect_within(server, CONNECT_TIMEOUT).await.is_ok()
 }
 
 pub async fn any_accepts(servers: &Servers) -> bool {
@@ -40,7 +41,8 @@ pub async fn any_accepts(servers: &Servers) -> bool {
         .contains(&true)
 }
 
-/// Returns `None` if the server cannot be asked, or does not begin to answer within `limit`.
+/// Queries a server's leader, Raft peers and log position. Returns `None` if the server is
+/// unreachable, or if its first response takes longer than `limit`.
 pub async fn report(agent: &AgentClient, server: SocketAddr, limit: Duration) -> Option<Report> {
     let (mut server, leader) = timeout(limit, leader(agent, server)).await.ok()?.ok()?;
     let stats = server.stats().await.unwrap_or_default();
@@ -52,16 +54,16 @@ pub async fn report(agent: &AgentClient, server: SocketAddr, limit: Duration) ->
     })
 }
 
-/// Returns the reports of the servers that answer.
+/// Queries all `servers` concurrently, and omits those that do not respond.
 pub async fn reports(
     agent: &AgentClient,
     servers: &Servers,
     limit: Duration,
 ) -> BTreeMap<SocketAddr, Report> {
-    let asked = servers.iter().map(|server| report(agent, *server, limit));
+    let requests = servers.iter().map(|server| report(agent, *server, limit));
     servers
         .iter()
-        .zip(join_all(asked).await)
+        .zip(join_all(requests).await)
         .filter_map(|(server, report)| Some((*server, report?)))
         .collect()
 }
@@ -75,7 +77,8 @@ async fn leader(
     Ok((server, leader))
 }
 
-/// Whether an agent runs at this server port. It may be slow, or convene may lack its certificate.
+/// Whether an agent is running behind this server port. A timeout or a TLS error still indicates
+/// one.
 pub async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
         && match leader(agent, server).await {
@@ -84,7 +87,8 @@ pub async fn runs(agent: &AgentClient, server: SocketAddr) -> bool {
         }
 }
 
-/// Whether a leader's Raft stands still. Its log does not show that, since it stands still too.
+/// Whether a consistent read on the leader times out, which means that its Raft loop is blocked.
+/// Comparing logs cannot detect this, because the leader's log stalls along with the others.
 pub async fn is_blocked(agent: &AgentClient, leader: SocketAddr) -> bool {
     let read = async {
         Connection::connect(agent, leader)
@@ -95,7 +99,7 @@ pub async fn is_blocked(agent: &AgentClient, leader: SocketAddr) -> bool {
     matches!(read.await, Err(Error::Timeout { .. }))
 }
 
-/// The index of the last entry in a server's log.
+/// The server's last log index.
 pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> {
     let stats = Connection::connect(agent, server).await.ok()?.stats().await;
     stats.ok()?.log_end().map(|(_, index)| index)
@@ -103,11 +107,12 @@ pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> 
 
 /// How far a server has applied its log.
 pub async fn data_end(agent: &AgentClient, server: SocketAddr) -> Option<DataEnd> {
-    let asked = async { Connection::connect(agent, server).await?.data_end().await };
-    timeout(ANSWER_TIMEOUT, asked).await.ok()?.ok()
+    let request = async { Connection::connect(agent, server).await?.data_end().await };
+    timeout(ANSWER_TIMEOUT, request).await.ok()?.ok()
 }
 
-/// Returns a leader's Raft peers. `None` as long as it lists the node `name` as alive.
+/// Returns the leader's Raft configuration, or `None` while the leader still lists the node `name`
+/// as alive. With ACLs, this needs `operator:read`.
 pub async fn peers_after_end_of(
     agent: &AgentClient,
     leader: SocketAddr,
@@ -120,7 +125,8 @@ pub async fn peers_after_end_of(
     leader.raft_configuration().await.map(Some)
 }
 
-/// Removes the Raft peer with this node ID. Every server passes that on to the leader.
+/// Removes the Raft peer with this node ID. Any server forwards the request to the leader. With
+/// ACLs, this needs `operator:write`.
 pub async fn remove_peer(agent: &AgentClient, server: SocketAddr, id: &str) -> Result<(), Error> {
     Connection::connect(agent, server)
         .await?

@@ -1,4 +1,4 @@
-//! Asks a server that discovery has found what it knows about a cluster. It may have no agent yet.
+//! Queries a discovered server for its cluster membership. Its agent may not have started yet.
 
 use crate::settings::Config;
 use convene_consul::rpc::{Connection, LogEnd, connect};
@@ -12,47 +12,47 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-/// How long to wait for convene's greeting after a connection is established.
-const GREETED: Duration = Duration::from_millis(300);
-/// What convene sends on the server port while it prepares a server's start. Consul itself never
-/// sends anything first there.
+/// How long to wait for the greeting once a connection is established.
+const GREETING_TIMEOUT: Duration = Duration::from_millis(300);
+/// The line that convene sends on the server RPC port before the agent starts. It is unambiguous,
+/// because Consul never sends first on that port.
 pub const GREETING: &str = "convene prepares\n";
-/// The greeting of a server without data. A third line may have the server's node name.
+/// The greeting of a server without data. An optional third line contains its node name.
 pub const EMPTY_GREETING: &str = "convene prepares\nwithout data\n";
-/// The most bytes of a greeting that are read.
-const MAX_GREETING: u64 = 1024;
+const MAX_GREETING_BYTES: u64 = 1024;
 
+/// What a query has revealed about a discovered server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
     InCluster(View),
-    /// The server runs, but never was part of a cluster.
+    /// The agent is running, but has never been part of a cluster.
     Uninitialized,
-    /// convene prepares the server, which has no data.
+    /// convene is preparing the server, which has no data.
     Empty,
-    /// convene prepares the server, which has data.
+    /// convene is preparing the server, which has data.
     Starting,
-    /// The server does not run. The text says how convene knows.
+    /// The server is not running. The text gives the evidence.
     NotRunning(String),
-    /// The server may be part of a cluster, but gave no answer. The text says why.
+    /// The server did not respond, and may be part of a cluster. The text gives the error.
     Unknown(String),
-    /// The server belongs to another cluster. The text says how convene knows.
+    /// The server belongs to another cluster. The text gives the evidence.
     Foreign(String),
 }
 
-/// A cluster as one of its servers sees it.
+/// A cluster as reported by one of its servers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     pub leader: Option<SocketAddr>,
     pub raft_peers: BTreeSet<SocketAddr>,
-    /// The same with their votes, node IDs and names. `None` if convene has no right to read them,
-    /// or if the server has not heard another one since its start.
+    /// The Raft peers with their voter status, node IDs and names. `None` if the token may not read
+    /// them, or if the server has had no contact with a peer since it started.
     pub servers: Option<Vec<RaftServer>>,
-    /// Where the server's log ends.
+    /// The term and index of the server's last log entry.
     pub log_end: Option<LogEnd>,
 }
 
 impl View {
-    /// The Raft peers that vote, or all of them if that is unknown.
+    /// The voters, or all Raft peers if their voter status is unknown.
     pub fn possible_voters(&self) -> BTreeSet<SocketAddr> {
         let Some(servers) = &self.servers else {
             return self.raft_peers.clone();
@@ -66,7 +66,7 @@ impl View {
         self.servers.as_deref().unwrap_or_default()
     }
 
-    /// What shows to which cluster the server belongs.
+    /// The identifiers that show which cluster the server belongs to.
     pub fn membership(&self) -> Membership<'_> {
         Membership {
             cluster_id: None,
@@ -75,31 +75,31 @@ impl View {
     }
 }
 
-/// Returns a server's status, and the node name that an empty server gives in its greeting.
+/// Returns a server's status and, for an empty server, the node name from its greeting.
 pub async fn ask(config: &Config, ip: IpAddr, serf_port: u16) -> (Status, Option<String>) {
     let address = SocketAddr::new(ip, config.server_port);
-    let status = match answer(config, address).await {
+    let status = match query_agent(config, address).await {
         Ok(status) => status,
         Err(Error::Refused { .. }) => {
-            Status::NotRunning("does not listen on the server port".to_owned())
+            Status::NotRunning("is not listening on the server port".to_owned())
         }
-        // This server's own certificates cannot be used.
+        // The local TLS files are unusable, which implies nothing about the peer.
         Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
-            Status::Unknown(format!("was not asked: {error}"))
+            Status::Unknown(format!("could not be queried: {error}"))
         }
-        Err(error) => return without_answer(config, address, serf_port, &error).await,
+        Err(error) => return diagnose_failure(config, address, serf_port, &error).await,
     };
     (status, None)
 }
 
-async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
+async fn query_agent(config: &Config, address: SocketAddr) -> Result<Status, Error> {
     let mut server = Connection::connect(&config.agent_client, address).await?;
     let raft_peers: BTreeSet<SocketAddr> = server.raft_peers().await?.into_iter().collect();
     if raft_peers.is_empty() {
         return Ok(Status::Uninitialized);
     }
     let leader = server.leader().await?;
-    // A file that convene cannot read may set this server's datacenter.
+    // The local datacenter may be set in a config file that convene cannot read.
     let knows_datacenter =
         !config.lacks_agents_files() || config.agent.text("datacenter").is_some();
     if knows_datacenter
@@ -116,7 +116,7 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
         None if stats.has_had_no_contact() => None,
         _ => server.raft_configuration().await.ok(),
     };
-    // Only an empty server without a leader needs names that are certain.
+    // Reliable names matter only to an empty server in a cluster without a leader.
     if let (None, Some(servers)) = (leader, &mut servers) {
         name_by_catalog(&mut server, servers).await;
     }
@@ -128,8 +128,8 @@ async fn answer(config: &Config, address: SocketAddr) -> Result<Status, Error> {
     }))
 }
 
-/// Consul names a Raft peer by its address, which may be another server's by now. The catalog has
-/// the names by node ID.
+/// Corrects the peers' names from the catalog, which is keyed by node ID. Consul looks a Raft
+/// peer's name up by its address, which may belong to another server by now.
 async fn name_by_catalog(connection: &mut Connection, servers: &mut [RaftServer]) {
     let mut names = connection.server_names().await.unwrap_or_default();
     for server in servers {
@@ -139,11 +139,13 @@ async fn name_by_catalog(connection: &mut Connection, servers: &mut [RaftServer]
     }
 }
 
-/// Returns the status of a server that gave no answer. If Serf's port accepts connections and the
-/// server port does not, the address belongs to a Service without the server port. Do not wait for
-/// such a Service: the servers behind it also have addresses of their own. Even if convene does not
-/// find those, Consul asks the servers before it bootstraps.
-async fn without_answer(
+/// Determines the status of a server whose RPC failed.
+///
+/// If the Serf port accepts connections but the server port does not, the address belongs to a
+/// Service that lacks the server port. There is no need to wait for it, because the servers behind
+/// it have their own addresses too. Even if convene does not discover those, Consul queries them
+/// before it bootstraps.
+async fn diagnose_failure(
     config: &Config,
     server: SocketAddr,
     serf_port: u16,
@@ -155,47 +157,47 @@ async fn without_answer(
         let status = match serf {
             Ok(_) => Status::NotRunning("is a Service without the server port".to_owned()),
             Err(ErrorKind::ConnectionRefused) => {
-                Status::NotRunning("does not listen on Serf's port".to_owned())
+                Status::NotRunning("is not listening on the Serf port".to_owned())
             }
-            Err(_) => Status::Unknown(format!("does not answer: {error}")),
+            Err(_) => Status::Unknown(format!("does not respond: {error}")),
         };
         return (status, None);
     };
-    if let Some(answer) = text.as_deref().and_then(read_greeting) {
-        return answer;
+    if let Some(parsed) = text.as_deref().and_then(parse_greeting) {
+        return parsed;
     }
     let why = match text.as_deref() {
         _ if config.lacks_agents_files() => format!(
-            "runs, but does not answer: {error}. If the servers use TLS, mount the agent's \
-             configuration and certificates into convene's container too"
+            "is running, but does not respond: {error}. If the servers use TLS, mount the agent's \
+             config and certificates into convene's container too"
         ),
-        // A service mesh's sidecar accepts connections even if no server is listening. A server
-        // that starts or stops closes a connection only once.
+        // A service mesh sidecar accepts and closes connections even if no server is listening.
+        // Check twice, because a server that is starting or stopping does that only once.
         Some("") if greeting(server).await == Ok(Some(String::new())) => format!(
-            "accepts connections, but closes them at once. Consul does that beyond \
-             rpc_max_conns_per_client, and so does a service mesh. \
-             Exclude the ports {} and {serf_port} from a mesh. In Istio, use the annotations \
+            "accepts connections, but closes them immediately. Either rpc_max_conns_per_client is \
+             exceeded, or a service mesh intercepts them. \
+             Exclude the ports {} and {serf_port} from the mesh. In Istio, use the annotations \
              traffic.sidecar.istio.io/excludeInboundPorts and excludeOutboundPorts",
             server.port(),
         ),
-        _ => format!("runs, but does not answer: {error}"),
+        _ => format!("is running, but does not respond: {error}"),
     };
     (Status::Unknown(why), None)
 }
 
-/// Returns `None` if the text is no greeting of convene.
-fn read_greeting(text: &str) -> Option<(Status, Option<String>)> {
+/// Returns `None` if `text` is not a greeting.
+fn parse_greeting(text: &str) -> Option<(Status, Option<String>)> {
     match text.strip_prefix(EMPTY_GREETING) {
         Some(name) => Some((Status::Empty, name.strip_suffix('\n').map(str::to_owned))),
         None => (text == GREETING).then_some((Status::Starting, None)),
     }
 }
 
-/// Connects to a server port, and reads what it sends before it closes the connection. `None` if it
-/// keeps the connection open, as Consul does.
+/// Connects to a server port and returns whatever it sends before closing the connection. `None` if
+/// it keeps the connection open, as Consul does.
 pub async fn greeting(server: SocketAddr) -> Result<Option<String>, ErrorKind> {
-    let (mut stream, mut text) = (connect(server).await?.take(MAX_GREETING), Vec::new());
-    let has_closed = timeout(GREETED, stream.read_to_end(&mut text))
+    let (mut stream, mut text) = (connect(server).await?.take(MAX_GREETING_BYTES), Vec::new());
+    let has_closed = timeout(GREETING_TIMEOUT, stream.read_to_end(&mut text))
         .await
         .is_ok();
     Ok(has_closed.then(|| String::from_utf8_lossy(&text).into_owned()))
@@ -228,7 +230,7 @@ impl fmt::Display for Status {
                     raft_peers.len()
                 )
             }
-            Self::Uninitialized => f.write_str("runs, but was never part of a cluster"),
+            Self::Uninitialized => f.write_str("is running, but was never part of a cluster"),
             Self::Empty => f.write_str("is being prepared, and has no data"),
             Self::Starting => f.write_str("is being prepared"),
             Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
@@ -243,18 +245,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_tells_whether_there_is_data_and_perhaps_a_name() {
+    fn greeting_reports_data_and_an_optional_node_name() {
         let empty = |name| Some((Status::Empty, name));
         for (text, expected) in [
             ("convene prepares\n", Some((Status::Starting, None))),
             ("convene prepares\nwithout data\n", empty(None)),
             ("convene prepares\nwithout data\na-1\n", empty(Some("a-1"))),
-            // The rest of the name may be missing.
+            // Without its newline, the name may be truncated.
             ("convene prepares\nwithout data\na-1", empty(None)),
             ("convene prepares\nwithout", None),
             ("", None),
         ] {
-            let found = read_greeting(text);
+            let found = parse_greeting(text);
             let expected = expected.map(|(status, name)| (status, name.map(str::to_owned)));
             assert_eq!(found, expected, "{text:?}");
         }

@@ -1,5 +1,5 @@
-//! Checks whether this server votes, and has applied the log. Also notices if the agent that
-//! answers belongs to another server.
+//! Checks whether this server is a voter that has applied the log. Also detects when the responding
+//! agent belongs to another server.
 
 use super::{Local, catch_up, check_members, unavailable};
 use crate::settings::Config;
@@ -27,8 +27,8 @@ pub(super) fn no<T>(reason: Reason, message: &str) -> Result<T, NotProved> {
     Err(NotProved::No(Failure::new(reason, message)))
 }
 
-/// Fails if another server's agent answers. This can happen if `CONSUL_HTTP_ADDR` is the address of
-/// a Service.
+/// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`
+/// points to a Service.
 pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failure> {
     let found = &agent.config.node_name;
     let Some(node_name) = state.and_then(|state| state.node_name.as_ref()) else {
@@ -38,15 +38,15 @@ pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failur
         return Ok(());
     }
     let message = format!(
-        "the agent that answers belongs to {found}, not to {node_name}: set CONSUL_HTTP_ADDR to \
-         the address of this server's own agent, or remove this variable"
+        "the responding agent belongs to {found}, not to {node_name}: set CONSUL_HTTP_ADDR to the \
+         address of the local agent, or unset it"
     );
     Err(Failure::new(Reason::AgentNotLocal, message))
 }
 
-/// The leader must list this server as a voter at its current address, and the server must have
-/// applied the leader's log. If the token has no right to read this list, it is enough that the
-/// server is a Raft peer. Returns what the server is, for people.
+/// Checks that the leader lists this server as a voter at its current address, and that the server
+/// has applied the leader's log. If the token may not read the Raft configuration, being a Raft
+/// peer is sufficient. Returns a one-line summary for the user.
 pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotProved> {
     let agent = &config.agent_client;
     let data = DataDir::open(&config.data_dir).ok();
@@ -56,9 +56,9 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
         .unwrap_or_default();
     let (described, configuration) = tokio::join!(agent.describe(), agent.raft_configuration());
     let described = match described {
-        // Tokens are part of the log. After a restart, a server knows only those of its last
-        // snapshot, while heartbeats already tell it who leads. A leader without ACLs accepts any
-        // token, but has none in its log.
+        // Tokens are replicated through the log. After a restart, a server has only those in its
+        // last snapshot, while heartbeats already give it a leader. The exception is a leader
+        // without ACLs, which accepts any token but has none in its log.
         Err(error)
             if error.is_unknown_token()
                 && is_token_known(&configuration)
@@ -75,13 +75,12 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
     };
     if let Some(described) = &described {
         check_name(described, Some(&state)).map_err(NotProved::No)?;
-        // Without a state file, convene takes an agent for a server.
+        // Without a state file, convene assumes a server, so this may turn out to be a client.
         if !described.config.server {
             check_members(agent).await.map_err(NotProved::No)?;
             return Ok("joined: a client".to_owned());
         }
-        // The index is 0 until this server receives the leader's log. Heartbeats alone do not raise
-        // the index.
+        // The commit index stays 0 until log entries arrive. Heartbeats alone do not advance it.
         if described
             .raft("commit_index")
             .is_none_or(|index| index == 0)
@@ -104,7 +103,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
     line
 }
 
-/// Whether an answer shows that Consul knows the token, although the token may lack a right.
+/// Whether a response proves that Consul knows the token, even if it lacks a permission.
 fn is_token_known<T>(answer: &Result<T, Error>) -> bool {
     match answer {
         Ok(_) => true,
@@ -112,7 +111,7 @@ fn is_token_known<T>(answer: &Result<T, Error>) -> bool {
     }
 }
 
-/// Checks whether this server votes, as far as the token may see that. Returns what the server is.
+/// Checks this server's voter status, as far as the token permits. Returns a one-line summary.
 async fn membership(
     agent: &AgentClient,
     state: &State,
@@ -145,12 +144,12 @@ async fn membership(
     Ok(format!("ready: a Raft peer ({hint})"))
 }
 
-/// Checks what the leader says about this server. `own` is this server's address.
+/// Checks this server's entry in the leader's Raft configuration against its `own` address.
 fn votes(server: Option<&RaftServer>, own: Option<IpAddr>) -> Result<String, NotProved> {
     let message = match server {
         None => "this server is not in the leader's Raft configuration",
         Some(server) if !server.voter => {
-            "this server does not vote yet: a server votes 10 to 25 s after it has joined"
+            "this server is not a voter yet: autopilot promotes a server 10 to 25 s after it joins"
         }
         Some(server)
             if server
@@ -158,7 +157,7 @@ fn votes(server: Option<&RaftServer>, own: Option<IpAddr>) -> Result<String, Not
                 .zip(own)
                 .is_some_and(|(listed, own)| listed != own) =>
         {
-            "the leader still lists this server with an earlier address"
+            "the leader still lists this server at its previous address"
         }
         Some(_) => return Ok("ready: a voter".to_owned()),
     };

@@ -1,4 +1,4 @@
-//! The HTTP server of the probes and of the stand-in.
+//! A minimal HTTP server, shared by the probes and the stand-in API.
 
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -10,10 +10,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a connection could not be accepted, for example for a lack of file descriptors.
+/// The delay after a failed `accept`, for example for lack of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Answers one request on each connection, which may take `limit`. `respond` gets the path.
+/// Serves one request per connection, and closes the connection after `limit`. `respond` receives
+/// the request path.
 pub async fn serve<F>(
     listener: TcpListener,
     limit: Duration,

@@ -1,9 +1,11 @@
-//! The HTTP server of `convene run --probe-port`. `/ready`, `/live` and `/joined` return what
-//! `convene check` prints, but need no new process for each probe. While the start waits, `/ready`
-//! and `/joined` return the reason instead. `/serving` is `/ready`, but tolerates an election.
-//! `/metrics` is for Prometheus, and `/disk` for the other servers.
+//! The HTTP server behind `convene run --probe-port`.
 //!
-//! Every answer to a probe comes within a second, from what is known by then.
+//! `/ready`, `/live` and `/joined` return what `convene check` prints, without spawning a process
+//! per probe. While startup is blocked, `/ready` and `/joined` return the reason instead.
+//! `/serving` is like `/ready`, but tolerates an election. `/metrics` is for Prometheus, and
+//! `/disk` is for the other servers.
+//!
+//! Every probe responds within a second, using the results that are available by then.
 
 use super::http::serve;
 use crate::server::monitor::history::{Condition, ProbeResult};
@@ -24,21 +26,19 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-/// How long an answer may take. Kubernetes waits 1 s for a probe, unless the manifest sets a longer
-/// time.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a probe waits for fresh results. Kubernetes' default probe timeout is 1 s.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(800);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before convene tries again to open a port that another process uses.
-const PORT_RETRY: Duration = Duration::from_secs(1);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The two paths of Consul's own API that need no token. `convene doctor` asks for them here if
-/// Consul's API can be reached only from its own Pod.
+/// Two of Consul's endpoints that need no token. They are proxied for `convene doctor`, in case
+/// Consul's API listens only on loopback.
 const LEADER: &str = "v1/status/leader";
 const RAFT_PEERS: &str = "v1/status/peers";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Where to answer probes: a port of all addresses, or an address and a port.
+/// The probe server's listen address: a port on all interfaces, or an IP address and a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbePort {
     ip: Option<IpAddr>,
@@ -49,10 +49,9 @@ impl FromStr for ProbePort {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const ALLOWED: &str =
-            "allowed are a port, or an address and a port, such as 127.0.0.1:8510";
+        const ALLOWED: &str = "expected a port, or an address and a port such as 127.0.0.1:8510";
         let (ip, port) = match text.rsplit_once(':') {
-            // The Pod's own address in a variable, `$(POD_IP):8510`, has no brackets.
+            // Brackets are optional for IPv6, because `$(POD_IP):8510` expands without them.
             Some((ip, port)) => (Some(ip.trim_matches(['[', ']'])), port),
             None => (None, text),
         };
@@ -64,48 +63,48 @@ impl FromStr for ProbePort {
     }
 }
 
-/// What the probes read.
+/// The state that the probe server reads.
 #[derive(Clone)]
 pub struct Probes {
     obstacle: watch::Receiver<Option<Failure>>,
-    /// Each run of the agent has its own observer, so no answer outlives its agent.
+    /// Replaced for each run of the agent, so that no result outlives the agent it came from.
     pub observer: watch::Sender<Arc<Observer>>,
 }
 
-/// Opens the port, and tries again until this succeeds. With `hostNetwork`, another Pod of the node
-/// may still use the port.
+/// Binds the port, retrying until that succeeds. With `hostNetwork`, another Pod on the node may
+/// still hold it.
 async fn listen(ProbePort { ip, port }: ProbePort) -> TcpListener {
-    // The first address accepts IPv4 too, but fails if the node has no IPv6.
+    // The IPv6 wildcard accepts IPv4 too, but binding it fails on a node without IPv6.
     let all = [
         IpAddr::from(Ipv6Addr::UNSPECIFIED),
         Ipv4Addr::UNSPECIFIED.into(),
     ];
     let addresses = ip.map_or(all, |ip| [ip, ip]);
     let addresses = addresses.map(|ip| SocketAddr::new(ip, port));
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         let error = match TcpListener::bind(&addresses[..]).await {
             Ok(listener) => return listener,
             Err(error) => error,
         };
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut has_warned, true) {
             warn!(
                 reason = %Reason::ProbePortUnavailable, %error,
-                "could not open port {port} for probes; trying again"
+                "could not bind the probe port {port}; retrying"
             );
         }
-        sleep(PORT_RETRY).await;
+        sleep(BIND_RETRY_INTERVAL).await;
     }
 }
 
 async fn respond(probes: Probes, path: String) -> http::Result<Response<String>> {
     let path = path.trim_start_matches('/');
     let observer = probes.observer.borrow().clone();
-    let (kind, answer) = match path {
-        "ready" => (TEXT, probes.answer(Probe::Ready).await),
-        "serving" => (TEXT, probes.answer(Probe::Serving).await),
-        "live" => (TEXT, probes.answer(Probe::Live).await),
-        "joined" => (TEXT, probes.answer(Probe::Joined).await),
+    let (content_type, result) = match path {
+        "ready" => (TEXT, probes.evaluate(Probe::Ready).await),
+        "serving" => (TEXT, probes.evaluate(Probe::Serving).await),
+        "live" => (TEXT, probes.evaluate(Probe::Live).await),
+        "joined" => (TEXT, probes.evaluate(Probe::Joined).await),
         "metrics" => {
             let history = observer.history();
             METRICS
@@ -124,7 +123,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
                 .map(|witness| json!(witness).to_string()),
         ),
         LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
-            Ok(answer) => (JSON, Ok(answer.to_string())),
+            Ok(body) => (JSON, Ok(body.to_string())),
             Err(error) => (JSON, Err(error.into())),
         },
         _ => {
@@ -132,8 +131,8 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             return response(StatusCode::NOT_FOUND, TEXT, text);
         }
     };
-    match answer {
-        Ok(text) => response(StatusCode::OK, kind, text),
+    match result {
+        Ok(text) => response(StatusCode::OK, content_type, text),
         Err(failure) => {
             let text = format!("{}: {failure}\n", failure.reason);
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
@@ -141,15 +140,19 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
     }
 }
 
-fn response(status: StatusCode, kind: &str, text: String) -> http::Result<Response<String>> {
+fn response(
+    status: StatusCode,
+    content_type: &str,
+    text: String,
+) -> http::Result<Response<String>> {
     Response::builder()
         .status(status)
-        .header(CONTENT_TYPE, kind)
+        .header(CONTENT_TYPE, content_type)
         .body(text)
 }
 
 impl Probes {
-    /// Answers in the background, if there is a port.
+    /// Starts the server in the background. Does nothing without a port.
     pub fn start(
         port: Option<ProbePort>,
         obstacle: watch::Receiver<Option<Failure>>,
@@ -173,16 +176,18 @@ impl Probes {
         .await;
     }
 
-    async fn answer(&self, probe: Probe) -> ProbeResult {
+    async fn evaluate(&self, probe: Probe) -> ProbeResult {
         match self.obstacle.borrow().clone() {
-            Some(_) if probe == Probe::Live => return Ok("live: the start waits\n".to_owned()),
+            Some(_) if probe == Probe::Live => {
+                return Ok("live: waiting to start the agent\n".to_owned());
+            }
             Some(obstacle) => return Err(obstacle),
             None => {}
         }
-        // A slow question goes on, for the next probe. A panic ends only this task.
+        // Spawned so that a slow query keeps running for the next probe, and a panic is contained.
         let observer = self.observer.borrow().clone();
         let refreshed = tokio::spawn(async move { observer.refresh(probe).await });
-        let _ = timeout(ANSWER_TIMEOUT, refreshed).await;
+        let _ = timeout(REFRESH_TIMEOUT, refreshed).await;
         Ok(self.observer.borrow().answer(probe)? + "\n")
     }
 }
@@ -192,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_may_have_an_address() {
+    fn probe_port_accepts_an_optional_address() {
         let read = |text: &str| text.parse().map(|ProbePort { ip, port }| (ip, port));
         let at = |ip: &str| Ok((ip.parse().ok(), 8510));
         assert_eq!(read("8510"), Ok((None, 8510)));

@@ -1,7 +1,7 @@
-//! Does for the agent what PID 1 must do: forwards signals, reaps orphaned processes, and keeps the
-//! agent's exit code.
+//! Runs the agent as a child process and performs the duties of PID 1: forwarding signals, reaping
+//! orphans, and preserving the exit code.
 
-/// On other systems, the functions of this module do nothing.
+/// On other operating systems, this module contains stubs.
 #[cfg_attr(not(target_os = "linux"), path = "process/not_linux.rs")]
 mod linux;
 
@@ -20,8 +20,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// The signals that a person or kubelet can send, and SIGCHLD, which reports that a child process
-/// exited.
+/// The signals that a user or the kubelet may send, plus SIGCHLD for reaping children.
 const SIGNALS: [Signal; 9] = {
     use Signal::*;
     [
@@ -29,21 +28,22 @@ const SIGNALS: [Signal; 9] = {
     ]
 };
 
-/// Set for an agent that convene has prepared. If convene is also the image's entrypoint, it does
-/// not prepare the agent again.
+/// The environment variable that marks an agent as prepared, so that convene does not prepare it a
+/// second time if it is also the image's entrypoint.
 pub const PREPARED: &str = "PREPARED_BY_CONVENE";
 
-/// Set for an agent that asks a stand-in, and so drops no entries at its start.
+/// The environment variable that marks an agent as using the [stand-in API](super::stand_in), and
+/// therefore as safe from dropping entries at startup.
 pub const HAS_STAND_IN: &str = "STAND_IN_BY_CONVENE";
 
-/// The name under which convene starts itself, so that this second process becomes the agent.
+/// The `argv[0]` with which convene re-executes itself to become the agent.
 pub const AGENT: &str = "convene-agent";
 /// Keeps the agent in its process group, so that [`Process::kill`] reaches it. The entrypoint of
-/// Consul's image runs under `dumb-init`, which otherwise gives the agent a session of its own.
+/// Consul's image runs under `dumb-init`, which would otherwise start a new session.
 const SAME_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
-/// The variable with which systemd names the socket for a service of `Type=notify`.
+/// The environment variable in which systemd passes the socket for a `Type=notify` service.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
-/// The variables that name files for Consul's own client.
+/// The environment variables that point Consul's API client to files.
 const CLIENT_FILES: [&str; 5] = [
     "CONSUL_HTTP_TOKEN_FILE",
     "CONSUL_CACERT",
@@ -52,37 +52,38 @@ const CLIENT_FILES: [&str; 5] = [
     "CONSUL_CLIENT_KEY",
 ];
 
-/// Whether convene has prepared the command that it starts.
+/// How a command is launched, which determines the environment variables it gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Launch {
-    /// The command gets the variable [`PREPARED`].
+    /// Sets [`PREPARED`].
     Prepared,
-    /// As `Prepared`, but the command takes this address for that of its own HTTP API.
+    /// Like `Prepared`, and also points `CONSUL_HTTP_ADDR` to this address.
     WithStandIn(SocketAddr),
     Unchanged,
 }
 
-/// The signals that arrived, in their order.
+/// The received signals, in order of arrival.
 #[derive(Debug)]
 pub struct Signals(mpsc::UnboundedReceiver<Signal>);
 
+/// A child process in its own process group.
 #[derive(Debug)]
 pub struct Process {
     pid: Pid,
-    ended: Option<u8>,
+    exit_code: Option<u8>,
     /// See [`guard`].
     guard: Option<ChildStdin>,
 }
 
-/// The exit code for a process that was killed by a signal: 128 plus the signal's number, as in
+/// The exit code of a process that was killed by `signal`: 128 plus the signal number, as in
 /// shells.
 pub fn exit_code_of(signal: Signal) -> u8 {
     128_u8.saturating_add(u8::try_from(signal as i32).unwrap_or_default())
 }
 
 impl Signals {
-    /// Installs the signal handlers. Call this before anything else, since the kernel drops signals
-    /// that PID 1 does not handle.
+    /// Installs the signal handlers. Call this first, because the kernel drops any signal for which
+    /// PID 1 has no handler.
     pub fn install() -> Result<Self, Failure> {
         let (sender, receiver) = mpsc::unbounded_channel();
         for kind in SIGNALS {
@@ -108,13 +109,11 @@ impl Signals {
 impl Process {
     /// Starts the command.
     ///
-    /// convene first starts itself a second time, under the name [`AGENT`]. That process asks the
-    /// kernel to be killed if convene dies, and then becomes the command: see [`become_agent`].
-    /// Only the process itself can ask for this, and Rust has no safe way to do that in a child
-    /// process.
+    /// convene first re-executes itself under the name [`AGENT`]. That process sets a parent-death
+    /// signal and then execs the command (see [`become_agent`]). The detour is needed because only
+    /// a process itself can set that signal, and `pre_exec` requires `unsafe`.
     ///
-    /// The command gets a process group of its own, so that Ctrl-C in a terminal reaches only
-    /// convene.
+    /// The command gets its own process group, so that Ctrl-C in a terminal reaches only convene.
     pub fn start(words: &[OsString], launch: Launch) -> Result<Self, Failure> {
         let prepared = launch != Launch::Unchanged;
         let (program, _) = split(words)?;
@@ -122,7 +121,7 @@ impl Process {
             variable(NOTIFY_SOCKET).and_then(|socket| linux::forward_to_systemd(&socket).ok());
         let mut command = Command::new("/proc/self/exe");
         if let Launch::WithStandIn(address) = launch {
-            direct_to(&mut command, address);
+            redirect_api_client(&mut command, address);
         }
         let child = command
             .arg0(AGENT)
@@ -135,20 +134,20 @@ impl Process {
             .map_err(|error| not_started(program, &error))?;
         Ok(Self {
             pid: Pid::from_raw(child.id().cast_signed()),
-            ended: None,
+            exit_code: None,
             guard: guard(child.id()),
         })
     }
 
     pub fn signal(&self, signal: Signal) {
-        if self.ended.is_none() {
+        if self.exit_code.is_none() {
             let _ = kill(self.pid, signal);
         }
     }
 
     /// Sends a signal to the process and its process group.
     pub fn signal_group(&self, signal: Signal) {
-        if self.ended.is_none() {
+        if self.exit_code.is_none() {
             let _ = killpg(self.pid, signal);
         }
     }
@@ -158,16 +157,15 @@ impl Process {
         let _ = killpg(self.pid, Signal::SIGKILL);
     }
 
-    /// Whether the process and all others of its process group are gone.
+    /// Whether every process in the group has exited.
     pub fn is_gone(&mut self) -> bool {
         self.reap().is_some() && killpg(self.pid, None) == Err(Errno::ESRCH)
     }
 
-    /// Reaps all exited processes. Returns the agent's exit code once it has exited.
+    /// Reaps all exited children. Returns the agent's exit code once it has exited.
     ///
-    /// As PID 1, convene gets every process whose parent has exited, such as the children of a
-    /// script that Consul runs as a health check. If nobody reaps them, they stay as zombies until
-    /// the container has no process IDs left.
+    /// As PID 1, convene inherits every orphan, such as the children of a health check script.
+    /// Unless they are reaped, zombies accumulate until the container runs out of PIDs.
     pub fn reap(&mut self) -> Option<u8> {
         loop {
             let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -176,11 +174,11 @@ impl Process {
                 }
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, exit_code_of(signal)),
                 Err(Errno::EINTR) => continue,
-                _ => return self.ended,
+                _ => return self.exit_code,
             };
             if pid == self.pid {
-                self.ended = Some(code);
-                // End the guard, since another process may get the agent's ID now.
+                self.exit_code = Some(code);
+                // Dismiss the guard, because the agent's PID may now be reused.
                 if let Some(mut guard) = self.guard.take() {
                     let _ = guard.write_all(b"\n");
                 }
@@ -189,9 +187,10 @@ impl Process {
     }
 }
 
-/// Sets the variables by which Consul's own client reaches a plain HTTP server. That client fails
-/// if a variable names a missing file. The other files stay, since a wrapper may read them.
-fn direct_to(command: &mut Command, address: SocketAddr) {
+/// Points Consul's API client to a plain HTTP server at `address`. Variables that refer to missing
+/// files are removed, because the client would fail on them. The others stay, because a wrapper
+/// script may need them.
+fn redirect_api_client(command: &mut Command, address: SocketAddr) {
     command.env("CONSUL_HTTP_ADDR", format!("http://{address}"));
     command.env(HAS_STAND_IN, "true");
     command.env_remove("CONSUL_HTTP_SSL");
@@ -202,10 +201,12 @@ fn direct_to(command: &mut Command, address: SocketAddr) {
     }
 }
 
-/// Starts a shell that kills the agent if convene dies. The kernel does this too, as
-/// [`become_agent`] asks it to. But it forgets that if the agent's file has capabilities, or if the
-/// agent changes its user. The shell waits until convene writes a line, or until convene's end
-/// closes the pipe. PID 1 needs no guard, since the kernel ends its container.
+/// Starts a shell that kills the agent if convene dies.
+///
+/// This backs up the parent-death signal from [`become_agent`], which the kernel clears if the
+/// agent's binary has file capabilities or the agent changes its user. The shell exits quietly when
+/// convene writes a line, and kills the agent when the pipe closes without one. PID 1 needs no
+/// guard, because its exit terminates the whole container.
 fn guard(agent: u32) -> Option<ChildStdin> {
     if std::process::id() == 1 {
         return None;
@@ -219,7 +220,7 @@ fn guard(agent: u32) -> Option<ChildStdin> {
     shell.process_group(0).spawn().ok()?.stdin
 }
 
-/// Replaces convene by the command, and returns only if this fails.
+/// Replaces this process with the command. Returns only on failure.
 pub fn exec(words: &[OsString], launch: Launch) -> Failure {
     let variable = (launch == Launch::Prepared).then_some((PREPARED, "true"));
     convene_report::log::flush();
@@ -232,11 +233,11 @@ pub fn exec(words: &[OsString], launch: Launch) -> Failure {
     }
 }
 
-/// Replaces this process by the agent. If convene dies, the kernel kills the agent. Otherwise the
+/// Replaces this process with the agent, and has the kernel kill it if convene dies. An orphaned
 /// agent would keep its ports, and the next start would fail. `commands::entrypoint` calls this in
-/// the process that [`Process::start`] creates.
+/// the process that [`Process::start`] spawns.
 pub fn become_agent(words: &[OsString]) -> Failure {
-    linux::end_with_parent();
+    linux::kill_on_parent_death();
     exec(words, Launch::Unchanged)
 }
 

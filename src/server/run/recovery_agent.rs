@@ -1,7 +1,8 @@
-//! An agent that lives only to apply `peers.json`, so that the recovery keeps all entries.
+//! Runs a short-lived agent whose only job is to apply `peers.json` without dropping log entries.
 //!
-//! This agent asks a stand-in, even if it has watches or script checks: it ends before it runs
-//! them. The real agent starts afterwards, with the user's environment.
+//! This agent always uses the [stand-in API](super::stand_in), even if it has watches or script
+//! checks, because it exits before running them. The real agent starts afterwards, with the user's
+//! environment.
 
 use super::process::Process;
 use super::stand_in::StandIn;
@@ -17,20 +18,21 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a killed agent may take to give up its memory and its ports.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a killed agent may take to release its memory and its ports.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How the agent of a recovery has ended.
+/// The outcome of running the recovery agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Recovery {
-    /// A snapshot has all data, and the Raft configuration of `peers.json`, which is gone.
+    /// Consul has written a snapshot with all data and the new Raft configuration, and has deleted
+    /// `peers.json`.
     Complete,
-    /// The agent has exited with this code before that.
+    /// The agent exited with this code before completing the recovery.
     Failed(u8),
 }
 
-/// Applies this server's `peers.json` by the user's command, with `last_flag` at its end.
+/// Applies this server's `peers.json` by running the user's command with `last_flag` appended.
 pub async fn complete_recovery(
     context: &Context,
     command: &AgentCommand,
@@ -40,12 +42,12 @@ pub async fn complete_recovery(
     let words = command.with_flag(last_flag);
     let (wrapper, agent) = words.split_at(command.wrapper_words());
     let recovery = apply_peers_json(wrapper, agent, data, config).await?;
-    // A higher code stands for a signal, which says nothing about the wrapper.
+    // Retry only if a wrapper may be at fault. Codes from 128 up mean death by a signal.
     if wrapper.is_empty() || !matches!(recovery, Recovery::Failed(..128)) {
         return Ok(recovery);
     }
-    let message = "the wrapper has not run the recovery through `env`, so it gets its usual \
-                   arguments. If it sets CONSUL_HTTP_ADDR, Consul 1.22 and later now drops entries: \
+    let message = "the wrapper could not run the recovery through `env`; retrying with its usual \
+                   arguments. If it sets CONSUL_HTTP_ADDR, Consul 1.22 and later will drop entries: \
                    docs/runbook.md#intentions-are-missing-after-a-recovery";
     context
         .events
@@ -54,7 +56,7 @@ pub async fn complete_recovery(
     apply_peers_json(&[], &words, data, config).await
 }
 
-/// Runs the agent's command `words`, behind `wrapper`, until it has applied the `peers.json` in
+/// Runs the agent command `words`, prefixed by `wrapper`, until it has applied the `peers.json` in
 /// `data`.
 pub async fn apply_peers_json(
     wrapper: &[OsString],
@@ -64,14 +66,14 @@ pub async fn apply_peers_json(
 ) -> Result<Recovery, Failure> {
     let stand_in = StandIn::open(config).await?;
     let address = stand_in.address;
-    // Consul opens its gossip port after the recovery. That port is taken, so the agent ends by
-    // itself before it joins, leads or answers anybody.
+    // Consul binds its gossip port after the recovery. Giving it a port that is already taken makes
+    // it exit before it can join, become the leader, or serve a request.
     let isolated = json!({
         "serf_lan": address.ip(),
         "ports": {"serf_lan": address.port(), "serf_wan": -1},
     });
     let mut command = wrapper.to_vec();
-    // A wrapper can set these variables for its own calls, so `env` has the last word.
+    // The wrapper may set these variables for its own requests, so `env` overrides them afterwards.
     if !wrapper.is_empty() {
         let api = format!("CONSUL_HTTP_ADDR=http://{address}");
         command.extend(["env", &api, "CONSUL_HTTP_SSL=false"].map(OsString::from));
@@ -80,15 +82,15 @@ pub async fn apply_peers_json(
     command.push(format!("-hcl={isolated}").into());
     let mut agent = Process::start(&command, stand_in.launch())?;
     let recovery = until_applied(&mut agent, data).await;
-    // The agent would first load the new snapshot, which takes long and serves nobody.
+    // Otherwise the agent would first load the new snapshot, which is slow and pointless.
     if !agent.is_gone() {
         agent.kill();
     }
-    let _ = timeout(END_TIMEOUT, until_gone(&mut agent)).await;
+    let _ = timeout(EXIT_TIMEOUT, until_gone(&mut agent)).await;
     recovery
 }
 
-/// Waits until Consul has deleted `peers.json`, which is its last step of a recovery.
+/// Waits until Consul deletes `peers.json`, which is the last step of a recovery.
 async fn until_applied(agent: &mut Process, data: &DataDir) -> Result<Recovery, Failure> {
     loop {
         let exited = agent.reap();

@@ -1,10 +1,10 @@
-//! Answers in place of an agent's HTTP API, until that is up.
+//! A stand-in for the agent's HTTP API, which the agent queries before its real API is up.
 //!
-//! Consul 1.22 and later asks its own API at `CONSUL_HTTP_ADDR` when it applies an entry that needs
-//! a virtual IP, and drops the entry if nothing answers. That happens in each recovery: see
-//! [`convene_consul::survivors::recovery_drops_entries`]. It also happens at an ordinary start, if
-//! the leader's log arrives a moment before the API opens. This server's data then differs from the
-//! others' for good.
+//! When Consul 1.22 or later applies a log entry that needs a virtual IP, it queries its own API at
+//! `CONSUL_HTTP_ADDR`, and drops the entry if the request fails. This happens in every recovery
+//! (see [`convene_consul::survivors::recovery_drops_entries`]). It also happens on an ordinary
+//! start if the leader's entries arrive just before the API is listening. The server's state then
+//! diverges from its peers' permanently.
 
 use super::http::serve;
 use super::process::Launch;
@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tracing::info;
 
-/// Answers at a port of the loopback address, until it is dropped.
+/// Serves the stand-in API on a loopback port until it is dropped.
 #[derive(Debug)]
 pub struct StandIn {
     pub address: SocketAddr,
@@ -38,13 +38,13 @@ impl StandIn {
         Ok(Self {
             address: listener.local_addr().map_err(no_port)?,
             task: tokio::spawn(serve(listener, Duration::MAX, move |path| {
-                answer(path, bound)
+                respond(path, bound)
             })),
         })
     }
 
-    /// Opens a stand-in for an ordinary start of a server. There is none if another program could
-    /// inherit its address, and take it for that of the API.
+    /// Opens a stand-in for an ordinary server start. Returns `None` if another process could
+    /// inherit its address and mistake it for the real API.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
         if config.role == Role::Client || command.runs_other_programs() {
             report_absence(config);
@@ -53,7 +53,7 @@ impl StandIn {
         Self::open(config).await.ok()
     }
 
-    /// How to start an agent that asks this stand-in.
+    /// The launch mode for an agent that should use this stand-in.
     pub fn launch(&self) -> Launch {
         Launch::WithStandIn(self.address)
     }
@@ -65,7 +65,7 @@ impl Drop for StandIn {
     }
 }
 
-/// Says once that a server starts without a stand-in. That matters only to the service mesh.
+/// Logs once that a server starts without a stand-in. This affects only service mesh users.
 pub fn report_absence(config: &Config) {
     static REPORTED: Once = Once::new();
     if config.role == Role::Client {
@@ -74,21 +74,21 @@ pub fn report_absence(config: &Config) {
     REPORTED.call_once(|| {
         info!(
             reason = %Reason::StartCanDropEntries,
-            "at each restart of this server, Consul 1.22 and later can drop its newest intentions. \
-             If you use the service mesh, take `convene run`, without --exec, a wrapper, watches or \
-             script checks: docs/limits.md#entries-that-consul-drops-at-a-start"
+            "Consul 1.22 and later can drop the most recent intentions whenever this server \
+             restarts. If you use the service mesh, use `convene run` without --exec, a wrapper, \
+             watches or script checks: docs/limits.md#entries-that-consul-drops-at-a-start"
         );
     });
 }
 
-/// Consul reads only the family of the `bound` address, and gives proxies their virtual IPs in that
-/// family.
-async fn answer(path: String, bound: &str) -> http::Result<Response<String>> {
+/// Serves the one field that Consul reads: the bind address, whose IP family determines that of the
+/// proxies' virtual IPs.
+async fn respond(path: String, bound: &str) -> http::Result<Response<String>> {
     if path == "/v1/agent/self" {
         return Response::builder().body(json!({"Config": {"BindAddr": bound}}).to_string());
     }
-    let advice = "this is convene, and not Consul's API. If you have added a watch or a script \
-                  check since the agent's start, restart the server\n";
+    let advice = "this is convene, not Consul's API. If you added a watch or a script check after \
+                  the agent started, restart the server\n";
     Response::builder()
         .status(StatusCode::MISDIRECTED_REQUEST)
         .body(advice.to_owned())

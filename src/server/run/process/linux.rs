@@ -1,4 +1,4 @@
-//! What only Linux does for the agent.
+//! Linux-specific process support.
 
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
@@ -6,13 +6,13 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Lets the kernel kill this process if its parent dies.
-pub fn end_with_parent() {
+/// Has the kernel send SIGKILL to this process when its parent dies.
+pub fn kill_on_parent_death() {
     let _ = set_pdeathsig(Signal::SIGKILL);
 }
 
-/// Forwards what the agent tells systemd, which accepts this only from the main process. Returns
-/// the name of the agent's socket.
+/// Relays the agent's `sd_notify` messages to systemd, which accepts them only from the main
+/// process. Returns the name of the socket that the agent should use.
 pub fn forward_to_systemd(socket: &str) -> io::Result<String> {
     let systemd = match socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,

@@ -1,8 +1,8 @@
-//! Stands in for `linux.rs`, so that the commands for a person can be built for other systems.
+//! Stubs for `linux.rs`, so that the CLI tools can be built for other operating systems.
 
 use std::io;
 
-pub fn end_with_parent() {}
+pub fn kill_on_parent_death() {}
 
 pub fn forward_to_systemd(_socket: &str) -> io::Result<String> {
     Err(io::ErrorKind::Unsupported.into())
