@@ -25,6 +25,7 @@
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
 
 pub mod context;
+pub mod executor;
 mod gossip;
 pub mod kubernetes;
 pub mod monitor;
@@ -33,7 +34,6 @@ pub mod observe;
 pub mod peers;
 pub mod quorum;
 pub mod rejoin;
-pub mod thread;
 pub mod view;
 pub mod wiring;
 

@@ -10,9 +10,9 @@ use super::started;
 use crate::cli::CheckArgs;
 use crate::server::cluster::confirm::confirm_ready;
 use crate::server::context::Context;
-use crate::server::monitor::observer::{Observer, Probe};
-use crate::server::monitor::rules::{UNREADY_AFTER, not_storing};
-use crate::server::observe::disk::Disk;
+use crate::server::monitor::observer::{AgentObserver, Probe};
+use crate::server::monitor::state::{UNREADY_AFTER, not_storing};
+use crate::server::observe::disk::DiskWatcher;
 use crate::server::observe::{Local, REPLICATION_TIME, catch_up, port};
 use crate::server::rejoin::join_running_servers;
 use crate::server::view::{DiskView, Position, Servers};
@@ -45,13 +45,14 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     {
         config.agent_client = context.config.agent_client;
     }
-    let observer = Observer::new(&config, Disk::default());
-    observer.history().advertise = state.as_ref().and_then(|state| state.advertise);
+    let observer = AgentObserver::new(&config, DiskWatcher::default());
+    let advertise = state.as_ref().and_then(|state| state.advertise);
+    observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
     match answer(args.what, &observer).await {
         Ok(line) => {
             print_line!("{line}");
-            if observer.history().is_proved() {
+            if observer.state().voter.is_verified() {
                 // If this fails or takes too long, the next probe tries again.
                 let _ =
                     timeout_at(begun + TIMEOUT, confirm(config, state.unwrap_or_default())).await;
@@ -76,23 +77,23 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Each check is a new process, so the volume stands in for the history of `convene run`.
-async fn answer(what: Probe, observer: &Observer) -> Result<String, Failure> {
+async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
     if what != Probe::Ready {
-        return observer.answer(what);
+        return observer.evaluate(what);
     }
     let Ok(data) = DataDir::open(&observer.config.data_dir) else {
-        return observer.answer(what);
+        return observer.evaluate(what);
     };
     let local = observer.local();
-    let vote_unknown = observer.history().vote_unknown.clone();
+    let vote_unknown = observer.state().voter.check_error().cloned();
     if let Some(failure) = vote_unknown
-        && catch_up::was_proved(&local, &data)
+        && catch_up::has_passed_before(&local, &data)
     {
         let line = format!("ready: as at an earlier check ({failure})");
-        observer.history().vote = Some(Ok(line));
+        observer.state().voter.restore_success(line);
     }
-    let line = observer.answer(what)?;
-    let leader = observer.history().answer.leader();
+    let line = observer.evaluate(what)?;
+    let leader = observer.state().agent.answer().leader();
     if let Some(leader) = leader
         && is_left_behind(&local, leader, &data).await
     {

@@ -4,13 +4,13 @@
 use super::{variables, warn_of};
 use crate::cli::RunArgs;
 use crate::server::context::Context;
+use crate::server::executor::SerialExecutor;
 use crate::server::monitor::auto_repair::AutoRepair;
-use crate::server::monitor::observer::Observer;
-use crate::server::observe::disk::Disk;
+use crate::server::monitor::observer::AgentObserver;
+use crate::server::observe::disk::DiskWatcher;
 use crate::server::run::probes::{ProbePort, Probes};
 use crate::server::run::process::{Launch, Signals, exec, find};
 use crate::server::run::{Preparation, prepare_start, run as run_agent, run_unprepared, stand_in};
-use crate::server::thread::Thread;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Container, Role};
 use convene_consul::agent_command::AgentCommand;
@@ -41,8 +41,8 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let context = Context::new(read_config(&args.start, &command)).await?;
     if args.exec {
         stand_in::report_absence(&context.config);
-        let (context, thread) = (Arc::new(context), Thread::default());
-        return match prepare_start(&mut signals, &context, &thread, &command).await? {
+        let (context, executor) = (Arc::new(context), SerialExecutor::default());
+        return match prepare_start(&mut signals, &context, &executor, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.with_flag(&prepared.config_argument),
                 Launch::Prepared,
@@ -51,8 +51,8 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         };
     }
     let disk = match context.config.role {
-        Role::Server => Disk::watch(context.data.clone(), args.disk_timeout),
-        Role::Client => Disk::default(),
+        Role::Server => DiskWatcher::start(context.data.clone(), args.disk_timeout),
+        Role::Client => DiskWatcher::default(),
     };
     run_agent(
         signals,
@@ -104,7 +104,7 @@ async fn run_unchanged(
     // convene has to keep running if it is PID 1 or serves probes.
     let must_supervise = probe_port.is_some() || std::process::id() == 1;
     if must_supervise && !must_exec {
-        let observer = Observer::new(&config, Disk::default());
+        let observer = AgentObserver::new(&config, DiskWatcher::default());
         Probes::start(probe_port, watch::Sender::new(None).subscribe(), observer);
         return run_unprepared(signals, &command.words).await;
     }

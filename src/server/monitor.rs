@@ -1,77 +1,87 @@
-//! What convene does while the agent runs. One loop asks the [`rules`] what is due, and runs these
-//! tasks beside each other, so that a slow one stalls nothing. Each task adds what it has found to
-//! the [`history`]. The probes read the same history: see [`observer`].
+//! Monitors the running agent and repairs it when necessary.
+//!
+//! One loop evaluates the rules and runs the tasks that are due. Tasks run concurrently, so a slow
+//! one blocks nothing else. Each layer depends only on those above it:
+//!
+//! | layer | modules | job |
+//! |---|---|---|
+//! | observations | [`super::observe`] | query the agent, the disk, the peers and Kubernetes |
+//! | state | [`state`] | remember the latest results, and how long each condition has held |
+//! | rules | `polling`, [`rules`] | decide, without I/O, which queries and actions are due |
+//! | actions | [`observer`], `tasks`, `search`, [`disk_status`] | run them and record the results |
+//!
+//! The HTTP probes and `convene check` read the same state through the [`observer`].
 
 pub mod auto_repair;
+pub mod disk_status;
 mod failover;
-pub mod history;
 pub mod observer;
+mod polling;
 pub mod restart_cause;
 pub mod rules;
 pub mod schedule;
 mod search;
+pub mod state;
 mod tasks;
-pub mod witnesses;
 
 use crate::server::context::Context;
-use crate::server::thread::Thread;
+use crate::server::executor::SerialExecutor;
 use convene_report::{Failure, Reason};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use history::{Condition, History};
-use observer::Observer;
+use observer::AgentObserver;
 use restart_cause::RestartCause;
+use state::MonitorState;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-/// How often to ask the rules while no task ends.
+/// The rules are evaluated whenever a task finishes, and at least this often.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The monitor of one run of the agent.
+/// The monitor for one run of the agent.
 #[derive(Clone)]
 pub struct Monitor {
     pub context: Arc<Context>,
-    pub observer: Arc<Observer>,
-    /// The thread of the start and the stop.
-    pub thread: Thread,
-    /// The port at which the other servers tell of their disks.
+    pub observer: Arc<AgentObserver>,
+    /// Shared with startup and shutdown, so that their writes never overlap with the monitor's.
+    pub executor: SerialExecutor,
+    /// The port on which peers serve `/disk`, assumed to be the same as this server's.
     pub probe_port: Option<u16>,
 }
 
 impl Monitor {
-    /// Runs until the agent must be restarted, and returns why.
+    /// Runs until the agent must be restarted, and returns the cause.
     pub async fn run(&self) -> RestartCause {
-        // The probes have also asked while no agent ran.
-        self.history().note(Condition::ApiRefuses, false);
+        self.state().agent.record_process_start();
         let mut running = FuturesUnordered::new();
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         loop {
-            let verdict = {
-                let mut history = self.history();
-                let verdict = rules::decide(&history);
+            let due = {
+                let mut state = self.state();
+                let due = rules::decide(&state);
                 // A request that is skipped now must not fire when auto-repair is enabled again.
-                history.wanted_restart = None;
-                verdict
+                state.restart.clear_request();
+                due
             };
-            if let Some(restart) = verdict.restart {
+            if let Some(restart) = due.restart {
                 return restart;
             }
-            for task in verdict.tasks {
+            for task in due.tasks {
                 running.push(self.observer.track(task, self.perform(task)));
             }
-            let api_answer = self.history().api_answer;
-            for warning in &verdict.warnings {
-                // An API can fail in several ways, which need different fixes.
-                let way = (warning.reason == Reason::AgentUnavailable).then_some(api_answer);
-                let topic = (warning.reason, way);
-                if !told.contains(&topic) {
+            let http_answer = self.state().agent.http_answer();
+            for warning in &due.warnings {
+                // The HTTP API can fail in several ways, each with its own fix, so report each one.
+                let variant = (warning.reason == Reason::AgentUnavailable).then_some(http_answer);
+                let key = (warning.reason, variant);
+                if !reported.contains(&key) {
                     self.warn(warning.clone());
-                    told.push(topic);
+                    reported.push(key);
                 }
             }
-            told.retain(|(reason, _)| verdict.warnings.iter().any(|it| it.reason == *reason));
+            reported.retain(|(reason, _)| due.warnings.iter().any(|it| it.reason == *reason));
             tokio::select! {
                 Some(()) = running.next() => {}
                 () = sleep(TICK) => {}
@@ -79,13 +89,13 @@ impl Monitor {
         }
     }
 
-    pub fn history(&self) -> MutexGuard<'_, History> {
-        self.observer.history()
+    pub fn state(&self) -> MutexGuard<'_, MonitorState> {
+        self.observer.state()
     }
 
-    /// Logs a warning, and writes its Event in the background.
+    /// Logs a warning and publishes it as an Event in the background.
     fn warn(&self, Failure { reason, message }: Failure) {
-        // An agent that only starts slowly is no Event.
+        // The agent may just be starting slowly, which does not merit an Event.
         if reason == Reason::AgentUnavailable {
             return warn!(%reason, "{message}");
         }

@@ -5,7 +5,9 @@
 //! server RPC port.
 
 pub mod catch_up;
+pub mod check_error;
 pub mod disk;
+pub mod peer_disk;
 pub mod port;
 pub mod query;
 pub mod temp_snapshot;

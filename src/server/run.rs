@@ -1,6 +1,6 @@
 //! Supervises the agent: prepares its start, monitors it while it runs, and shuts it down.
 //!
-//! Anything that touches the volume runs on a separate thread: see [`Thread`].
+//! Anything that touches the volume runs on a separate thread: see [`SerialExecutor`].
 
 mod http;
 pub mod probes;
@@ -10,15 +10,15 @@ pub mod stand_in;
 
 use crate::server::cluster::peers_json;
 use crate::server::context::Context;
+use crate::server::executor::{SerialExecutor, restart_on_panic};
 use crate::server::monitor::Monitor;
 use crate::server::monitor::auto_repair::AutoRepair;
-use crate::server::monitor::observer::Observer;
+use crate::server::monitor::observer::AgentObserver;
 use crate::server::monitor::restart_cause::RestartCause;
-use crate::server::observe::disk::Disk;
+use crate::server::observe::disk::DiskWatcher;
 use crate::server::start::{Prepared, prepare};
 use crate::server::stop::rules::KILL_AFTER;
 use crate::server::stop::{Outcome, Trigger, shut_down};
-use crate::server::thread::{Thread, despite_panics};
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
@@ -93,12 +93,12 @@ pub enum Preparation {
 pub async fn prepare_start(
     signals: &mut Signals,
     context: &Arc<Context>,
-    thread: &Thread,
+    executor: &SerialExecutor,
     command: &AgentCommand,
 ) -> Result<Preparation, Failure> {
     let steps = async {
         let shared = Arc::clone(context);
-        let prepared = thread.run(async move || prepare(&shared).await).await?;
+        let prepared = executor.run(async move || prepare(&shared).await).await?;
         if context.config.role == Role::Client || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
@@ -139,16 +139,16 @@ pub async fn until_stopped<T>(
 pub async fn run(
     mut signals: Signals,
     context: Context,
-    disk: Disk,
+    disk: DiskWatcher,
     probe_port: Option<ProbePort>,
     mut auto_repair: AutoRepair,
     command: &AgentCommand,
     args: &ShutdownArgs,
 ) -> Result<ExitCode, Failure> {
     let mut monitor = Monitor {
-        observer: Observer::new(&context.config, disk.clone()),
+        observer: AgentObserver::new(&context.config, disk.clone()),
         context: Arc::new(context),
-        thread: Thread::default(),
+        executor: SerialExecutor::default(),
         probe_port: probe_port.map(|it| it.port),
     };
     let probes = Probes::start(
@@ -161,7 +161,7 @@ pub async fn run(
         Role::Server => Duration::ZERO,
         Role::Client => MIN_RESTART_BACKOFF,
     };
-    let (mut disk_backoff, mut sealed_at) = (Duration::ZERO, None);
+    let (mut disk_backoff, mut previous_stall) = (Duration::ZERO, None);
     if !auto_repair.is_enabled() {
         info!(
             auto_repair = false,
@@ -169,22 +169,25 @@ pub async fn run(
         );
     }
     loop {
-        monitor.history().auto_repair = auto_repair;
-        monitor.history().earliest_restart = restart_backoff;
-        monitor.history().sealed_at = sealed_at;
+        monitor.state().auto_repair = auto_repair;
+        monitor.state().restart.set_backoff(restart_backoff);
+        monitor
+            .state()
+            .replication
+            .set_previous_stall(previous_stall);
         let restart = match run_once(&mut signals, &monitor, command, args).await? {
             AfterRun::Exit(code) => return Ok(code),
             AfterRun::Restart(restart) => restart,
         };
-        auto_repair = monitor.history().auto_repair.clone();
-        if restart == RestartCause::VolumeHasSpace {
-            sealed_at = monitor.history().seal();
+        auto_repair = monitor.state().auto_repair.clone();
+        if restart == RestartCause::LogSealed {
+            previous_stall = monitor.state().replication.stall_point();
         }
         match restart {
             RestartCause::AddressChanged(_) => {}
-            RestartCause::DiskHangs(_) => {
+            RestartCause::DiskHung(_) => {
                 let disk_recovered = async {
-                    disk.next_write().await;
+                    disk.next_fsync().await;
                     sleep(disk_backoff).await;
                 };
                 if let Err(code) = until_stopped(&mut signals, disk_recovered).await {
@@ -201,7 +204,7 @@ pub async fn run(
                     (restart_backoff * 2).clamp(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF)
             }
         }
-        monitor.observer = Observer::new(&monitor.context.config, disk.clone());
+        monitor.observer = AgentObserver::new(&monitor.context.config, disk.clone());
         probes.observer.send_replace(monitor.observer.clone());
         monitor.context.obstacle.send_replace(None);
     }
@@ -215,11 +218,11 @@ async fn run_once(
     args: &ShutdownArgs,
 ) -> Result<AfterRun, Failure> {
     let Monitor {
-        context, thread, ..
+        context, executor, ..
     } = monitor;
     METRICS.enter("preparing");
     // `prepared` also holds the data directory lock, so it must live as long as the agent.
-    let (prepared, stand_in) = match prepare_start(signals, context, thread, command).await? {
+    let (prepared, stand_in) = match prepare_start(signals, context, executor, command).await? {
         Preparation::Done(prepared) => {
             (prepared, StandIn::for_start(command, &context.config).await)
         }
@@ -240,7 +243,7 @@ async fn run_once(
     METRICS.enter("running");
     // The monitor must be dropped before the shutdown starts, because they share an executor.
     let outcome = agent
-        .supervise(pin!(despite_panics("monitor", || monitor.run())))
+        .supervise(pin!(restart_on_panic("monitor", || monitor.run())))
         .await;
     match outcome {
         SuperviseOutcome::Done(restart) => {
@@ -338,13 +341,13 @@ impl Supervisor<'_> {
     /// `None` if the agent exited and the steps did not finish.
     async fn shut_down(&mut self, started: Instant, trigger: Trigger) -> Option<Outcome> {
         METRICS.enter("stopping");
-        let (thread, disk) = (&self.monitor.thread, &self.monitor.observer.disk);
+        let (executor, disk) = (&self.monitor.executor, &self.monitor.observer.disk);
         let (context, args) = (Arc::clone(&self.monitor.context), self.args.clone());
-        let steps = thread.run(async move || shut_down(&context, &args, started, trigger).await);
+        let steps = executor.run(async move || shut_down(&context, &args, started, trigger).await);
         let mut steps = pin!(async {
             tokio::select! {
                 outcome = steps => outcome,
-                () = disk.until_hangs() => skip_shutdown_steps(),
+                () = disk.until_hung() => skip_shutdown_steps(),
             }
         });
         match self.while_stopping(steps.as_mut()).await {
@@ -364,7 +367,7 @@ impl Supervisor<'_> {
             obstacle,
             ..
         } = &*self.monitor.context;
-        if let RestartCause::DiskHangs(_) = restart {
+        if let RestartCause::DiskHung(_) = restart {
             // SIGKILL stops the heartbeats. A thread that is blocked on the disk survives it,
             // though, and keeps the ports open.
             self.process.kill();
@@ -372,7 +375,7 @@ impl Supervisor<'_> {
         }
         events.warn(restart.reason(), &restart.to_string()).await;
         match restart {
-            RestartCause::DiskHangs(_) => self.until_exited().await,
+            RestartCause::DiskHung(_) => self.until_exited().await,
             RestartCause::AddressChanged(_) => {
                 self.shut_down(Instant::now(), Trigger::AddressChanged)
                     .await;

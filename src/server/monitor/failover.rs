@@ -1,12 +1,13 @@
-//! When to take a server whose node has died out of the Service for applications. Kubernetes itself
-//! does that only when it misses the node, after 50 s by default. This code only computes.
+//! Fast failover: decides when to remove a server on a dead node from the applications' Service.
+//! Kubernetes does that only once it marks the node NotReady, after 50 s by default. This module
+//! does no I/O.
 //!
-//! Each server connects to the Pods of its StatefulSet twice a second. If one stays silent, the
-//! leader sets its condition `Ready` to false, as Kubernetes' node controller would do later. If
-//! the node lives, its kubelet corrects that. The other servers count too, so that a new leader can
-//! act at once.
+//! Each server connects to its StatefulSet's Pods twice a second. If one stays unreachable, the
+//! leader sets that Pod's `Ready` condition to false, as the node controller eventually would. If
+//! the node is alive after all, its kubelet reverts the change. Followers track reachability too,
+//! so that a newly elected leader can act immediately.
 //!
-//! The right to patch `pods/status` turns this on.
+//! The feature is enabled by the RBAC permission to patch `pods/status`.
 
 use crate::server::view::Replicas;
 use convene_kubernetes::pod;
@@ -18,22 +19,22 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How often to connect to each Pod, and how long to wait for its answer.
-pub const ROUND: Duration = Duration::from_millis(500);
-/// In how many rounds a Pod must be silent. Together they take three seconds.
-const SILENT_ROUNDS: u32 = 6;
+/// How often to connect to each Pod. This is also the connect timeout.
+pub const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of failed rounds after which a Pod is marked, three seconds in total.
+const FAILURE_THRESHOLD: u32 = 6;
 
 #[derive(Clone, Default)]
 pub struct Failover {
-    /// Empty without the right.
-    pub replicas: Replicas,
-    /// The addresses that did not answer in the last round.
-    silent: BTreeMap<IpAddr, Silence>,
+    /// Empty while convene lacks the permission.
+    replicas: Replicas,
+    /// The addresses that were unreachable in the last round.
+    unreachable: BTreeMap<IpAddr, UnreachablePod>,
 }
 
 #[derive(Clone, Default)]
-struct Silence {
-    rounds: u32,
+struct UnreachablePod {
+    failed_rounds: u32,
     is_marked: bool,
 }
 
@@ -41,13 +42,13 @@ fn address_of(pod: &Pod) -> Option<IpAddr> {
     pod::addresses(pod).first().copied()
 }
 
-/// Returns the address of a Pod that is ready, and stays.
-fn serves_at(pod: &Pod) -> Option<IpAddr> {
+/// Returns the Pod's address if it is ready and not terminating.
+fn serving_address(pod: &Pod) -> Option<IpAddr> {
     address_of(pod).filter(|_| pod::is_ready(pod) && !pod::is_terminating(pod))
 }
 
 impl Failover {
-    pub fn has_right(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.replicas.pods.is_empty()
     }
 
@@ -55,42 +56,48 @@ impl Failover {
         self.replicas.pods.iter().filter_map(address_of).collect()
     }
 
-    /// Takes the answers of one round. Silence counts only if a majority has answered: otherwise
-    /// this server itself may be cut off.
-    pub fn count(&mut self, answers: &[(IpAddr, bool)]) {
-        let counts = self
+    pub fn record_replicas(&mut self, replicas: Replicas) {
+        self.replicas = replicas;
+    }
+
+    /// Records which addresses were reachable in one round. A failure counts only if a majority was
+    /// reachable, because otherwise this server may be the one that is partitioned.
+    pub fn record_round(&mut self, results: &[(IpAddr, bool)]) {
+        let reaches_majority = self
             .replicas
-            .most(|pod| address_of(pod).is_some_and(|ip| answers.contains(&(ip, true))));
-        self.silent
-            .retain(|address, _| answers.contains(&(*address, false)));
-        for (address, _) in answers.iter().filter(|(_, answered)| !answered) {
-            self.silent.entry(*address).or_default().rounds += u32::from(counts);
+            .most(|pod| address_of(pod).is_some_and(|ip| results.contains(&(ip, true))));
+        self.unreachable
+            .retain(|address, _| results.contains(&(*address, false)));
+        for (address, _) in results.iter().filter(|(_, is_reachable)| !is_reachable) {
+            self.unreachable.entry(*address).or_default().failed_rounds +=
+                u32::from(reaches_majority);
         }
     }
 
-    pub fn set_marked(&mut self, address: IpAddr) {
-        self.silent.entry(address).or_default().is_marked = true;
+    pub fn record_marked(&mut self, address: IpAddr) {
+        self.unreachable.entry(address).or_default().is_marked = true;
     }
 
-    /// Returns the Pod to mark as not ready, and its address. A ready Pod counts as a voter:
-    /// convene's readiness probe demands that, if its token may read the votes.
-    pub fn to_mark(&self) -> Option<(Pod, IpAddr)> {
+    /// Returns a Pod to mark as not ready, with its address, provided that a majority stays ready.
+    /// Ready Pods stand in for voters, because convene's readiness probe requires voter status
+    /// whenever its token may read the Raft configuration.
+    pub fn pod_to_mark(&self) -> Option<(Pod, IpAddr)> {
         if !self
             .replicas
-            .most(|pod| serves_at(pod).is_some_and(|ip| !self.silent.contains_key(&ip)))
+            .most(|pod| serving_address(pod).is_some_and(|ip| !self.unreachable.contains_key(&ip)))
         {
             return None;
         }
         self.replicas.pods.iter().find_map(|pod| {
-            let address = serves_at(pod)?;
-            let silence = self.silent.get(&address)?;
-            let is_due = silence.rounds >= SILENT_ROUNDS && !silence.is_marked;
+            let address = serving_address(pod)?;
+            let entry = self.unreachable.get(&address)?;
+            let is_due = entry.failed_rounds >= FAILURE_THRESHOLD && !entry.is_marked;
             (is_due && !self.would_replace(pod)).then(|| (pod.clone(), address))
         })
     }
 
     /// Whether Kubernetes 1.37 would delete a Pod as soon as it is not ready
-    /// (`stateful_set_control.go`). A false alarm would then restart a server out of turn.
+    /// (`stateful_set_control.go`). A false alarm would then restart a server out of order.
     fn would_replace(&self, pod: &Pod) -> bool {
         let StatefulSet {
             metadata,
@@ -110,7 +117,7 @@ impl Failover {
         let is_held_back = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(&pod.name_any())
                 .is_some_and(|ordinal| ordinal.number < first_replaced);
-        // A change that Kubernetes has not seen yet may be a rollout.
+        // A generation that the StatefulSet controller has not observed yet may be a rollout.
         let is_outdated = status.observed_generation != metadata.generation
             || pod::revision(pod) != status.update_revision.as_deref();
         spec.pod_management_policy.as_deref() == Some("Parallel") && is_outdated && !is_held_back

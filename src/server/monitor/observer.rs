@@ -1,14 +1,14 @@
-//! Asks the [questions](Question) about one run of the agent, and keeps its [`History`]. The
-//! monitor, the probes and `convene check` all ask here.
+//! Runs the [queries](Query) against the agent and records their results. The monitor, the HTTP
+//! probes and `convene check` all use it, so they agree on the agent's health.
 
-use super::history::{History, ProbeResult};
-use super::rules;
-use super::schedule::{Question, Task, interval};
-use crate::server::observe::disk::Disk;
+use super::polling::query_interval;
+use super::schedule::{Query, Task};
+use super::state::MonitorState;
+use crate::server::executor::SerialExecutor;
+use crate::server::observe::disk::DiskWatcher;
 use crate::server::observe::{
     Local, REPLICATION_TIME, answer_of, check_members, is_leaving, unavailable, vote,
 };
-use crate::server::thread::Thread;
 use crate::settings::{Config, Role};
 use clap::ValueEnum;
 use convene_consul::Error;
@@ -18,8 +18,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The longest random delay of a client's search for servers, in milliseconds.
-const MAX_SPREAD_MS: u64 = 20_000;
+/// The maximum random delay before a client searches for servers.
+const MAX_SEARCH_JITTER_MS: u64 = 20_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Probe {
@@ -27,192 +27,203 @@ pub enum Probe {
     Ready,
     /// The agent does not need a restart.
     Live,
-    /// The agent knows a leader, and at least one server is alive.
+    /// The agent reports a leader, and at least one server is alive.
     Joined,
-    /// As `Ready`, but tolerates an election. That needs a memory, so `convene check` lacks it.
+    /// Like `Ready`, but tolerates an election. This needs state from earlier probes, so
+    /// `convene check` does not offer it.
     #[value(skip)]
     Serving,
 }
 
-pub struct Observer {
+/// Owns the [`MonitorState`] for one run of the agent.
+pub struct AgentObserver {
     pub config: Config,
-    pub disk: Disk,
-    /// When this run began, by the clock that names the agent's snapshots.
+    pub disk: DiskWatcher,
+    /// The wall-clock start of this run, for comparison with the timestamps of snapshots.
     pub started: SystemTime,
     clock: Instant,
-    history: Mutex<History>,
+    state: Mutex<MonitorState>,
 }
 
-/// Ends a task in the history, also if the task is cancelled or panics.
-struct Running<'a>(&'a Observer, Task);
+/// Marks a task as finished when dropped, so that this also happens on cancellation or panic.
+struct TaskGuard<'a>(&'a AgentObserver, Task);
 
-impl Drop for Running<'_> {
+impl Drop for TaskGuard<'_> {
     fn drop(&mut self) {
-        self.0.history().end(self.1);
+        self.0.state().finish_task(self.1);
     }
 }
 
-impl Observer {
-    pub fn new(config: &Config, disk: Disk) -> Arc<Self> {
-        let mut history = History::default();
-        if config.role == Role::Client {
-            history.is_client = true;
-            history.spread = Duration::from_millis(RandomState::new().hash_one(()) % MAX_SPREAD_MS);
-        }
+impl AgentObserver {
+    pub fn new(config: &Config, disk: DiskWatcher) -> Arc<Self> {
+        let state = match config.role {
+            Role::Server => MonitorState::default(),
+            Role::Client => {
+                let jitter_ms = RandomState::new().hash_one(()) % MAX_SEARCH_JITTER_MS;
+                MonitorState::for_client(Duration::from_millis(jitter_ms))
+            }
+        };
         Arc::new(Self {
             config: config.clone(),
             disk,
             started: SystemTime::now(),
             clock: Instant::now(),
-            history: history.into(),
+            state: state.into(),
         })
     }
 
-    /// Locks the history, which has the present time and disk.
-    pub fn history(&self) -> MutexGuard<'_, History> {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        (history.now, history.disk) = (self.clock.elapsed(), self.disk.view());
-        history
+    /// Locks the state, after updating its clock and its view of the disk.
+    pub fn state(&self) -> MutexGuard<'_, MonitorState> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.advance_to(self.clock.elapsed());
+        state.disk.record_view(self.disk.view());
+        state
     }
 
     pub fn local(&self) -> Local {
-        let advertise = self.history().advertise;
+        let advertise = self.state().address.current();
         Local::new(&self.config, advertise)
     }
 
-    /// Notes that `task` runs, from now until `work` ends.
+    /// Marks `task` as running from now until `work` completes or is dropped.
     pub fn track(&self, task: Task, work: impl Future<Output = ()>) -> impl Future<Output = ()> {
-        self.history().begin(task);
-        let running = Running(self, task);
+        self.state().start_task(task);
+        let guard = TaskGuard(self, task);
         async move {
             work.await;
-            drop(running);
+            drop(guard);
         }
     }
 
-    /// Answers a probe from what is known.
-    pub fn answer(&self, probe: Probe) -> ProbeResult {
-        let history = self.history();
+    /// Evaluates a probe against the current state, without any I/O.
+    pub fn evaluate(&self, probe: Probe) -> Result<String, Failure> {
+        let state = self.state();
         match probe {
-            Probe::Ready => rules::ready(&history),
-            Probe::Live => rules::live(&history),
-            Probe::Joined => rules::joined(&history),
-            Probe::Serving => rules::serving(&history),
+            Probe::Ready => state.ready(),
+            Probe::Live => state.live(),
+            Probe::Joined => state.joined(),
+            Probe::Serving => state.serving(),
         }
     }
 
-    /// Asks those questions of a probe whose answers are missing or old. A probe that would fail
-    /// takes no earlier answer, so that an agent is ready as soon as possible.
+    /// Runs the queries behind `probe` whose results are missing or stale. While the probe fails,
+    /// the leader and voter queries bypass the cache, so that the agent becomes ready without delay.
     pub async fn refresh(self: &Arc<Self>, probe: Probe) {
-        use Question::{Cluster, Forwarding, Leader, Live, Members, Vote};
-        let questions: &[Question] = match probe {
+        use Query::{Cluster, Forwarding, Leader, Live, Members, Voter};
+        let queries: &[Query] = match probe {
             Probe::Live => &[Live],
-            Probe::Ready if self.config.role == Role::Server => &[Leader, Vote, Forwarding],
+            Probe::Ready if self.config.role == Role::Server => &[Leader, Voter, Forwarding],
             Probe::Serving if self.config.role == Role::Server => {
-                &[Leader, Vote, Forwarding, Cluster]
+                &[Leader, Voter, Forwarding, Cluster]
             }
             _ => &[Leader, Members],
         };
-        for &question in questions {
-            let task = Task::Ask(question);
-            let is_urgent = matches!(question, Leader | Vote) && self.answer(probe).is_err();
-            let Some(interval) = interval(&self.history(), question) else {
+        for &query in queries {
+            let task = Task::Query(query);
+            let is_urgent = matches!(query, Leader | Voter) && self.evaluate(probe).is_err();
+            let Some(interval) = query_interval(&self.state(), query) else {
                 continue;
             };
-            if self
-                .history()
-                .is_due(task, if is_urgent { Duration::ZERO } else { interval })
-            {
-                self.track(task, self.ask(question)).await;
+            let max_age = if is_urgent { Duration::ZERO } else { interval };
+            if self.state().is_due(task, max_age) {
+                self.track(task, self.run_query(query)).await;
             }
         }
     }
 
-    pub async fn ask(self: &Arc<Self>, question: Question) {
-        let agent = &self.config.agent_client;
-        match question {
-            Question::Live => {
-                let live = match agent.answers().await {
-                    Ok(()) => Ok("live: the agent answers".to_owned()),
-                    Err(error @ Error::Timeout { .. }) => {
-                        Err(Failure::from_error(Reason::AgentHangs, &error))
-                    }
-                    Err(error) if error.is_refused() => {
-                        Ok("live: the agent is starting or stopping".to_owned())
-                    }
-                    Err(error) => Ok(format!(
-                        "live: a restart would not solve this error: {error}"
-                    )),
-                };
-                self.history().live = Some(live);
+    pub async fn run_query(self: &Arc<Self>, query: Query) {
+        match query {
+            Query::Live => self.query_liveness().await,
+            Query::Leader => self.query_leader().await,
+            Query::Members => {
+                let failure = check_members(&self.config.agent_client).await.err();
+                self.state().agent.record_members(failure);
             }
-            Question::Leader => {
-                let result = agent.leader().await;
-                let mut answer = answer_of(&result);
-                // An API that is silent or refuses serves nobody, whatever the port says.
-                if answer.is_unknown()
-                    && self.config.role == Role::Server
-                    && let Some(report) = self.local().report().await
-                {
-                    answer = report.leader.into();
-                }
-                let mut history = self.history();
-                history.api_answer = answer_of(&result);
-                history.note_answer(answer, result.as_ref().err().map(unavailable));
-            }
-            Question::Members => {
-                let failure = check_members(agent).await.err();
-                self.history().no_server_alive = failure;
-            }
-            Question::Vote => {
-                let Some(leader) = self.history().answer.leader() else {
-                    return;
-                };
-                let this = Arc::clone(self);
-                let vote = Thread::default()
-                    .run(async move || vote::check(&this.config, leader).await)
-                    .await;
-                self.history().note_vote(vote);
-            }
-            Question::Forwarding => {
-                let error = match agent.reach_leader().await {
-                    Ok(()) => None,
-                    Err(Error::Status {
-                        status: 500,
-                        message,
-                        ..
-                    }) => Some(message),
-                    Err(_) => return,
-                };
-                let misses_leader = error
-                    .as_ref()
-                    .is_some_and(|it| Logged::LeaderNotTracked.is_in(it))
-                    && self.is_leader_alive().await
-                    && !is_leaving(agent).await;
-                let failure = error.map(|error| {
-                    Failure::new(
-                        Reason::AgentUnavailable,
-                        format!("requests do not reach the leader: {error}"),
-                    )
-                });
-                self.history().note_forwarding(failure, misses_leader);
-            }
-            Question::Cluster => {
-                let peers = self.history().peers.clone();
+            Query::Voter => self.query_voter().await,
+            Query::Forwarding => self.query_forwarding().await,
+            Query::Cluster => {
+                let peers = self.state().replication.peers().clone();
                 let view = self.local().cluster(&peers, REPLICATION_TIME).await;
-                self.history().note_cluster(view);
+                self.state().record_cluster(view);
             }
         }
     }
 
-    /// Whether the agent's gossip lists the leader as alive. If gossip does not get through, a new
-    /// agent would miss the leader too, and would not even answer stale reads.
+    async fn query_liveness(&self) {
+        let result = match self.config.agent_client.answers().await {
+            Ok(()) => Ok("live: the agent responds".to_owned()),
+            Err(error @ Error::Timeout { .. }) => {
+                Err(Failure::from_error(Reason::AgentHangs, &error))
+            }
+            Err(error) if error.is_refused() => {
+                Ok("live: the agent is starting or stopping".to_owned())
+            }
+            Err(error) => Ok(format!("live: a restart would not fix this error: {error}")),
+        };
+        self.state().agent.record_liveness(result);
+    }
+
+    async fn query_leader(&self) {
+        let result = self.config.agent_client.leader().await;
+        let mut answer = answer_of(&result);
+        // Fall back to the server port only if the HTTP API's failure is specific to convene. An
+        // API that times out or refuses connections serves nobody, whatever the port reports.
+        if answer.is_unknown()
+            && self.config.role == Role::Server
+            && let Some(report) = self.local().report().await
+        {
+            answer = report.leader.into();
+        }
+        let mut state = self.state();
+        state.agent.record_http_answer(answer_of(&result));
+        state.record_leader(answer, result.as_ref().err().map(unavailable));
+    }
+
+    async fn query_voter(self: &Arc<Self>) {
+        let Some(leader) = self.state().agent.answer().leader() else {
+            return;
+        };
+        // The check reads and writes the volume, so it needs its own thread.
+        let this = Arc::clone(self);
+        let result = SerialExecutor::default()
+            .run(async move || vote::check(&this.config, leader).await)
+            .await;
+        self.state().record_voter_check(result);
+    }
+
+    async fn query_forwarding(&self) {
+        let agent = &self.config.agent_client;
+        let error = match agent.reach_leader().await {
+            Ok(()) => None,
+            Err(Error::Status {
+                status: 500,
+                message,
+                ..
+            }) => Some(message),
+            Err(_) => return,
+        };
+        let is_leader_untracked = error
+            .as_ref()
+            .is_some_and(|it| Logged::LeaderNotTracked.is_in(it))
+            && self.is_leader_alive().await
+            && !is_leaving(agent).await;
+        let failure = error.map(|error| {
+            Failure::new(
+                Reason::AgentUnavailable,
+                format!("requests do not reach the leader: {error}"),
+            )
+        });
+        self.state().record_forwarding(failure, is_leader_untracked);
+    }
+
+    /// Whether the agent's gossip lists the leader as alive. If gossip is blocked, a restarted agent
+    /// would not find the leader either, and could not even serve stale reads.
     async fn is_leader_alive(&self) -> bool {
-        let leader = self.history().answer.leader().map(|it| it.ip());
+        let leader = self.state().agent.answer().leader().map(|it| it.ip());
         let servers = self.config.agent_client.servers().await;
         servers
             .into_iter()
             .flatten()
-            .any(|it| it.is_alive() && it.ip() == leader)
+            .any(|server| server.is_alive() && server.ip() == leader)
     }
 }

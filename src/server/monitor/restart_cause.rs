@@ -1,4 +1,4 @@
-//! Why convene itself restarts the agent.
+//! The reasons for which the monitor restarts the agent.
 
 use super::auto_repair::Repair;
 use convene_report::Reason;
@@ -6,35 +6,32 @@ use std::net::IpAddr;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RestartCause {
-    #[error(
-        "restarting the agent with the address {0}, since this server's own Service was created again"
-    )]
+    #[error("restarting the agent with the address {0}: its per-Pod Service was recreated")]
     AddressChanged(IpAddr),
+    #[error("restarting the agent: it has no leader a minute after joining servers that have one")]
+    ClientDisconnected,
+    #[error("restarting the agent: its gossip has shut down, so it cannot rejoin the servers")]
+    GossipShutDown,
     #[error(
-        "restarting the agent: it sees no leader, a minute after it joined servers that have one"
+        "restarting the agent: it has been unable to forward requests to the leader for a minute, \
+         although the other servers have a leader and a quorum"
     )]
-    ClientSeesNoLeader,
-    #[error("restarting the agent: its gossip has ended, so it cannot join the servers again")]
-    GossipEnded,
+    LeaderUntracked,
     #[error(
-        "restarting the agent: it has reached no leader for a minute, although the other servers \
-         have a leader and a quorum"
+        "restarting the agent: its Raft log has been stalled since the volume was full, although \
+         there is space again"
     )]
-    ServerMissesLeader,
+    LogSealed,
     #[error(
-        "restarting the agent: it has stored nothing since its volume was full, although there is \
-         space again"
-    )]
-    VolumeHasSpace,
-    #[error(
-        "restarting the agent: only after an election does Consul send its log to all servers again"
+        "restarting the agent: replication to a follower is stuck, and only an election resumes it"
     )]
     ReplicationStuck,
+    /// Holds the number of seconds for which the fsync has been pending.
     #[error(
-        "killed the agent, so that the other servers elect a leader: its disk has hung for {0} s. \
-         The agent starts again when the disk answers"
+        "killed the agent so that the other servers elect a leader: its disk has been hung for \
+         {0} s. The agent starts again when the disk responds"
     )]
-    DiskHangs(u64),
+    DiskHung(u64),
     #[error(
         "restarting the agent with bootstrap_expect {new}: the StatefulSet was scaled before a \
          cluster of {old} servers had formed"
@@ -47,11 +44,11 @@ impl RestartCause {
     pub fn repair(self) -> Option<Repair> {
         match self {
             Self::AddressChanged(_) | Self::ExpectChanged { .. } => None,
-            Self::ClientSeesNoLeader | Self::GossipEnded => Some(Repair::RestartClient),
-            Self::ServerMissesLeader => Some(Repair::RestartForUntrackedLeader),
-            Self::VolumeHasSpace => Some(Repair::RestartAfterFullVolume),
+            Self::ClientDisconnected | Self::GossipShutDown => Some(Repair::RestartClient),
+            Self::LeaderUntracked => Some(Repair::RestartForUntrackedLeader),
+            Self::LogSealed => Some(Repair::RestartAfterFullVolume),
             Self::ReplicationStuck => Some(Repair::ReplaceStuckLeader),
-            Self::DiskHangs(_) => Some(Repair::KillHungLeader),
+            Self::DiskHung(_) => Some(Repair::KillHungLeader),
         }
     }
 

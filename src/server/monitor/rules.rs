@@ -1,8 +1,8 @@
-//! All that convene does to a running agent. This code only computes.
+//! Decides what convene does to a running agent. This module does no I/O.
 //!
-//! What convene cannot find out is no evidence. A call that is denied, limited, or impossible
-//! without a file causes none of these actions, and a server that does not tell counts for no
-//! majority.
+//! Missing information is never evidence. A request that is denied, rate-limited, or impossible
+//! because a file is unreadable triggers none of these actions, and a server that does not respond
+//! never counts toward a majority.
 //!
 //! | convene | when | but not | `--auto-repair=false` |
 //! |---|---|---|---|
@@ -26,59 +26,59 @@
 //! Actions marked with * back off after each restart, exponentially from a minute up to an hour.
 
 use super::auto_repair::Repair;
-use super::history::Condition::{
-    ApiFails, ApiRefuses, Behind, CutOff, Lost, MissesLeader, Moved, NoSnapshot, Sealed, Still,
-    Unready, VoteUnknown,
-};
-use super::history::{History, ProbeResult, Volume};
+use super::polling::observations;
 use super::restart_cause::RestartCause;
-use super::schedule::{CALM, OFTEN, Question, RARE, SELDOM, SOON, Task, observations};
-use super::witnesses::Witness;
+use super::schedule::{Query, Task};
+use super::state::{DiskSpace, FAST_DISK_MAX_WAIT, MonitorState, not_storing};
+use crate::server::observe::peer_disk::PeerDiskStatus;
 use crate::server::view::{Answer, DiskView, Position, Servers};
 use convene_consul::rpc::LogEnd;
 use convene_report::{Failure, Reason};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a ready server may fail its check, or stand still. In a rollout, Kubernetes 1.37 at
-/// once replaces all outdated Pods that are not ready, so an election must not count.
-pub const UNREADY_AFTER: Duration = Duration::from_secs(30);
-/// The least time between two views that find a server cut off. A new leader reaches one server
-/// before the other.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
-/// How long an agent may lack a leader, or fail to answer, without a word. An election takes 2 s.
-const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// How long a server may take to elect itself, if it is alone. By default, it takes about 7 s.
-const LONE_ELECTION: Duration = Duration::from_secs(15);
-/// How long a server with space may fail to store. An election with Consul's default timing takes
-/// up to 10 s, and so does the leader's pause after a failed write.
+/// How long the agent may be leaderless or unresponsive before convene reacts. An election takes
+/// about 2 s.
+const REACT_AFTER: Duration = Duration::from_secs(5);
+/// How long a single server may take to elect itself. With Consul's defaults it needs about 7 s.
+const SINGLE_SERVER_ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a log may stay stalled after space was freed. With Consul's default timing, an election
+/// takes up to 10 s, and so does the leader's backoff after a failed write.
 const SEALED_AFTER: Duration = Duration::from_secs(15);
-/// How long an agent may fail beside a working cluster. Gossip can need almost this long to accept
-/// a server at a new address.
+/// How long an agent may fail to reach a healthy cluster before it is restarted. Gossip can take
+/// almost this long to accept a server at a new address.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
-/// A disk that needs this long for a write explains by itself why a log stands still.
-const SLOW_WRITE: Duration = Duration::from_secs(2);
-/// On a fast disk, the writes of [`DiskView::WINDOW`] wait for less than this time together.
-pub const FAST_DISK: Duration = Duration::from_secs(1);
-/// A transfer rejects writes for a moment, so leadership must not go round.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(300);
-/// The slowest restore that is worth a wait, in bytes a second, and the longest wait.
-const RESTORE_RATE: u64 = 1_000_000;
-const MAX_RESTORE: Duration = Duration::from_secs(900);
-/// How old an answer of the other servers may be, if an action depends on it.
-const FRESH: Duration = Duration::from_secs(3);
+/// An fsync that has been pending for this long is explanation enough for a stalled log.
+const SLOW_FSYNC: Duration = Duration::from_secs(2);
+/// The slowest snapshot write that is worth waiting for, in bytes per second.
+const MIN_SNAPSHOT_RATE: u64 = 1_000_000;
+const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(900);
+/// The maximum age of the peers' responses when an action depends on them.
+const MAX_RESPONSE_AGE: Duration = Duration::from_secs(3);
+
+/// How often to retry an action that has not taken effect yet.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const SAVE_STATE_INTERVAL: Duration = Duration::from_secs(30);
+const MIN_JOIN_INTERVAL: Duration = Duration::from_secs(5);
+/// Short, because the cluster may have no quorum without this server.
+const MAX_SERVER_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_CLIENT_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// A transfer briefly rejects writes, so leadership must not keep rotating between slow disks.
+const SLOW_DISK_TRANSFER_INTERVAL: Duration = Duration::from_secs(300);
+const STUCK_LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to repeat the report of a skipped repair that is still due.
 const SKIPPED_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
-pub struct Verdict {
-    /// The questions and actions that are due.
+/// The result of one evaluation of the rules.
+pub struct DueWork {
+    /// The observations and actions to start now.
     pub tasks: Vec<Task>,
     pub restart: Option<RestartCause>,
-    /// What is wrong now. The monitor says each once, for as long as it lasts.
+    /// The current problems. The monitor reports each one once per occurrence.
     pub warnings: Vec<Failure>,
 }
 
-/// What follows a search for servers.
+/// What to do with the result of a search for servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AfterSearch {
     Wait,
@@ -86,351 +86,309 @@ pub enum AfterSearch {
     Restart,
 }
 
-pub fn decide(history: &History) -> Verdict {
-    let skipped = |repair: Option<Repair>| repair.filter(|_| !history.auto_repair.is_enabled());
+/// Evaluates all rules. While auto-repair is disabled, each repair is replaced by a report.
+pub fn decide(state: &MonitorState) -> DueWork {
+    let skipped = |repair: Option<Repair>| repair.filter(|_| !state.auto_repair.is_enabled());
     let report = |repair| (Task::ReportSkipped(repair), SKIPPED_REPORT_INTERVAL);
-    let restarts = restarts(history);
-    let tasks = observations(history)
+    let restarts = restarts(state);
+    let skipped_restarts = restarts.iter().filter_map(|cause| skipped(cause.repair()));
+    let tasks = observations(state)
         .into_iter()
-        .chain(actions(history))
+        .chain(actions(state))
         .filter_map(|(task, interval)| Some((task, interval?)))
         .map(|(task, interval)| skipped(task.repair()).map_or((task, interval), report))
-        .chain(
-            restarts
-                .iter()
-                .filter_map(|it| skipped(it.repair()))
-                .map(report),
-        )
-        .filter_map(|(task, interval)| history.is_due(task, interval).then_some(task))
+        .chain(skipped_restarts.map(report))
+        .filter_map(|(task, interval)| state.is_due(task, interval).then_some(task))
         .collect();
-    Verdict {
+    DueWork {
         tasks,
         restart: restarts
             .into_iter()
-            .find(|it| skipped(it.repair()).is_none()),
-        warnings: warnings(history),
+            .find(|cause| skipped(cause.repair()).is_none()),
+        warnings: warnings(state),
     }
 }
 
-/// Returns each action with the least time between two of its runs. `None` means not now.
-fn actions(history: &History) -> Vec<(Task, Option<Duration>)> {
-    let search = (Task::Search, search_interval(history));
-    if history.is_client {
+/// Returns each action with the minimum interval between its runs. `None` means it does not apply.
+fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
+    let MonitorState { agent, voter, .. } = state;
+    let search = (Task::Search, search_interval(state));
+    if agent.is_client() {
         return vec![search];
     }
-    let is_ready = history.is_proved() && ready(history).is_ok();
-    let record = if history.is_confirmed { SELDOM } else { OFTEN };
-    // In a new cluster, the token is created only when there is a leader. The pauses grow, since
-    // a wrong token stays unknown.
-    let awaits_token = history.is_confirmed && !history.has_tried_token;
-    let leads = history
-        .answer
+    let is_ready = voter.is_verified() && state.ready().is_ok();
+    let record_interval = if voter.is_readiness_recorded() {
+        SAVE_STATE_INTERVAL
+    } else {
+        RETRY_INTERVAL
+    };
+    // In a new cluster, the token is created only once there is a leader. The retries back off,
+    // because a wrong token stays unknown forever.
+    let awaits_token = voter.is_readiness_recorded() && !voter.is_autopilot_attempted();
+    let token_backoff = RETRY_INTERVAL.max(state.now() / 20);
+    let is_leader = agent
+        .answer()
         .leader()
-        .is_some_and(|it| history.cluster.own.contains(&it));
-    let must_mark = leads && history.failover.to_mark().is_some();
+        .is_some_and(|leader| state.replication.view().own.contains(&leader));
+    let must_mark = is_leader && state.failover.pod_to_mark().is_some();
     vec![
         search,
-        (Task::AddToService, Some(OFTEN)),
-        (Task::Record, is_ready.then_some(record)),
+        (Task::AddToService, Some(RETRY_INTERVAL)),
+        (Task::RecordReady, is_ready.then_some(record_interval)),
         (
-            Task::KeepVotes,
-            awaits_token.then_some(OFTEN.max(history.now / 20)),
-        ),
-        (Task::Reintroduce, must_reintroduce(history).then_some(SOON)),
-        (Task::MarkSilentServer, must_mark.then_some(OFTEN)),
-        (
-            Task::TransferFromSlowDisk,
-            must_transfer(history).then_some(TRANSFER_PAUSE),
+            Task::DisableAutopilotCleanup,
+            awaits_token.then_some(token_backoff),
         ),
         (
-            Task::GiveUpLeadership,
-            starved_follower(history).and(Some(CALM)),
+            Task::AnnounceAddress,
+            must_announce_address(state).then_some(MIN_JOIN_INTERVAL),
+        ),
+        (
+            Task::MarkUnreachablePod,
+            must_mark.then_some(RETRY_INTERVAL),
+        ),
+        (
+            Task::ReplaceSlowLeader,
+            is_slow_leader(state).then_some(SLOW_DISK_TRANSFER_INTERVAL),
+        ),
+        (
+            Task::ReplaceStuckLeader,
+            starved_follower(state).and(Some(STUCK_LEADER_TRANSFER_INTERVAL)),
         ),
     ]
 }
 
 /// Returns every cause for a restart that currently applies, the most urgent first.
-fn restarts(history: &History) -> Vec<RestartCause> {
+fn restarts(state: &MonitorState) -> Vec<RestartCause> {
+    let fsync_wait = state.disk.view().waited;
     let mut causes = Vec::new();
-    if must_kill(history) {
-        causes.push(RestartCause::DiskHangs(history.disk.waited.as_secs()));
+    if is_hung_leader(state) {
+        causes.push(RestartCause::DiskHung(fsync_wait.as_secs()));
     }
-    if history.holds(Moved) {
-        causes.extend(history.new_address.map(RestartCause::AddressChanged));
-    }
-    if !may_restart(history) {
+    causes.extend(
+        state
+            .address
+            .confirmed_change()
+            .map(RestartCause::AddressChanged),
+    );
+    if !state.may_restart() {
         return causes;
     }
-    // Consul never tries again to begin a file of its log (raft-wal 0.4.1).
-    if history.lasted(Sealed) >= SEALED_AFTER
-        && history.cluster.position() != Position::Unknown
-        && history.disk.waited < SLOW_WRITE
+    // Consul never retries creating a WAL segment after that has failed once (raft-wal 0.4.1).
+    if state.replication.sealed_for() >= SEALED_AFTER
+        && state.replication.view().position() != Position::Unknown
+        && fsync_wait < SLOW_FSYNC
     {
-        causes.push(RestartCause::VolumeHasSpace);
+        causes.push(RestartCause::LogSealed);
     }
-    // Another member has failed at the leader's address (hashicorp/consul#23533).
-    if history.lasted(MissesLeader) >= STUCK_AFTER && others_keep_up(history) {
-        causes.push(RestartCause::ServerMissesLeader);
+    // Consul drops the leader from its server lookup when another member with the same address
+    // fails (hashicorp/consul#23533).
+    if state.voter.leader_untracked_for() >= STUCK_AFTER && is_majority_caught_up(state) {
+        causes.push(RestartCause::LeaderUntracked);
     }
-    // A search for servers has asked for this, or a leader whose transfer has failed.
-    causes.extend(history.wanted_restart);
+    // Requested by a search for servers, or by a stuck leader whose transfer failed.
+    causes.extend(state.restart.requested());
     causes
 }
 
-pub fn may_restart(history: &History) -> bool {
-    history.now >= history.earliest_restart
+fn is_view_fresh(state: &MonitorState) -> bool {
+    state.finished_within(Task::Query(Query::Cluster), MAX_RESPONSE_AGE)
 }
 
-fn is_view_fresh(history: &History) -> bool {
-    history.has_ended_within(Task::Ask(Question::Cluster), FRESH)
+/// Whether a fresh view shows that a majority is caught up without this server.
+fn is_majority_caught_up(state: &MonitorState) -> bool {
+    is_view_fresh(state) && state.replication.view().majority_keeps_up()
 }
 
-fn others_keep_up(history: &History) -> bool {
-    is_view_fresh(history) && history.cluster.majority_keeps_up()
-}
-
-/// Returns the servers of this cluster that have just stored a write, and that `counts` accepts.
-/// They may have another leader already: a leader whose disk hangs cannot even resign.
-fn witnesses(history: &History, counts: impl Fn(&Witness) -> bool) -> Servers {
-    let voters = history.cluster.voters();
-    history
-        .witnesses
+/// Returns this cluster's voters that have just completed an fsync and match `filter`. They may
+/// already follow another leader, because a leader with a hung disk cannot even step down.
+fn voters_with_working_disk(
+    state: &MonitorState,
+    filter: impl Fn(&PeerDiskStatus) -> bool,
+) -> Servers {
+    if !state.finished_within(Task::QueryPeerDisks, MAX_RESPONSE_AGE) {
+        return Servers::new();
+    }
+    let voters = state.replication.view().voters();
+    state
+        .disk
+        .peers()
         .iter()
-        .filter(|it| counts(it) && history.has_ended_within(Task::AskDisks, FRESH))
-        .filter(|it| it.leader.is_some_and(|leader| voters.contains(&leader)))
-        .filter_map(|it| it.addresses.intersection(&voters).next().copied())
+        .filter(|peer| filter(peer))
+        .filter(|peer| peer.leader.is_some_and(|leader| voters.contains(&leader)))
+        .filter_map(|peer| peer.addresses.intersection(&voters).next().copied())
         .collect()
 }
 
-/// A leader's heartbeats go on while its disk hangs (hashicorp/consul#22064). But if the other
-/// disks hang too, nobody could elect, and the kill would also end all reads.
-fn must_kill(history: &History) -> bool {
-    let History { cluster, disk, .. } = history;
-    // A snapshot file reaches its full size immediately and then shows no progress during its
-    // fsync. Without a device counter, only its size hints at how long that may take.
-    let bytes = match disk.device_idle {
-        Some(_) => history.restore().map_or(0, |snapshot| snapshot.bytes),
-        None => history.snapshot_in_progress().unwrap_or_default(),
-    };
-    let delay = Duration::from_secs(bytes / RESTORE_RATE).min(MAX_RESTORE);
-    let hung = disk.waited.min(history.lasted(Still));
-    disk.timeout.is_some_and(|timeout| hung >= timeout + delay)
+/// Whether this server is a leader with a hung disk that the others could replace.
+///
+/// Such a leader keeps sending heartbeats, so no election starts (hashicorp/consul#22064). If the
+/// other disks are hung too, nobody could be elected, and a kill would only take down reads as well.
+fn is_hung_leader(state: &MonitorState) -> bool {
+    let (cluster, disk) = (state.replication.view(), state.disk.view());
+    let hung_for = disk.waited.min(state.replication.unchanged_for());
+    disk.timeout
+        .is_some_and(|timeout| hung_for >= timeout + snapshot_delay(state))
         && !disk.is_device_progressing()
-        && is_view_fresh(history)
+        && is_view_fresh(state)
         && cluster.leads()
         && cluster.log_end.is_some()
-        && cluster.are_majority(&witnesses(history, |_| true))
+        && cluster.are_majority(&voters_with_working_disk(state, |_| true))
 }
 
-pub fn is_disk_slow(history: &History) -> bool {
-    history.disk.timeout.is_some() && history.disk.busy > DiskView::WINDOW / 2
+/// How much longer than `--disk-timeout` an fsync may take because of a snapshot.
+///
+/// A snapshot file reaches its full size immediately and then shows no progress during its fsync.
+/// Without a device counter, only its size hints at how long that may take. A restore gets the
+/// delay in any case, because a kill would abort it.
+fn snapshot_delay(state: &MonitorState) -> Duration {
+    let log_end = state.replication.log_end();
+    let bytes = match state.disk.view().device_idle {
+        Some(_) => state.disk.restore_size(log_end),
+        None => state.disk.active_snapshot_size(log_end),
+    };
+    Duration::from_secs(bytes.unwrap_or_default() / MIN_SNAPSHOT_RATE).min(MAX_SNAPSHOT_DELAY)
 }
 
-pub fn fast_voters(history: &History) -> Servers {
-    witnesses(history, |it| it.busy.is_some_and(|busy| busy < FAST_DISK))
+/// Returns the voters that have just reported a fast disk.
+pub fn fast_voters(state: &MonitorState) -> Servers {
+    voters_with_working_disk(state, |peer| {
+        peer.busy.is_some_and(|busy| busy < FAST_DISK_MAX_WAIT)
+    })
 }
 
-fn must_transfer(history: &History) -> bool {
-    is_disk_slow(history)
-        && history.cluster.leads()
-        && history.lasted(NoSnapshot) >= DiskView::WINDOW
-        && others_keep_up(history)
-        && history.cluster.are_majority(&fast_voters(history))
+/// Whether this server is a leader whose slow disk holds back a majority with fast disks.
+fn is_slow_leader(state: &MonitorState) -> bool {
+    let cluster = state.replication.view();
+    state.disk.is_slow()
+        && cluster.leads()
+        && state.disk.snapshot_idle_for() >= DiskView::WINDOW
+        && is_majority_caught_up(state)
+        && cluster.are_majority(&fast_voters(state))
 }
 
-/// After a follower has failed to store a write, the leader can stop sending it the log until the
-/// next election (hashicorp/raft#612). Returns the leader's term and this log's end in that case.
-pub fn starved_at(history: &History) -> Option<LogEnd> {
-    let is_starved = history.seal() == history.sealed_at
-        && history.snapshots.as_ref().is_some_and(Vec::is_empty)
-        && history.volume == Volume::Harmless
-        && history.lasted(Behind) >= SEALED_AFTER;
-    history.sealed_at.filter(|_| is_starved)
+/// If this follower is starved, returns the leader's term and the follower's last log index.
+///
+/// After a follower has failed to persist an entry, the leader can stop replicating to it until the
+/// next election (hashicorp/raft#612). The follower is starved if it was restarted after a full
+/// volume and has received nothing since.
+pub fn starved_at(state: &MonitorState) -> Option<LogEnd> {
+    let MonitorState {
+        replication, disk, ..
+    } = state;
+    let is_starved = replication.stall_point() == replication.previous_stall()
+        && disk.has_no_snapshots()
+        && disk.space() == DiskSpace::Ok
+        && replication.stalled_for() >= SEALED_AFTER;
+    replication.previous_stall().filter(|_| is_starved)
 }
 
-/// Returns a voter that this leader starves. Only this term counts, so that one full volume costs
-/// at most one election.
-pub fn starved_follower(history: &History) -> Option<SocketAddr> {
-    let cluster = &history.cluster;
+/// If this server is the leader, returns a voter that it [starves](starved_at). Only reports from
+/// the current term count, so one full volume causes at most one election.
+pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
+    let (cluster, disk) = (state.replication.view(), &state.disk);
     let term = cluster.term()?;
-    let can_start_again = history.volume != Volume::Full && history.disk.waited < SLOW_WRITE;
-    if history.witnesses.is_empty() || !cluster.leads() || !can_start_again || !may_restart(history)
+    let would_survive_restart = disk.space() != DiskSpace::Full && disk.view().waited < SLOW_FSYNC;
+    if disk.peers().is_empty() || !cluster.leads() || !would_survive_restart || !state.may_restart()
     {
         return None;
     }
-    let starved = witnesses(history, |it| {
-        it.leader == cluster.answer.leader() && it.starved_at.is_some_and(|(at, _)| at == term)
+    let starved = voters_with_working_disk(state, |peer| {
+        peer.leader == cluster.answer.leader() && peer.starved_at.is_some_and(|(at, _)| at == term)
     });
     starved.intersection(&cluster.behind()).next().copied()
 }
 
-/// Unless a server's old address has left, the others accept a new one only 30 s after the failure.
-/// Then a join tells them at once, while gossip can take another minute.
-fn must_reintroduce(history: &History) -> bool {
-    let is_unlisted = history.vote_unknown.is_some()
-        || matches!(&history.vote, Some(Err(failure)) if failure.reason == Reason::NotAVoter);
-    is_unlisted && history.has_leader() && !history.is_confirmed && history.now >= NOTICE_AFTER
+/// Whether this server has started at an address that the leader does not list yet.
+///
+/// Unless the old address has left, peers accept a new one only 30 s after the failure. From then
+/// on a join updates them immediately, whereas gossip can take another minute.
+fn must_announce_address(state: &MonitorState) -> bool {
+    state.voter.may_be_unlisted()
+        && state.agent.has_leader()
+        && !state.voter.is_readiness_recorded()
+        && state.now() >= REACT_AFTER
 }
 
-/// The pauses between searches double. Those of a server stay short, since there may be no cluster
-/// without it.
-fn search_interval(history: &History) -> Option<Duration> {
-    let is_alone = history.peers.len() == 1 && history.peers.is_subset(&history.cluster.own);
-    let first = if is_alone {
-        LONE_ELECTION
+/// The interval between searches for servers, with exponential backoff. `None` until the agent has
+/// been disconnected for longer than an election takes.
+fn search_interval(state: &MonitorState) -> Option<Duration> {
+    let MonitorState {
+        agent, replication, ..
+    } = state;
+    let peers = replication.peers();
+    let is_only_peer = peers.len() == 1 && peers.is_subset(&replication.view().own);
+    let initial_delay = if is_only_peer {
+        SINGLE_SERVER_ELECTION_TIMEOUT
     } else {
-        NOTICE_AFTER
+        REACT_AFTER
     };
-    let longest = if history.is_client { RARE } else { CALM };
-    let lost = history.lasted(Lost).saturating_sub(history.spread);
-    (lost >= first).then(|| (lost / 2).clamp(SOON, longest))
+    let max_interval = if agent.is_client() {
+        MAX_CLIENT_SEARCH_INTERVAL
+    } else {
+        MAX_SERVER_SEARCH_INTERVAL
+    };
+    let elapsed = agent
+        .disconnected_for()
+        .saturating_sub(agent.search_jitter());
+    (elapsed >= initial_delay).then(|| (elapsed / 2).clamp(MIN_JOIN_INTERVAL, max_interval))
 }
 
-/// `answer` is the agent's answer after the search. `are_led` says whether the servers that were
-/// found have a leader, and is `None` if none of them has told.
-pub fn after_search(history: &History, answer: Answer, are_led: Option<bool>) -> AfterSearch {
-    if !history.is_client {
+/// Decides what follows a search. `answer` is the result of a leader query made after the search.
+/// `servers_have_leader` is `None` if none of the discovered servers responded.
+pub fn after_search(
+    state: &MonitorState,
+    answer: Answer,
+    servers_have_leader: Option<bool>,
+) -> AfterSearch {
+    let agent = &state.agent;
+    if !agent.is_client() {
         return AfterSearch::Join;
     }
-    // Gossip can reject a server that has returned at another address, until the client restarts.
-    let is_stuck = history
-        .joined_at
-        .is_some_and(|at| at + STUCK_AFTER <= history.now);
-    match (answer, are_led) {
+    // A client's gossip can keep rejecting a server that returned at another address until the
+    // client restarts.
+    let is_stuck = agent
+        .joined_at()
+        .is_some_and(|at| at + STUCK_AFTER <= state.now());
+    match (answer, servers_have_leader) {
         (Answer::Refused | Answer::Limited | Answer::Unknown, _) => AfterSearch::Wait,
-        (Answer::Leader(_), _) if history.not_a_member.is_some() => AfterSearch::Join,
-        (Answer::Leader(_), _) if history.no_server_alive.is_none() => AfterSearch::Wait,
-        (_, Some(true)) if is_stuck && may_restart(history) => AfterSearch::Restart,
-        // The client reaches a server. Each join would send all members both ways.
+        (Answer::Leader(_), _) if agent.not_in_catalog().is_some() => AfterSearch::Join,
+        (Answer::Leader(_), _) if agent.no_server_alive().is_none() => AfterSearch::Wait,
+        (_, Some(true)) if is_stuck && state.may_restart() => AfterSearch::Restart,
+        // The client already reaches a server, and each join exchanges the full member list.
         (Answer::NoLeader, Some(false)) => AfterSearch::Wait,
-        (Answer::NoLeader, None) if history.has_joined => AfterSearch::Wait,
+        (Answer::NoLeader, None) if agent.has_joined() => AfterSearch::Wait,
         _ => AfterSearch::Join,
     }
 }
 
-fn is_stalled(history: &History) -> bool {
-    history.lasted(Behind) >= UNREADY_AFTER && history.cluster.position() == Position::Behind
-}
-
-/// After `consul snapshot restore`, the logs of all followers stand still. They must stay ready.
-pub fn must_withdraw(history: &History) -> bool {
-    is_stalled(history) && history.cluster.majority_keeps_up()
-}
-
-/// Whether a server that was ready, and now fails its check, also fails `/serving`.
-pub fn must_leave_services(history: &History) -> bool {
-    history.is_withdrawn
-        || history.lasted(CutOff) >= CUT_OFF_AFTER
-        || history.lasted(Unready) >= UNREADY_AFTER
-}
-
-/// `/joined`. It does not ask whether the servers list a client: after a restore, their list is
-/// wrong for up to a minute, so all clients would fail at once.
-pub fn joined(history: &History) -> ProbeResult {
-    let line = match history.answer {
-        Answer::Limited if history.is_client => "the agent limits its requests".to_owned(),
-        _ => format!("leader {}", leader(history)?),
-    };
-    history
-        .no_server_alive
-        .clone()
-        .map_or(Ok(format!("joined: {line}")), Err)
-}
-
-/// `/ready`. A vote that was proved for this agent counts until another answer is known.
-pub fn ready(history: &History) -> ProbeResult {
-    if history.is_client {
-        return joined(history);
-    }
-    if history.is_withdrawn {
-        return Err(not_storing(&history.disk));
-    }
-    let leader = leader(history)?;
-    let vote = history.vote.clone().ok_or_else(|| unanswered(history))??;
-    history
-        .not_forwarding
-        .clone()
-        .map_or(Ok(format!("{vote}, leader {leader}")), Err)
-}
-
-/// `/serving`.
-pub fn serving(history: &History) -> ProbeResult {
-    match ready(history) {
-        Err(failure) if history.serves => {
-            Ok(format!("still serving: {}: {failure}", failure.reason))
-        }
-        answer => answer,
-    }
-}
-
-/// `/live`. A missing leader never fails it.
-pub fn live(history: &History) -> ProbeResult {
-    match &history.live {
-        _ if history.disk.hangs() => {
-            Ok("live: the disk hangs, and a restart would not help".into())
-        }
-        Some(answer) => answer.clone(),
-        None => Ok("live: the agent has not answered yet".into()),
-    }
-}
-
-fn leader(history: &History) -> Result<SocketAddr, Failure> {
-    match history.answer {
-        Answer::Leader(leader) => Ok(leader),
-        Answer::NoLeader => Err(Failure::new(Reason::NoLeader, "no leader is known")),
-        Answer::NoServer => {
-            let message = format!("no leader is known: {}", unanswered(history));
-            Err(Failure::new(Reason::NoLeader, message))
-        }
-        _ => Err(unanswered(history)),
-    }
-}
-
-fn unanswered(history: &History) -> Failure {
-    let failure = history.api_failure.clone().or(history.vote_unknown.clone());
-    failure.unwrap_or(Failure::new(
-        Reason::AgentUnavailable,
-        "the agent has not answered yet",
-    ))
-}
-
-pub fn not_storing(disk: &DiskView) -> Failure {
-    let cause = match &disk.error {
-        Some(error) => format!("writes to its volume fail with: {error}"),
-        None => "see whether its disk hangs or is full".to_owned(),
-    };
-    let message =
-        format!("this server lacks writes that a majority has, and stores nothing: {cause}");
-    Failure::new(Reason::NotStoring, message)
-}
-
-fn warnings(history: &History) -> Vec<Failure> {
-    let History { disk, volume, .. } = history;
+fn warnings(state: &MonitorState) -> Vec<Failure> {
+    let MonitorState {
+        replication, disk, ..
+    } = state;
     let mut warnings = Vec::new();
-    if [ApiRefuses, ApiFails, VoteUnknown]
-        .iter()
-        .any(|it| history.lasted(*it) >= NOTICE_AFTER)
+    if state.agent.http_unavailable_for() >= REACT_AFTER
+        || state.voter.inconclusive_for() >= REACT_AFTER
     {
-        warnings.push(unanswered(history));
+        warnings.push(state.unavailable());
     }
-    if *volume == Volume::Full {
-        let message = "the volume is almost full, so Consul may be unable to write its log";
+    if disk.space() == DiskSpace::Full {
+        let message = "the volume is almost full, so Consul may be unable to write its Raft log";
         warnings.push(Failure::new(Reason::VolumeNotWritable, message));
     }
-    if disk.hangs() {
-        let message = format!(
-            "a write to the volume has not returned for {} s",
-            disk.waited.as_secs()
-        );
+    if disk.view().hangs() {
+        let seconds = disk.view().waited.as_secs();
+        let message = format!("an fsync on the volume has been pending for {seconds} s");
         warnings.push(Failure::new(Reason::DiskHangs, message));
     }
-    let could_store = disk.busy < FAST_DISK && disk.error.is_none() && *volume == Volume::Harmless;
-    if history.is_withdrawn {
-        warnings.push(not_storing(disk));
-    } else if is_stalled(history) && could_store && history.holds(NoSnapshot) {
-        let message = "the leader's heartbeats arrive, but its entries reach neither this server nor \
-                       a majority. This server's disk works: see whether the network drops large \
-                       packets";
+    let is_disk_healthy =
+        disk.is_fast() && disk.view().error.is_none() && disk.space() == DiskSpace::Ok;
+    if replication.is_not_storing() {
+        warnings.push(not_storing(disk.view()));
+    } else if replication.is_stall_overdue() && is_disk_healthy && disk.is_snapshot_idle() {
+        let message = "the leader's heartbeats arrive, but its log entries reach neither this \
+                       server nor a majority. This server's disk is healthy: check whether the \
+                       network drops large packets (MTU)";
         warnings.push(Failure::new(Reason::NotReplicated, message));
     }
     warnings

@@ -1,11 +1,10 @@
-//! The search for servers, while the agent has lost the cluster.
+//! Discovers and joins servers while the agent is disconnected from the cluster.
 //!
-//! Consul resolves `retry_join` only when it starts (hashicorp/consul#3902). So without convene, a
-//! client would be lost if all servers got new addresses. A server that found no other server at
-//! its start would be lost too.
+//! Consul resolves `retry_join` only at startup (hashicorp/consul#3902). Without this search, a
+//! client would stay disconnected after all servers change their addresses, and so would a server
+//! that found no peers when it started.
 
 use super::Monitor;
-use super::history::Condition;
 use super::restart_cause::RestartCause;
 use super::rules::{self, AfterSearch};
 use crate::server::cluster::marker::Marker;
@@ -28,31 +27,33 @@ impl Monitor {
     pub(super) async fn search(&self) {
         let Context { config, kube, .. } = &*self.context;
         if let Some(restart) = bootstrap_expect_changed(&self.context).await {
-            return self.want_restart(restart);
+            return self.state().request_restart(restart);
         }
-        let not_joined = rules::joined(&self.history()).err();
-        let Some(obstacle) = not_joined.or(self.history().not_a_member.clone()) else {
+        let not_joined = self.state().joined().err();
+        let Some(failure) = not_joined.or(self.state().agent.not_in_catalog().cloned()) else {
             return;
         };
-        let waited_s = self.history().lasted(Condition::Lost).as_secs();
-        warn!(reason = %obstacle.reason, waited_s, "{obstacle}; searching for servers");
+        let waited_s = self.state().agent.disconnected_for().as_secs();
+        warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
         let discovery = discover(config, kube, &self.context.own_addresses()).await;
-        // The servers may have elected by now. And a client with slow servers has not lost them.
+        // Query again, with a long timeout: an election may have finished in the meantime, and a
+        // client whose servers are merely slow is not disconnected.
         let leader = config.agent_client.leader_patiently().await;
         let discovered = discovery
             .in_cluster()
             .map(|(_, view)| view.leader.is_some())
             .max();
-        let are_led = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
-        self.history().note_search(are_led);
-        let next = rules::after_search(&self.history(), answer_of(&leader), are_led);
+        let have_leader = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
+        self.state().agent.record_search(have_leader);
+        let next = rules::after_search(&self.state(), answer_of(&leader), have_leader);
         match next {
             AfterSearch::Wait => return,
             AfterSearch::Join => {}
             AfterSearch::Restart => {
-                self.want_restart(RestartCause::ClientSeesNoLeader);
+                self.state()
+                    .request_restart(RestartCause::ClientDisconnected);
                 // Without auto-repair, the agent keeps running and another join is its only chance.
-                if self.history().auto_repair.is_enabled() {
+                if self.state().auto_repair.is_enabled() {
                     return;
                 }
             }
@@ -61,17 +62,17 @@ impl Monitor {
             return;
         }
         let addresses = discovery.join_addresses(config);
-        // All addresses count, since one may be a Service that leads back to this server.
+        // Join every address, because one of them may be a Service that routes back to this server.
         for result in join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
-                    self.history().note_join(are_led);
+                    self.state().record_join(have_leader);
                 }
                 Some(Err(error))
                     if config.role == Role::Client && error.is_about_ended_gossip() =>
                 {
-                    self.want_restart(RestartCause::GossipEnded);
+                    self.state().request_restart(RestartCause::GossipShutDown);
                 }
                 _ => {}
             }
@@ -89,7 +90,7 @@ impl Monitor {
         } else if addresses.is_empty() {
             warn!(
                 reason = %Reason::NoServerFound, failures,
-                "found no server to join; searching again later"
+                "found no server to join; will retry"
             );
         }
     }
@@ -119,8 +120,8 @@ fn servers_have_leader(
     discovered
 }
 
-/// Asks for a restart if the StatefulSet was scaled before a cluster had formed: the agent then
-/// needs a new `bootstrap_expect`.
+/// Returns a restart cause if the StatefulSet was scaled before a cluster had formed, in which case
+/// the agent needs a new `bootstrap_expect`.
 async fn bootstrap_expect_changed(context: &Context) -> Option<RestartCause> {
     let state = context.state();
     let old = state.bootstrap_expect.filter(|_| !state.in_cluster)?;

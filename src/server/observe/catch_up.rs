@@ -5,7 +5,7 @@
 //! reported this leader. Once reached, the check passes until the agent restarts. The progress is
 //! stored on the volume, because each `convene check ready` is a new process.
 
-use super::vote::{NotProved, no};
+use super::check_error::{VoterCheckError, failed};
 use super::{Local, port};
 use crate::volume::{DataDir, LOG_APPLIED};
 use convene_consul::AgentSelf;
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 /// The maximum number of entries that Raft hands to the FSM in one batch (`MaxAppendEntries` in
 /// hashicorp/raft).
-const BATCH: u64 = 64;
+const MAX_BATCH_SIZE: u64 = 64;
 /// The delay between two samples, long enough for the agent to apply one batch.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,14 +42,14 @@ impl CatchUp {
 
 /// A sample of how far the agent has applied its log.
 #[derive(Clone, Copy)]
-struct Applied {
+struct FsmSample {
     /// The last index that was handed to the FSM. The entry may still be queued.
     index: u64,
     /// The number of batches in the FSM's queue.
     pending: u64,
 }
 
-impl Applied {
+impl FsmSample {
     fn of(agent: &AgentSelf) -> Option<Self> {
         Some(Self {
             index: agent.raft("applied_index")?,
@@ -62,15 +62,15 @@ impl Applied {
     /// A batch is dequeued before it is applied, so a single sample with an empty queue proves
     /// nothing. Under constant load the queue may never be empty, so the check also passes once the
     /// index is beyond `log_end` by more than the queued entries.
-    fn has(self, later: Self, log_end: u64) -> bool {
+    fn has_applied(self, later: Self, log_end: u64) -> bool {
         let is_idle = self.index >= log_end && self.pending == 0 && later.pending == 0;
-        let unfinished = (later.pending + 1) * BATCH;
+        let unfinished = (later.pending + 1) * MAX_BATCH_SIZE;
         is_idle || later.index.saturating_sub(unfinished) >= log_end
     }
 }
 
 /// Whether an earlier check found the running agent ready, and no later one contradicted it.
-pub fn was_proved(local: &Local, data: &DataDir) -> bool {
+pub fn has_passed_before(local: &Local, data: &DataDir) -> bool {
     let sockets = sockets(local);
     CatchUp::read(data)
         .is_some_and(|known| known.is_applied && known.agent.iter().any(|it| sockets.contains(it)))
@@ -96,25 +96,25 @@ pub(super) async fn check(
     described: Option<&AgentSelf>,
     leader: SocketAddr,
     data: &DataDir,
-) -> Result<(), NotProved> {
+) -> Result<(), VoterCheckError> {
     let agent = described
         .and_then(AgentSelf::server_socket)
         .map_or_else(|| sockets(local), names_at);
     let log_end = match CatchUp::read(data).filter(|known| known.agent == agent) {
         Some(known) if known.is_applied => return Ok(()),
         Some(known) if known.leader == Some(leader) => known.log_end,
-        _ => leaders_index(local, described, leader)
+        _ => leader_last_index(local, described, leader)
             .await
             .unwrap_or_default(),
     };
-    let (index, is_applied) = match described.and_then(Applied::of) {
+    let (index, is_applied) = match described.and_then(FsmSample::of) {
         Some(applied) if applied.index < log_end => (applied.index, false),
         Some(applied) => {
             sleep(SAMPLE_INTERVAL).await;
-            let later = Applied::of(&local.agent.describe().await?);
+            let later = FsmSample::of(&local.agent.describe().await?);
             (
                 applied.index,
-                later.is_some_and(|later| applied.has(later, log_end)),
+                later.is_some_and(|later| applied.has_applied(later, log_end)),
             )
         }
         None => {
@@ -139,12 +139,12 @@ pub(super) async fn check(
         "this server is still catching up with the leader's log, so its stale reads are \
          incomplete: it has reached index {index} of {log_end}"
     );
-    no(Reason::NotCaughtUp, &message)
+    failed(Reason::NotCaughtUp, &message)
 }
 
 /// The leader's last log index. Falls back to this server's commit index if the leader does not
 /// respond.
-async fn leaders_index(
+async fn leader_last_index(
     local: &Local,
     described: Option<&AgentSelf>,
     leader: SocketAddr,
@@ -172,9 +172,9 @@ mod tests {
             ((500, 3), (356, 3), true),
             ((500, 3), (355, 3), false),
         ] {
-            let applied = |(index, pending)| Applied { index, pending };
+            let applied = |(index, pending)| FsmSample { index, pending };
             assert_eq!(
-                applied(first).has(applied(later), 100),
+                applied(first).has_applied(applied(later), 100),
                 expected,
                 "{first:?} {later:?}"
             );

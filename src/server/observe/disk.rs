@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A handle to the background threads that measure the disk. The default starts no threads and
 /// always reports a healthy disk.
 #[derive(Clone, Default)]
-pub struct Disk {
+pub struct DiskWatcher {
     history: watch::Sender<FsyncHistory>,
     timeout: Duration,
 }
@@ -33,10 +33,10 @@ struct FsyncHistory {
     device_progress: Option<Instant>,
 }
 
-impl Disk {
+impl DiskWatcher {
     /// Starts measuring the volume at `data`. A `timeout` of zero means that it never counts as
     /// hung.
-    pub fn watch(data: DataDir, timeout: Duration) -> Self {
+    pub fn start(data: DataDir, timeout: Duration) -> Self {
         let this = Self {
             timeout,
             ..Self::default()
@@ -83,7 +83,7 @@ impl Disk {
     }
 
     /// Waits until an fsync has exceeded the timeout and the block device makes no progress.
-    pub async fn until_hangs(&self) {
+    pub async fn until_hung(&self) {
         loop {
             let view = self.view();
             if view.hangs() && !view.is_device_progressing() {
@@ -94,7 +94,7 @@ impl Disk {
     }
 
     /// Waits until an fsync that starts after this call has returned.
-    pub async fn next_write(&self) {
+    pub async fn next_fsync(&self) {
         let now = Instant::now();
         let mut history = self.history.subscribe();
         let _ = history
@@ -135,7 +135,7 @@ mod tests {
             ("busy device", ago(21), ago(0), false),
             ("idle device", None, ago(21), false),
         ] {
-            let disk = Disk {
+            let disk = DiskWatcher {
                 history: watch::Sender::new(FsyncHistory {
                     pending,
                     device_progress,
@@ -143,7 +143,7 @@ mod tests {
                 }),
                 timeout: Duration::from_secs(20),
             };
-            let is_hung = disk.until_hangs().now_or_never().is_some();
+            let is_hung = disk.until_hung().now_or_never().is_some();
             assert_eq!(is_hung, expected, "{case}");
         }
     }

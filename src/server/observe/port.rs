@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Whether the kernel at this address responds to a TCP connect, which it does under any load. A
 /// refusal is a response too. `None` if the attempt failed locally, for example for lack of file
 /// descriptors.
-pub async fn node_lives(server: SocketAddr, limit: Duration) -> Option<bool> {
+pub async fn is_host_reachable(server: SocketAddr, limit: Duration) -> Option<bool> {
     let Ok(connected) = timeout(limit, TcpStream::connect(server)).await else {
         return Some(false);
     };

@@ -1,31 +1,13 @@
 //! Checks whether this server is a voter that has applied the log. Also detects when the responding
 //! agent belongs to another server.
 
-use super::{Local, catch_up, check_members, unavailable};
+use super::check_error::{VoterCheckError, failed};
+use super::{Local, catch_up, check_members};
 use crate::settings::Config;
 use crate::volume::{DataDir, State};
 use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use std::net::{IpAddr, SocketAddr};
-
-/// Why a check has not shown that this server is a healthy voter.
-#[derive(Debug)]
-pub enum NotProved {
-    /// It is none.
-    No(Failure),
-    /// A call has failed.
-    Unknown(Failure),
-}
-
-impl From<Error> for NotProved {
-    fn from(error: Error) -> Self {
-        Self::Unknown(unavailable(&error))
-    }
-}
-
-pub(super) fn no<T>(reason: Reason, message: &str) -> Result<T, NotProved> {
-    Err(NotProved::No(Failure::new(reason, message)))
-}
 
 /// Fails if the response came from another server's agent. This can happen if `CONSUL_HTTP_ADDR`
 /// points to a Service.
@@ -47,7 +29,7 @@ pub fn check_name(agent: &AgentSelf, state: Option<&State>) -> Result<(), Failur
 /// Checks that the leader lists this server as a voter at its current address, and that the server
 /// has applied the leader's log. If the token may not read the Raft configuration, being a Raft
 /// peer is sufficient. Returns a one-line summary for the user.
-pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotProved> {
+pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, VoterCheckError> {
     let agent = &config.agent_client;
     let data = DataDir::open(&config.data_dir).ok();
     let state = data
@@ -64,7 +46,7 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
                 && is_token_known(&configuration)
                 && !agent.leader_lacks_acls().await =>
         {
-            return no(
+            return failed(
                 Reason::NotCaughtUp,
                 "this server has not applied the leader's log yet: only the leader knows convene's \
                  ACL token",
@@ -74,10 +56,12 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
         described => Some(described?),
     };
     if let Some(described) = &described {
-        check_name(described, Some(&state)).map_err(NotProved::No)?;
+        check_name(described, Some(&state)).map_err(VoterCheckError::Failed)?;
         // Without a state file, convene assumes a server, so this may turn out to be a client.
         if !described.config.server {
-            check_members(agent).await.map_err(NotProved::No)?;
+            check_members(agent)
+                .await
+                .map_err(VoterCheckError::Failed)?;
             return Ok("joined: a client".to_owned());
         }
         // The commit index stays 0 until log entries arrive. Heartbeats alone do not advance it.
@@ -85,39 +69,39 @@ pub async fn check(config: &Config, leader: SocketAddr) -> Result<String, NotPro
             .raft("commit_index")
             .is_none_or(|index| index == 0)
         {
-            return no(
+            return failed(
                 Reason::NotCaughtUp,
                 "the leader's log has not reached this server yet",
             );
         }
     }
-    let line = membership(agent, &state, described.as_ref(), configuration).await;
-    match (&line, &data) {
+    let summary = check_membership(agent, &state, described.as_ref(), configuration).await;
+    match (&summary, &data) {
         (Ok(_), Some(data)) => {
             let local = Local::new(config, state.advertise);
             catch_up::check(&local, described.as_ref(), leader, data).await?;
         }
-        (Err(NotProved::No(_)), Some(data)) => catch_up::forget(data),
+        (Err(VoterCheckError::Failed(_)), Some(data)) => catch_up::forget(data),
         _ => {}
     }
-    line
+    summary
 }
 
 /// Whether a response proves that Consul knows the token, even if it lacks a permission.
-fn is_token_known<T>(answer: &Result<T, Error>) -> bool {
-    match answer {
+fn is_token_known<T>(response: &Result<T, Error>) -> bool {
+    match response {
         Ok(_) => true,
         Err(error) => error.is_denied() && !error.is_unknown_token(),
     }
 }
 
 /// Checks this server's voter status, as far as the token permits. Returns a one-line summary.
-async fn membership(
+async fn check_membership(
     agent: &AgentClient,
     state: &State,
     described: Option<&AgentSelf>,
     configuration: Result<Vec<RaftServer>, Error>,
-) -> Result<String, NotProved> {
+) -> Result<String, VoterCheckError> {
     let own = described.and_then(|described| described.member.as_ref()?.ip());
     let own: Option<IpAddr> = own.or(state.advertise);
     let error = match configuration {
@@ -126,14 +110,14 @@ async fn membership(
                 Some(described) => server.id == described.config.node_id,
                 None => state.node_name.as_ref() == Some(&server.node),
             });
-            return votes(this, own);
+            return check_entry(this, own);
         }
         Err(error) if error.is_denied() => error,
         Err(error) => return Err(error.into()),
     };
     let peers = agent.raft_peers().await?;
     if own.is_some_and(|own| !peers.iter().any(|peer| peer.ip() == own)) {
-        return no(Reason::NotAVoter, "this server is not a Raft peer");
+        return failed(Reason::NotAVoter, "this server is not a Raft peer");
     }
     let hint = if error.is_unknown_token() {
         "Consul does not know convene's ACL token: after you restore a snapshot, only the \
@@ -145,7 +129,10 @@ async fn membership(
 }
 
 /// Checks this server's entry in the leader's Raft configuration against its `own` address.
-fn votes(server: Option<&RaftServer>, own: Option<IpAddr>) -> Result<String, NotProved> {
+fn check_entry(
+    server: Option<&RaftServer>,
+    own: Option<IpAddr>,
+) -> Result<String, VoterCheckError> {
     let message = match server {
         None => "this server is not in the leader's Raft configuration",
         Some(server) if !server.voter => {
@@ -161,5 +148,5 @@ fn votes(server: Option<&RaftServer>, own: Option<IpAddr>) -> Result<String, Not
         }
         Some(_) => return Ok("ready: a voter".to_owned()),
     };
-    no(Reason::NotAVoter, message)
+    failed(Reason::NotAVoter, message)
 }

@@ -8,10 +8,9 @@
 //! Every probe responds within a second, using the results that are available by then.
 
 use super::http::serve;
-use crate::server::monitor::history::{Condition, ProbeResult};
-use crate::server::monitor::observer::{Observer, Probe};
-use crate::server::monitor::witnesses::testify;
-use crate::server::thread::despite_panics;
+use crate::server::executor::restart_on_panic;
+use crate::server::monitor::disk_status::disk_status;
+use crate::server::monitor::observer::{AgentObserver, Probe};
 use convene_report::metrics::{METRICS, TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
 use hyper::header::CONTENT_TYPE;
@@ -68,7 +67,7 @@ impl FromStr for ProbePort {
 pub struct Probes {
     obstacle: watch::Receiver<Option<Failure>>,
     /// Replaced for each run of the agent, so that no result outlives the agent it came from.
-    pub observer: watch::Sender<Arc<Observer>>,
+    pub observer: watch::Sender<Arc<AgentObserver>>,
 }
 
 /// Binds the port, retrying until that succeeds. With `hostNetwork`, another Pod on the node may
@@ -106,21 +105,21 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
         "live" => (TEXT, probes.evaluate(Probe::Live).await),
         "joined" => (TEXT, probes.evaluate(Probe::Joined).await),
         "metrics" => {
-            let history = observer.history();
+            let state = observer.state();
             METRICS
                 .disk_wait
-                .set(history.disk.waited.as_secs().cast_signed());
+                .set(state.disk.view().waited.as_secs().cast_signed());
             METRICS
                 .log_stalled
-                .set(history.lasted(Condition::Behind).as_secs().cast_signed());
+                .set(state.replication.stalled_for().as_secs().cast_signed());
             METRICS.set_waiting(probes.obstacle.borrow().as_ref().map(|it| it.reason));
             (METRICS_TYPE, Ok(METRICS.text()))
         }
         "disk" => (
             JSON,
-            testify(&observer)
+            disk_status(&observer)
                 .await
-                .map(|witness| json!(witness).to_string()),
+                .map(|status| json!(status).to_string()),
         ),
         LEADER | RAFT_PEERS => match observer.config.agent_client.json(&format!("/{path}")).await {
             Ok(body) => (JSON, Ok(body.to_string())),
@@ -156,7 +155,7 @@ impl Probes {
     pub fn start(
         port: Option<ProbePort>,
         obstacle: watch::Receiver<Option<Failure>>,
-        observer: Arc<Observer>,
+        observer: Arc<AgentObserver>,
     ) -> Self {
         let this = Self {
             obstacle,
@@ -164,7 +163,9 @@ impl Probes {
         };
         if let Some(port) = port {
             let probes = this.clone();
-            tokio::spawn(despite_panics("probes", move || probes.clone().serve(port)));
+            tokio::spawn(restart_on_panic("probes", move || {
+                probes.clone().serve(port)
+            }));
         }
         this
     }
@@ -176,7 +177,7 @@ impl Probes {
         .await;
     }
 
-    async fn evaluate(&self, probe: Probe) -> ProbeResult {
+    async fn evaluate(&self, probe: Probe) -> Result<String, Failure> {
         match self.obstacle.borrow().clone() {
             Some(_) if probe == Probe::Live => {
                 return Ok("live: waiting to start the agent\n".to_owned());
@@ -188,7 +189,7 @@ impl Probes {
         let observer = self.observer.borrow().clone();
         let refreshed = tokio::spawn(async move { observer.refresh(probe).await });
         let _ = timeout(REFRESH_TIMEOUT, refreshed).await;
-        Ok(self.observer.borrow().answer(probe)? + "\n")
+        Ok(self.observer.borrow().evaluate(probe)? + "\n")
     }
 }
 

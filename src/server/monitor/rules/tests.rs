@@ -1,4 +1,4 @@
-//! Tables of cases for the rules about disks.
+//! Table tests for the disk and replication rules, and the fixtures for all rule tests.
 
 mod auto_repair;
 mod probes;
@@ -7,32 +7,32 @@ mod slow_disks;
 
 use super::Position::{Behind, Leads, Level, NoLeader, Unknown};
 use super::*;
-use crate::server::observe::vote::NotProved;
+use crate::server::observe::check_error::VoterCheckError;
 use crate::server::quorum::tests::{at, healthy, servers};
 use crate::server::view::ClusterView;
 use crate::volume::Snapshot;
 
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(20));
 
-/// The server in one second of a case.
+/// The server's condition during one second of a scenario.
 #[derive(Clone, Copy)]
-struct Second {
+struct Sample {
     position: Position,
-    /// The index of the last entry. 0 means unknown.
+    /// The last log index. 0 means unknown.
     log: u64,
-    /// The size of this agent's snapshot. 0 means none.
+    /// The size of the running agent's snapshot. 0 means no snapshot, and `None` means unknown.
     snapshot: Option<u64>,
     /// The term and the index of that snapshot.
     snapshot_at: LogEnd,
     is_full: bool,
-    /// How many seconds convene's write has waited.
+    /// How many seconds convene's fsync has been pending.
     disk: u64,
 }
 
-/// Returns the server in each second.
-type Case = fn(u64) -> Second;
+/// A scenario, which maps each second to a sample.
+type Case = fn(u64) -> Sample;
 
-const IDLE: Second = Second {
+const IDLE: Sample = Sample {
     position: Level,
     log: 1,
     snapshot: Some(0),
@@ -41,7 +41,7 @@ const IDLE: Second = Second {
     disk: 0,
 };
 
-impl Second {
+impl Sample {
     fn at(self, position: Position) -> Self {
         Self { position, ..self }
     }
@@ -61,7 +61,7 @@ impl Second {
         }
     }
 
-    /// What server 0 of three sees. The other two keep up.
+    /// The view of server 0 in a cluster of three, whose other two servers are caught up.
     fn view(self) -> ClusterView {
         let mut view = healthy(3, 0, u8::from(self.position != Leads));
         view.log_end = (self.log > 0).then_some((1, self.log));
@@ -89,6 +89,10 @@ fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+fn client() -> MonitorState {
+    MonitorState::for_client(Duration::ZERO)
+}
+
 fn failure() -> Failure {
     Failure::new(Reason::AgentUnavailable, "")
 }
@@ -103,8 +107,8 @@ fn disk(waited: u64, timeout: Option<Duration>) -> DiskView {
     }
 }
 
-fn witness(number: u8, leader: Option<u8>) -> Witness {
-    Witness {
+fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
+    PeerDiskStatus {
         addresses: servers(&[100 + number, number]),
         leader: leader.map(at),
         starved_at: None,
@@ -112,18 +116,19 @@ fn witness(number: u8, leader: Option<u8>) -> Witness {
     }
 }
 
-/// Returns the first second of 20 minutes in which a condition `holds`. The condition may first
-/// change what is known.
-fn first(
+/// Plays a scenario for 20 minutes, and returns the first second in which `holds` returns true.
+/// `holds` may modify the state before it evaluates its condition.
+fn first_second(
     case: Case,
     timeout: Option<Duration>,
-    holds: impl Fn(&mut History) -> bool,
+    holds: impl Fn(&mut MonitorState) -> bool,
 ) -> Option<u64> {
-    let mut history = History::default();
+    let mut state = MonitorState::default();
     (0..150).chain((150..1200).step_by(10)).find(|second| {
         let server = case(*second);
-        (history.now, history.disk) = (seconds(*second), disk(server.disk, timeout));
-        history.note_space(server.is_full);
+        state.advance_to(seconds(*second));
+        state.disk.record_view(disk(server.disk, timeout));
+        state.record_space(server.is_full);
         if let Some(bytes) = server.snapshot {
             let (term, index) = server.snapshot_at;
             let snapshot = Snapshot {
@@ -132,34 +137,38 @@ fn first(
                 bytes,
                 is_partial: false,
             };
-            history.note_snapshots(Vec::from_iter((bytes > 0).then_some(snapshot)));
+            state.record_snapshots(Vec::from_iter((bytes > 0).then_some(snapshot)));
         }
-        history.note_cluster(server.view());
-        history.witnesses = vec![witness(1, Some(0)), witness(2, Some(0))];
-        history.end(Task::Ask(Question::Cluster));
-        history.end(Task::AskDisks);
-        holds(&mut history)
+        state.record_cluster(server.view());
+        state
+            .disk
+            .record_peers(vec![peer_disk(1, Some(0)), peer_disk(2, Some(0))]);
+        state.finish_task(Task::Query(Query::Cluster));
+        state.finish_task(Task::QueryPeerDisks);
+        holds(&mut state)
     })
 }
 
-fn ends(history: &mut History) -> bool {
-    matches!(decide(history).restart, Some(RestartCause::DiskHangs(_)))
+fn kills(state: &mut MonitorState) -> bool {
+    matches!(decide(state).restart, Some(RestartCause::DiskHung(_)))
 }
 
-fn restarts(history: &mut History) -> bool {
-    decide(history).restart == Some(RestartCause::VolumeHasSpace)
+fn restarts_for_sealed_log(state: &mut MonitorState) -> bool {
+    decide(state).restart == Some(RestartCause::LogSealed)
 }
 
-fn withdraws(history: &mut History) -> bool {
-    ready(history).is_err_and(|failure| failure.reason == Reason::NotStoring)
+fn reports_not_storing(state: &mut MonitorState) -> bool {
+    state
+        .ready()
+        .is_err_and(|failure| failure.reason == Reason::NotStoring)
 }
 
-fn transfers(history: &mut History) -> bool {
-    decide(history).tasks.contains(&Task::TransferFromSlowDisk)
+fn transfers(state: &mut MonitorState) -> bool {
+    decide(state).tasks.contains(&Task::ReplaceSlowLeader)
 }
 
 #[test]
-fn a_leader_is_ended_only_if_nothing_reaches_its_disk() {
+fn leader_is_killed_only_if_nothing_reaches_its_disk() {
     let cases: [(&str, Case, Option<u64>); 16] = [
         (
             "a restore",
@@ -216,22 +225,22 @@ fn a_leader_is_ended_only_if_nothing_reaches_its_disk() {
         ),
         ("a follower", |s| IDLE.at(Behind).disk(s), None),
         (
-            "a server that is cut off",
+            "a server that is partitioned",
             |s| IDLE.at(NoLeader).disk(s),
             None,
         ),
-        ("a silent agent", |s| IDLE.at(Unknown).disk(s), None),
+        ("an unresponsive agent", |s| IDLE.at(Unknown).disk(s), None),
     ];
     for (name, case, expected) in cases {
-        assert_eq!(first(case, TIMEOUT, ends), expected, "{name}");
-        assert_eq!(first(case, None, ends), None, "{name}, turned off");
+        assert_eq!(first_second(case, TIMEOUT, kills), expected, "{name}");
+        assert_eq!(first_second(case, None, kills), None, "{name}, turned off");
     }
 }
 
 #[test]
-fn an_agent_restarts_only_if_its_log_may_be_sealed() {
+fn agent_restarts_only_if_its_log_may_be_sealed() {
     /// The volume is full for the first ten seconds.
-    fn was_full(second: u64) -> Second {
+    fn was_full(second: u64) -> Sample {
         IDLE.full(second < 10)
     }
     let cases: [(&str, Case, Option<u64>); 14] = [
@@ -280,7 +289,7 @@ fn an_agent_restarts_only_if_its_log_may_be_sealed() {
             None,
         ),
         (
-            "the leader tries again after 10 s",
+            "the leader retries after 10 s",
             |s| was_full(s).at(Behind).log(1 + u64::from(s > 20)),
             None,
         ),
@@ -291,20 +300,24 @@ fn an_agent_restarts_only_if_its_log_may_be_sealed() {
         ),
         ("the disk hangs", |s| was_full(s).at(Behind).disk(s), None),
         (
-            "the leader falls silent",
+            "the leader becomes unresponsive",
             |s| was_full(s).at(if s < 12 { Behind } else { Unknown }),
             None,
         ),
     ];
     for (name, case, expected) in cases {
-        assert_eq!(first(case, TIMEOUT, restarts), expected, "{name}");
+        assert_eq!(
+            first_second(case, TIMEOUT, restarts_for_sealed_log),
+            expected,
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn a_follower_is_withdrawn_only_if_it_stands_still_behind_the_leader() {
+fn follower_becomes_unready_only_if_its_log_is_stalled() {
     let cases: [(&str, Case, Option<u64>); 9] = [
-        ("the log stands still", |_| IDLE.at(Behind), Some(30)),
+        ("the log is stalled", |_| IDLE.at(Behind), Some(30)),
         (
             "the volume is full",
             |_| IDLE.at(Behind).full(true),
@@ -316,13 +329,13 @@ fn a_follower_is_withdrawn_only_if_it_stands_still_behind_the_leader() {
             Some(130),
         ),
         (
-            "the leader answers only now and then",
+            "the leader responds intermittently",
             |s| IDLE.at(if s % 7 == 0 { Behind } else { Unknown }),
             Some(35),
         ),
         ("an idle cluster", |_| IDLE, None),
         (
-            "it lags, and moves",
+            "it lags, but makes progress",
             |s| IDLE.at(Behind).log(1 + s / 25),
             None,
         ),
@@ -331,33 +344,37 @@ fn a_follower_is_withdrawn_only_if_it_stands_still_behind_the_leader() {
             |s| IDLE.at(Behind).snapshot(Some(s / 10)),
             None,
         ),
-        ("it is cut off", |_| IDLE.at(NoLeader), None),
+        ("it is partitioned", |_| IDLE.at(NoLeader), None),
         ("nothing is known", |_| IDLE.at(Unknown).log(0), None),
     ];
     for (name, case, expected) in cases {
-        assert_eq!(first(case, TIMEOUT, withdraws), expected, "{name}");
+        assert_eq!(
+            first_second(case, TIMEOUT, reports_not_storing),
+            expected,
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn a_server_that_must_not_restart_yet_becomes_unready_meanwhile() {
+fn server_in_restart_backoff_still_becomes_unready() {
     let sealed: Case = |s| IDLE.full(s == 0).at(Behind);
-    assert_eq!(first(sealed, TIMEOUT, withdraws), Some(30));
-    let restart = first(sealed, TIMEOUT, |history| {
-        history.earliest_restart = seconds(60);
-        restarts(history)
+    assert_eq!(first_second(sealed, TIMEOUT, reports_not_storing), Some(30));
+    let restart = first_second(sealed, TIMEOUT, |state| {
+        state.restart.set_backoff(seconds(60));
+        restarts_for_sealed_log(state)
     });
     assert_eq!(restart, Some(60));
 }
 
 #[test]
-fn a_follower_is_starved_only_if_its_new_agent_gets_nothing() {
+fn follower_is_starved_only_if_it_receives_nothing_after_its_restart() {
     let cases: [(&str, Case, Option<u64>); 9] = [
         ("nothing arrives", |_| IDLE.at(Behind), Some(15)),
         ("an idle cluster", |_| IDLE, None),
         ("it applies a long log", |_| IDLE.at(Behind).log(2), None),
         (
-            "the leader tries again after 10 s",
+            "the leader retries after 10 s",
             |s| IDLE.at(Behind).log(1 + u64::from(s > 10)),
             None,
         ),
@@ -371,7 +388,7 @@ fn a_follower_is_starved_only_if_its_new_agent_gets_nothing() {
             |s| IDLE.at(Behind).full(s == 5),
             None,
         ),
-        ("it is cut off", |_| IDLE.at(NoLeader), None),
+        ("it is partitioned", |_| IDLE.at(NoLeader), None),
         ("its log is unknown", |_| IDLE.at(Behind).log(0), None),
         (
             "its snapshots are unknown",
@@ -380,18 +397,18 @@ fn a_follower_is_starved_only_if_its_new_agent_gets_nothing() {
         ),
     ];
     for (name, case, expected) in cases {
-        let starved = first(case, TIMEOUT, |history| {
-            history.sealed_at = Some((1, 1));
-            starved_at(history).is_some()
+        let starved = first_second(case, TIMEOUT, |state| {
+            state.replication.set_previous_stall(Some((1, 1)));
+            starved_at(state).is_some()
         });
         assert_eq!(starved, expected, "{name}");
-        let never_full = first(case, TIMEOUT, |history| starved_at(history).is_some());
+        let never_full = first_second(case, TIMEOUT, |state| starved_at(state).is_some());
         assert_eq!(never_full, None, "{name}, without a full volume");
     }
 }
 
 #[test]
-fn only_a_leader_that_can_start_again_gives_up_leadership() {
+fn stuck_leader_steps_down_only_if_it_would_survive_a_restart() {
     let cases: [(&str, Case, Option<u64>); 5] = [
         ("a leader", |_| IDLE.at(Leads), Some(0)),
         ("a follower", |_| IDLE, None),
@@ -400,49 +417,66 @@ fn only_a_leader_that_can_start_again_gives_up_leadership() {
         ("its log is unknown", |_| IDLE.at(Leads).log(0), None),
     ];
     for (name, case, expected) in cases {
-        let gives_up = first(case, TIMEOUT, |history| {
-            hears_of(history, witness(1, Some(0)), Some(1)).is_some()
+        let gives_up = first_second(case, TIMEOUT, |state| {
+            report_starvation(state, peer_disk(1, Some(0)), Some(1)).is_some()
         });
         assert_eq!(gives_up, expected, "{name}");
     }
 }
 
-/// Server 1 is behind. Returns whom the leader starves, if `witness` has stopped in this term.
-fn hears_of(history: &mut History, witness: Witness, term: Option<u64>) -> Option<SocketAddr> {
-    history.cluster.others.get_mut(&at(1)).unwrap().log_end = Some((1, 0));
-    history.witnesses = vec![Witness {
+/// Puts server 1 behind, and has `peer_disk` report starvation in `term`. Returns the follower that
+/// the leader then considers starved.
+fn report_starvation(
+    state: &mut MonitorState,
+    peer_disk: PeerDiskStatus,
+    term: Option<u64>,
+) -> Option<SocketAddr> {
+    state
+        .replication
+        .view_mut()
+        .others
+        .get_mut(&at(1))
+        .unwrap()
+        .log_end = Some((1, 0));
+    state.disk.record_peers(vec![PeerDiskStatus {
         starved_at: term.map(|term| (term, 0)),
-        ..witness
-    }];
-    starved_follower(history)
+        ..peer_disk
+    }]);
+    starved_follower(state)
 }
 
 #[test]
-fn only_the_leader_that_starves_a_voter_hears_of_it() {
-    // This server has the number 0, and leads in term 5. Server 1 is behind.
+fn starvation_report_applies_only_to_the_current_leader_and_term() {
+    // This is server 0, the leader in term 5. Server 1 is behind.
     for (case, number, leader, term, expected) in [
         ("it is starved", 1, Some(0), Some(5), Some(at(1))),
         ("it only lags", 1, Some(0), None, None),
         ("an election has not helped", 1, Some(0), Some(4), None),
         ("another cluster", 1, Some(9), Some(5), None),
-        ("it is cut off", 1, None, Some(5), None),
+        ("it is partitioned", 1, None, Some(5), None),
         (
-            "it has caught up, or has no vote",
+            "it has caught up, or is not a voter",
             2,
             Some(0),
             Some(5),
             None,
         ),
     ] {
-        let mut history = History::default();
-        history.cluster = ClusterView {
+        let mut state = MonitorState::default();
+        *state.replication.view_mut() = ClusterView {
             log_end: Some((5, 9)),
             ..healthy(3, 0, 0)
         };
-        history.cluster.others.get_mut(&at(2)).unwrap().log_end = Some((5, 9));
-        history.end(Task::AskDisks);
+        state
+            .replication
+            .view_mut()
+            .others
+            .get_mut(&at(2))
+            .unwrap()
+            .log_end = Some((5, 9));
+        state.finish_task(Task::QueryPeerDisks);
         assert_eq!(
-            hears_of(&mut history, witness(number, leader), term),
+            report_starvation(&mut state, peer_disk(number, leader), term),
             expected,
             "{case}"
         );
@@ -450,9 +484,9 @@ fn only_the_leader_that_starves_a_voter_hears_of_it() {
 }
 
 #[test]
-fn only_a_majority_of_this_leaders_voters_counts() {
-    // Each witness has its number, and that of its leader. This server has the number 0.
-    for (case, voters, witnesses, expected) in [
+fn kill_requires_a_majority_of_voters_with_working_disks() {
+    // Each peer is given as its own number and that of its leader. This is server 0.
+    for (case, voters, peer_disks, expected) in [
         ("two of three", 3, &[(1, Some(0)), (2, Some(0))][..], true),
         ("a new leader", 3, &[(1, Some(1)), (2, Some(1))], true),
         ("all disks hang", 3, &[], false),
@@ -460,8 +494,18 @@ fn only_a_majority_of_this_leaders_voters_counts() {
         ("one server", 1, &[(0, Some(0))], false),
         ("two servers", 2, &[(1, Some(0))], false),
         ("no voter is known", 0, &[(1, Some(0))], false),
-        ("one answers twice", 3, &[(1, Some(0)), (1, Some(0))], false),
-        ("one has no vote", 3, &[(1, Some(0)), (3, Some(0))], false),
+        (
+            "one responds twice",
+            3,
+            &[(1, Some(0)), (1, Some(0))],
+            false,
+        ),
+        (
+            "one is not a voter",
+            3,
+            &[(1, Some(0)), (3, Some(0))],
+            false,
+        ),
         ("an agent is down", 3, &[(1, Some(0)), (2, None)], false),
         ("another cluster", 3, &[(1, Some(0)), (2, Some(9))], false),
         ("two of five", 5, &[(1, Some(0)), (2, Some(0))], false),
@@ -472,13 +516,15 @@ fn only_a_majority_of_this_leaders_voters_counts() {
             true,
         ),
     ] {
-        let killed = first(
+        let killed = first_second(
             |s| IDLE.at(Leads).disk(s),
             TIMEOUT,
-            |history| {
-                history.cluster = healthy(voters, 0, 0);
-                history.witnesses = witnesses.iter().map(|it| witness(it.0, it.1)).collect();
-                ends(history)
+            |state| {
+                *state.replication.view_mut() = healthy(voters, 0, 0);
+                state
+                    .disk
+                    .record_peers(peer_disks.iter().map(|it| peer_disk(it.0, it.1)).collect());
+                kills(state)
             },
         );
         assert_eq!(killed.is_some(), expected, "{case}");
@@ -486,15 +532,15 @@ fn only_a_majority_of_this_leaders_voters_counts() {
 }
 
 #[test]
-fn an_old_answer_causes_no_kill() {
-    for renewed in [Task::AskDisks, Task::Ask(Question::Cluster)] {
-        let killed = first(
+fn stale_responses_never_cause_a_kill() {
+    for renewed in [Task::QueryPeerDisks, Task::Query(Query::Cluster)] {
+        let killed = first_second(
             |s| IDLE.at(Leads).disk(s),
             TIMEOUT,
-            |history| {
-                history.now += FRESH * 2;
-                history.end(renewed);
-                ends(history)
+            |state| {
+                state.advance_to(state.now() + MAX_RESPONSE_AGE * 2);
+                state.finish_task(renewed);
+                kills(state)
             },
         );
         assert_eq!(killed, None);
@@ -502,7 +548,7 @@ fn an_old_answer_causes_no_kill() {
 }
 
 #[test]
-fn only_a_slow_leader_beside_fast_disks_transfers_leadership() {
+fn slow_leader_transfers_leadership_only_to_fast_disks() {
     let slow: Case = |_| IDLE.at(Leads).disk(6);
     let cases: [(&str, Case, Option<u64>); 7] = [
         ("a slow disk", slow, Some(10)),
@@ -526,43 +572,51 @@ fn only_a_slow_leader_beside_fast_disks_transfers_leadership() {
         ("an unknown log", |_| IDLE.at(Leads).disk(6).log(0), None),
     ];
     for (name, case, expected) in cases {
-        assert_eq!(first(case, TIMEOUT, transfers), expected, "{name}");
-        assert_eq!(first(case, None, transfers), None, "{name}, turned off");
+        assert_eq!(first_second(case, TIMEOUT, transfers), expected, "{name}");
+        assert_eq!(
+            first_second(case, None, transfers),
+            None,
+            "{name}, turned off"
+        );
     }
 }
 
 #[test]
-fn a_server_of_an_earlier_version_counts_for_a_kill_but_is_not_fast() {
-    let answer = r#"{"addresses":["10.0.0.2:8300"],"leader":"10.0.0.0:8300","starved_at":null}"#;
-    let killed = first(
+fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
+    let response = r#"{"addresses":["10.0.0.2:8300"],"leader":"10.0.0.0:8300","starved_at":null}"#;
+    let killed = first_second(
         |s| IDLE.at(Leads).disk(s),
         TIMEOUT,
-        |history| {
-            history.witnesses = vec![witness(1, Some(0)), serde_json::from_str(answer).unwrap()];
-            assert!(!transfers(history));
-            ends(history)
+        |state| {
+            state.disk.record_peers(vec![
+                peer_disk(1, Some(0)),
+                serde_json::from_str(response).unwrap(),
+            ]);
+            assert!(!transfers(state));
+            kills(state)
         },
     );
     assert_eq!(killed, Some(20));
 }
 
 #[test]
-fn followers_that_all_get_nothing_warn_unless_their_disks_explain_it() {
+fn stalled_majority_reports_not_replicated_unless_the_disk_is_hung() {
     for (waited, expected) in [(0, Reason::NotReplicated), (30, Reason::DiskHangs)] {
-        let (mut history, mut view) = (History::default(), IDLE.at(Behind).view());
+        let (mut state, mut view) = (MonitorState::default(), IDLE.at(Behind).view());
         view.others.get_mut(&at(2)).unwrap().log_end = view.log_end;
         for second in [0, 30] {
-            (history.now, history.disk) = (seconds(second), disk(waited, TIMEOUT));
-            history.note_snapshots(Vec::new());
-            history.note_cluster(view.clone());
+            state.advance_to(seconds(second));
+            state.disk.record_view(disk(waited, TIMEOUT));
+            state.record_snapshots(Vec::new());
+            state.record_cluster(view.clone());
         }
-        let reasons: Vec<_> = warnings(&history).iter().map(|it| it.reason).collect();
+        let reasons: Vec<_> = warnings(&state).iter().map(|it| it.reason).collect();
         assert_eq!(reasons, [expected]);
     }
 }
 
 #[test]
-fn a_server_that_stores_nothing_passes_its_disks_error_on() {
+fn not_storing_includes_the_disk_error() {
     let error = std::io::Error::from(nix::errno::Errno::EIO).to_string();
     let disk = DiskView {
         error: Some(error.clone()),
@@ -572,19 +626,21 @@ fn a_server_that_stores_nothing_passes_its_disks_error_on() {
 }
 
 #[test]
-fn a_leader_that_was_elected_while_the_volume_was_full_can_starve_too_but_not_its_successor() {
+fn starvation_is_tied_to_the_leaders_term_at_the_restart() {
     let behind_leader_of = |term| {
-        let (mut history, mut view) = (History::default(), IDLE.at(Behind).view());
+        let (mut state, mut view) = (MonitorState::default(), IDLE.at(Behind).view());
         view.others.get_mut(&at(1)).unwrap().log_end = Some((term, 2));
-        history.note_snapshots(Vec::new());
-        history.note_cluster(view.clone());
-        history.now = SEALED_AFTER;
-        history.note_cluster(view);
-        history
+        state.record_snapshots(Vec::new());
+        state.record_cluster(view.clone());
+        state.advance_to(SEALED_AFTER);
+        state.record_cluster(view);
+        state
     };
     for (term, expected) in [(36, Some((36, 1))), (37, None)] {
-        let mut history = behind_leader_of(term);
-        history.sealed_at = behind_leader_of(36).seal();
-        assert_eq!(starved_at(&history), expected);
+        let mut state = behind_leader_of(term);
+        state
+            .replication
+            .set_previous_stall(behind_leader_of(36).replication.stall_point());
+        assert_eq!(starved_at(&state), expected);
     }
 }

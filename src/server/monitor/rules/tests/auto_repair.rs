@@ -4,7 +4,7 @@ use super::*;
 use crate::server::monitor::auto_repair::AutoRepair;
 use crate::server::monitor::failover::tests::servers as pods;
 
-type Setup = fn(&mut History);
+type Setup = fn(&mut MonitorState);
 
 /// A scenario for each repair, in which that repair becomes due.
 const SCENARIOS: [(Repair, Case, Setup); 7] = [
@@ -22,17 +22,17 @@ const SCENARIOS: [(Repair, Case, Setup); 7] = [
     (
         Repair::RestartForUntrackedLeader,
         |_| IDLE,
-        |history| history.note_forwarding(Some(failure()), true),
+        |state| state.record_forwarding(Some(failure()), true),
     ),
     (
         Repair::RestartClient,
         |_| IDLE,
-        |history| history.wanted_restart = Some(RestartCause::GossipEnded),
+        |state| state.request_restart(RestartCause::GossipShutDown),
     ),
     (
         Repair::ReplaceStuckLeader,
         |_| IDLE.at(Leads),
-        |history| _ = hears_of(history, witness(1, Some(0)), Some(1)),
+        |state| _ = report_starvation(state, peer_disk(1, Some(0)), Some(1)),
     ),
     (
         Repair::MarkUnreachablePod,
@@ -41,38 +41,38 @@ const SCENARIOS: [(Repair, Case, Setup); 7] = [
     ),
 ];
 
-fn lose_third_pod(history: &mut History) {
-    if !history.failover.has_right() {
-        history.failover = pods("RRR");
+fn lose_third_pod(state: &mut MonitorState) {
+    if !state.failover.is_enabled() {
+        state.failover = pods("RRR");
     }
-    history.note_answer(Answer::Leader(at(0)), None);
-    history
+    state.record_leader(Answer::Leader(at(0)), None);
+    state
         .failover
-        .count(&[0, 1, 2].map(|number| (at(number).ip(), number != 2)));
+        .record_round(&[0, 1, 2].map(|number| (at(number).ip(), number != 2)));
 }
 
-fn repairs(verdict: &Verdict) -> Vec<Repair> {
-    let tasks = verdict.tasks.iter().filter_map(|task| task.repair());
+fn repairs(due: &DueWork) -> Vec<Repair> {
+    let tasks = due.tasks.iter().filter_map(|task| task.repair());
     tasks
-        .chain(verdict.restart.and_then(RestartCause::repair))
+        .chain(due.restart.and_then(RestartCause::repair))
         .collect()
 }
 
 #[test]
 fn each_repair_is_reported_when_it_would_have_run() {
     for (repair, case, setup) in SCENARIOS {
-        let performed = first(case, TIMEOUT, |history| {
-            setup(history);
-            let verdict = decide(history);
-            assert!(!verdict.tasks.contains(&Task::ReportSkipped(repair)));
-            repairs(&verdict).contains(&repair)
+        let performed = first_second(case, TIMEOUT, |state| {
+            setup(state);
+            let due = decide(state);
+            assert!(!due.tasks.contains(&Task::ReportSkipped(repair)));
+            repairs(&due).contains(&repair)
         });
-        let reported = first(case, TIMEOUT, |history| {
-            history.auto_repair = AutoRepair::new(false);
-            setup(history);
-            let verdict = decide(history);
-            assert_eq!(repairs(&verdict), [], "{repair:?}");
-            verdict.tasks.contains(&Task::ReportSkipped(repair))
+        let reported = first_second(case, TIMEOUT, |state| {
+            state.auto_repair = AutoRepair::new(false);
+            setup(state);
+            let due = decide(state);
+            assert_eq!(repairs(&due), [], "{repair:?}");
+            due.tasks.contains(&Task::ReportSkipped(repair))
         });
         assert!(performed.is_some(), "{repair:?}");
         assert_eq!(reported, performed, "{repair:?}");
@@ -83,17 +83,17 @@ fn each_repair_is_reported_when_it_would_have_run() {
 fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
     let reports = std::cell::RefCell::new(Vec::new());
-    let transferred = first(
+    let transferred = first_second(
         |_| IDLE.at(Leads).disk(6),
         TIMEOUT,
-        |history| {
-            history.auto_repair = AutoRepair::new(history.now >= seconds(400));
-            if decide(history).tasks.contains(&report) {
-                history.begin(report);
-                history.end(report);
-                reports.borrow_mut().push(history.now.as_secs());
+        |state| {
+            state.auto_repair = AutoRepair::new(state.now() >= seconds(400));
+            if decide(state).tasks.contains(&report) {
+                state.start_task(report);
+                state.finish_task(report);
+                reports.borrow_mut().push(state.now().as_secs());
             }
-            transfers(history)
+            transfers(state)
         },
     );
     assert_eq!((reports.take(), transferred), (vec![10, 310], Some(400)));
@@ -103,22 +103,22 @@ fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
 fn skipped_repair_does_not_mask_a_config_change() {
     const EXPECT_CHANGED: RestartCause = RestartCause::ExpectChanged { old: 3, new: 5 };
     let changes: [(RestartCause, Setup); 2] = [
-        (RestartCause::AddressChanged(at(9).ip()), |history| {
-            history.note_address(Some(at(9).ip()))
+        (RestartCause::AddressChanged(at(9).ip()), |state| {
+            state.record_new_address(Some(at(9).ip()))
         }),
-        (EXPECT_CHANGED, |history| {
-            history.wanted_restart = Some(EXPECT_CHANGED)
+        (EXPECT_CHANGED, |state| {
+            state.request_restart(EXPECT_CHANGED)
         }),
     ];
     for (repair, case, setup) in SCENARIOS {
         for (cause, change) in changes {
-            let restarted = first(case, TIMEOUT, |history| {
-                history.auto_repair = AutoRepair::new(false);
-                setup(history);
-                if history.now >= seconds(100) {
-                    change(history);
+            let restarted = first_second(case, TIMEOUT, |state| {
+                state.auto_repair = AutoRepair::new(false);
+                setup(state);
+                if state.now() >= seconds(100) {
+                    change(state);
                 }
-                decide(history).restart == Some(cause)
+                decide(state).restart == Some(cause)
             });
             assert!(
                 restarted.is_some_and(|at| at <= 101),
@@ -131,32 +131,32 @@ fn skipped_repair_does_not_mask_a_config_change() {
 #[test]
 fn joins_readiness_and_peer_removal_continue() {
     let cases: [(Task, Setup); 2] = [
-        (Task::Search, |history| {
-            history.note_answer(Answer::NoLeader, None)
+        (Task::Search, |state| {
+            state.record_leader(Answer::NoLeader, None)
         }),
-        (Task::Record, |history| {
-            history.note_answer(Answer::Leader(at(1)), None);
-            history.note_vote(Ok(String::new()));
+        (Task::RecordReady, |state| {
+            state.record_leader(Answer::Leader(at(1)), None);
+            state.record_voter_check(Ok(String::new()));
         }),
     ];
     for (task, setup) in cases {
-        let due = first(
+        let due = first_second(
             |_| IDLE,
             TIMEOUT,
-            |history| {
-                history.auto_repair = AutoRepair::new(false);
-                setup(history);
-                decide(history).tasks.contains(&task)
+            |state| {
+                state.auto_repair = AutoRepair::new(false);
+                setup(state);
+                decide(state).tasks.contains(&task)
             },
         );
         assert!(due.is_some(), "{task:?}");
     }
-    let unready = first(
+    let unready = first_second(
         |_| IDLE.at(Behind),
         TIMEOUT,
-        |history| {
-            history.auto_repair = AutoRepair::new(false);
-            withdraws(history)
+        |state| {
+            state.auto_repair = AutoRepair::new(false);
+            reports_not_storing(state)
         },
     );
     assert_eq!(unready, Some(30));
@@ -170,18 +170,22 @@ fn annotation_is_polled_by_servers_and_by_clients_without_a_leader() {
         (true, Answer::Leader(at(1)), false, 0),
         (true, Answer::NoServer, false, 12),
     ] {
-        let (mut history, task) = (History::default(), Task::ReadAutoRepairAnnotation);
-        history.is_client = is_client;
+        let mut state = if is_client {
+            client()
+        } else {
+            MonitorState::default()
+        };
+        let task = Task::ReadAutoRepairAnnotation;
         if is_forbidden {
-            history.auto_repair.record_forbidden();
+            state.auto_repair.record_forbidden();
         }
         let polls = (0..120).filter(|second| {
-            history.now = seconds(*second);
-            history.note_answer(answer, None);
-            let is_due = decide(&history).tasks.contains(&task);
+            state.advance_to(seconds(*second));
+            state.record_leader(answer, None);
+            let is_due = decide(&state).tasks.contains(&task);
             if is_due {
-                history.begin(task);
-                history.end(task);
+                state.start_task(task);
+                state.finish_task(task);
             }
             is_due
         });

@@ -1,31 +1,32 @@
-//! What the probes answer, and when a client joins.
+//! Tests for the probe results, and for when a client joins or restarts.
 
 use super::*;
-use CheckResult::{CutOff, Election, NotReady, Ready};
+use CheckResult::{Election, Isolated, NotReady, Ready};
 
 #[derive(Clone, Copy, PartialEq)]
 enum CheckResult {
     Ready,
     Election,
-    CutOff,
+    Isolated,
     NotReady,
 }
 
-fn check(history: &mut History, result: CheckResult) {
+fn check(state: &mut MonitorState, result: CheckResult) {
     let mut view = healthy(3, 0, 1);
     match result {
-        Ready => history.note_vote(Ok(String::new())),
-        NotReady => return history.note_vote(Err(NotProved::No(failure()))),
+        Ready => state.record_voter_check(Ok(String::new())),
+        NotReady => return state.record_voter_check(Err(VoterCheckError::Failed(failure()))),
         Election => (view.answer, view.others) = (Answer::NoLeader, [].into()),
-        CutOff => view.answer = Answer::NoLeader,
+        Isolated => view.answer = Answer::NoLeader,
     }
-    history.note_answer(view.answer, None);
-    history.note_cluster(view);
+    state.record_leader(view.answer, None);
+    state.record_cluster(view);
 }
 
 #[test]
-fn a_server_stops_serving_after_30_s_or_when_it_is_cut_off_twice() {
-    // Each check has its time in tenths of a second, and whether the server then serves.
+fn server_stops_serving_after_30_s_or_after_1_s_of_isolation() {
+    // Each check is its time in tenths of a second, its result, and whether the server is then
+    // serving.
     type Check = (u32, CheckResult, bool);
     let cases: [(&str, &[Check]); 8] = [
         ("a start", &[(0, Election, false), (9, NotReady, false)]),
@@ -48,98 +49,99 @@ fn a_server_stops_serving_after_30_s_or_when_it_is_cut_off_twice() {
             ],
         ),
         (
-            "a cut",
+            "a partition",
             &[
                 (0, Ready, true),
-                (10, CutOff, true),
-                (19, CutOff, true),
-                (20, CutOff, false),
+                (10, Isolated, true),
+                (19, Isolated, true),
+                (20, Isolated, false),
             ],
         ),
         (
             "the leader comes late",
             &[
                 (0, Ready, true),
-                (10, CutOff, true),
+                (10, Isolated, true),
                 (20, Ready, true),
-                (30, CutOff, true),
+                (30, Isolated, true),
             ],
         ),
         (
             "the others lose the leader too",
             &[
                 (0, Ready, true),
-                (10, CutOff, true),
+                (10, Isolated, true),
                 (20, Election, true),
-                (30, CutOff, true),
+                (30, Isolated, true),
             ],
         ),
         (
             "a slow check",
             &[
                 (0, Ready, true),
-                (10, CutOff, true),
+                (10, Isolated, true),
                 (25, NotReady, true),
-                (30, CutOff, false),
+                (30, Isolated, false),
             ],
         ),
         (
             "only a ready server serves again",
             &[
                 (0, Ready, true),
-                (10, CutOff, true),
-                (20, CutOff, false),
+                (10, Isolated, true),
+                (20, Isolated, false),
                 (30, Election, false),
                 (40, Ready, true),
             ],
         ),
     ];
     for (case, checks) in cases {
-        let mut history = History::default();
+        let mut state = MonitorState::default();
         for (tenths, result, serves) in checks {
-            history.now = Duration::from_millis(100) * *tenths;
-            check(&mut history, *result);
-            assert_eq!(serving(&history).is_ok(), *serves, "{case}: {tenths}");
+            state.advance_to(Duration::from_millis(100) * *tenths);
+            check(&mut state, *result);
+            assert_eq!(state.serving().is_ok(), *serves, "{case}: {tenths}");
         }
     }
 }
 
 #[test]
-fn an_unknown_vote_neither_makes_a_server_ready_nor_releases_the_lock() {
+fn inconclusive_voter_check_neither_grants_readiness_nor_releases_the_lock() {
     for (before, is_ready) in [(Election, false), (NotReady, false), (Ready, true)] {
-        let mut history = History::default();
-        check(&mut history, before);
-        history.note_answer(Answer::Leader(at(1)), None);
-        history.note_vote(Err(NotProved::Unknown(failure())));
-        assert_eq!(ready(&history).is_ok(), is_ready);
-        assert!(!decide(&history).tasks.contains(&Task::Record));
-        check(&mut history, Ready);
-        assert!(decide(&history).tasks.contains(&Task::Record));
+        let mut state = MonitorState::default();
+        check(&mut state, before);
+        state.record_leader(Answer::Leader(at(1)), None);
+        state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
+        assert_eq!(state.ready().is_ok(), is_ready);
+        assert!(!decide(&state).tasks.contains(&Task::RecordReady));
+        check(&mut state, Ready);
+        assert!(decide(&state).tasks.contains(&Task::RecordReady));
     }
 }
 
 #[test]
-fn a_server_that_cannot_be_asked_in_any_way_serves_for_30_s() {
-    let mut history = History::default();
-    check(&mut history, Ready);
+fn server_that_cannot_be_queried_keeps_serving_for_30_s() {
+    let mut state = MonitorState::default();
+    check(&mut state, Ready);
     let unready = (0..60).find(|second| {
-        history.now = seconds(*second);
-        history.note_answer(Answer::Unknown, Some(failure()));
-        history.note_cluster(ClusterView {
+        state.advance_to(seconds(*second));
+        state.record_leader(Answer::Unknown, Some(failure()));
+        state.record_cluster(ClusterView {
             answer: Answer::Unknown,
             ..healthy(3, 0, 1)
         });
-        serving(&history).is_err()
+        state.serving().is_err()
     });
     assert_eq!(unready, Some(30));
 }
 
 #[test]
-fn a_client_joins_or_restarts_only_if_that_can_help() {
+fn client_joins_or_restarts_only_if_that_can_help() {
     use AfterSearch::{Join, Restart, Wait};
     use Answer::{Limited, NoLeader, NoServer, Silent, Unknown};
-    // The agent's answer, whether the servers have a leader, and the seconds since the first join.
-    for (answer, are_led, joined, expected) in [
+    // The agent's response, whether the servers have a leader, and the seconds since the first
+    // join.
+    for (answer, have_leader, joined, expected) in [
         (NoLeader, Some(false), None, Wait),
         (NoLeader, Some(false), Some(6000), Wait),
         (NoLeader, None, None, Join),
@@ -154,26 +156,33 @@ fn a_client_joins_or_restarts_only_if_that_can_help() {
         (Unknown, Some(true), Some(60), Wait),
         (Answer::Leader(at(0)), Some(true), Some(60), Wait),
     ] {
-        let mut history = History::default();
-        (history.now, history.joined_at) = (seconds(6000), joined.map(|ago| seconds(6000 - ago)));
-        history.has_joined = joined.is_some();
-        assert_eq!(after_search(&history, answer, are_led), Join, "a server");
-        history.is_client = true;
+        let [server, mut state] = [MonitorState::default(), client()].map(|mut state| {
+            if let Some(ago) = joined {
+                state.advance_to(seconds(6000 - ago));
+                state.record_join(Some(true));
+            }
+            state.advance_to(seconds(6000));
+            state
+        });
+        assert_eq!(after_search(&server, answer, have_leader), Join, "a server");
         assert_eq!(
-            after_search(&history, answer, are_led),
+            after_search(&state, answer, have_leader),
             expected,
-            "{answer:?} {are_led:?} {joined:?}"
+            "{answer:?} {have_leader:?} {joined:?}"
         );
-        history.not_a_member = Some(failure());
-        assert_eq!(after_search(&history, Answer::Leader(at(0)), are_led), Join);
+        state.agent.record_catalog(Some(failure()));
+        assert_eq!(
+            after_search(&state, Answer::Leader(at(0)), have_leader),
+            Join
+        );
     }
 }
 
 #[test]
 fn client_restart_timer_runs_only_while_the_servers_have_a_leader() {
     // Each case maps the current second to whether the servers have a leader.
-    type Servers = fn(u64) -> Option<bool>;
-    let cases: [(&str, Servers, Option<u64>); 6] = [
+    type HaveLeader = fn(u64) -> Option<bool>;
+    let cases: [(&str, HaveLeader, Option<u64>); 6] = [
         ("no outage", |_| Some(true), Some(60)),
         ("an outage ends", |s| Some(s >= 300), Some(360)),
         (
@@ -190,15 +199,14 @@ fn client_restart_timer_runs_only_while_the_servers_have_a_leader() {
         ("a rejected certificate", |_| None, None),
     ];
     for (name, servers, expected) in cases {
-        let mut history = History::default();
-        history.is_client = true;
+        let mut state = client();
         let restarted = (0..600).step_by(10).find(|second| {
-            history.now = seconds(*second);
-            history.note_answer(Answer::NoServer, None);
-            history.note_search(servers(*second));
-            let next = after_search(&history, Answer::NoServer, servers(*second));
+            state.advance_to(seconds(*second));
+            state.record_leader(Answer::NoServer, None);
+            state.agent.record_search(servers(*second));
+            let next = after_search(&state, Answer::NoServer, servers(*second));
             if next == AfterSearch::Join {
-                history.note_join(servers(*second));
+                state.record_join(servers(*second));
             }
             next == AfterSearch::Restart
         });
@@ -207,54 +215,55 @@ fn client_restart_timer_runs_only_while_the_servers_have_a_leader() {
 }
 
 #[test]
-fn an_idle_or_limited_client_scans_its_members_once_a_minute_and_never_searches() {
+fn idle_or_rate_limited_client_scans_members_once_a_minute_and_never_searches() {
     for answer in [Answer::Leader(at(0)), Answer::Limited] {
-        let (mut history, mut done) = (History::default(), Vec::new());
-        history.is_client = true;
+        let (mut state, mut done) = (client(), Vec::new());
         for second in 0..300 {
-            history.now = seconds(second);
-            history.note_answer(answer, None);
-            for task in decide(&history).tasks {
-                history.begin(task);
-                history.end(task);
+            state.advance_to(seconds(second));
+            state.record_leader(answer, None);
+            for task in decide(&state).tasks {
+                state.start_task(task);
+                state.finish_task(task);
                 done.push(task);
             }
-            assert!(joined(&history).is_ok());
+            assert!(state.joined().is_ok());
         }
         let count = |task| done.iter().filter(|it| **it == task).count();
         assert_eq!(
-            [Task::Ask(Question::Members), Task::Search].map(count),
+            [Task::Query(Query::Members), Task::Search].map(count),
             [5, 0]
         );
     }
 }
 
 #[test]
-fn only_a_success_makes_a_server_ready_whose_requests_did_not_reach_the_leader() {
-    let mut history = History::default();
-    check(&mut history, Ready);
-    history.note_vote(Err(NotProved::Unknown(failure())));
-    history.note_forwarding(Some(failure()), false);
+fn forwarding_error_is_cleared_only_by_a_success() {
+    let mut state = MonitorState::default();
+    check(&mut state, Ready);
+    state.record_voter_check(Err(VoterCheckError::Inconclusive(failure())));
+    state.record_forwarding(Some(failure()), false);
     for answer in [Answer::Silent, Answer::Leader(at(1))] {
-        history.note_answer(answer, None);
-        assert!(ready(&history).is_err());
+        state.record_leader(answer, None);
+        assert!(state.ready().is_err());
     }
-    history.note_forwarding(None, false);
-    assert!(ready(&history).is_ok());
+    state.record_forwarding(None, false);
+    assert!(state.ready().is_ok());
 }
 
 #[test]
-fn a_token_that_consul_does_not_know_is_tried_ever_more_rarely() {
+fn unknown_token_is_retried_with_backoff() {
     let tries = |known_from| {
-        let mut history = History::default();
-        history.is_confirmed = true;
+        let mut state = MonitorState::default();
+        state.voter.mark_readiness_recorded();
         let tried = (0..600).filter(|second| {
-            history.now = seconds(*second);
-            let is_due = decide(&history).tasks.contains(&Task::KeepVotes);
+            state.advance_to(seconds(*second));
+            let is_due = decide(&state)
+                .tasks
+                .contains(&Task::DisableAutopilotCleanup);
             if is_due {
-                history.begin(Task::KeepVotes);
-                history.has_tried_token = *second >= known_from;
-                history.end(Task::KeepVotes);
+                state.start_task(Task::DisableAutopilotCleanup);
+                state.voter.record_autopilot_attempt(*second < known_from);
+                state.finish_task(Task::DisableAutopilotCleanup);
             }
             is_due
         });

@@ -1,15 +1,16 @@
-//! Seeded searches. Each server of a small world runs the monitor's rules and schedule, in steps of
-//! a second. A weaker rule is one that reads an answer wrongly, and the search must notice that.
+//! Seeded property tests. Each server in a small simulated cluster runs the monitor's rules in
+//! steps of one second. To show that the tests can fail, each is also run with a mutation that
+//! misinterprets some response.
 
 use super::*;
 use crate::server::monitor::failover::tests::servers as pods;
 use fastrand::Rng;
 
 const SECONDS: u64 = 90;
-const FAULT_BEGINS: u64 = 15;
+const FAULT_START: u64 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Fault {
+enum ServerFault {
     Hangs,
     Slow,
     /// The disk is slow only under a leader's load.
@@ -21,10 +22,10 @@ enum Fault {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Rules {
-    Convene,
+enum Mutation {
+    None,
     UnknownMeansNoVote,
-    UnknownMeansSilent,
+    UnknownMeansUnreachable,
     EachDiskIsFast,
     ForgetsTransfers,
 }
@@ -37,13 +38,13 @@ enum Effect {
     Unready,
 }
 
-struct World {
-    rules: Rules,
-    faults: Vec<Option<Fault>>,
+struct SimulatedCluster {
+    mutation: Mutation,
+    faults: Vec<Option<ServerFault>>,
     leader: u8,
     second: u64,
-    /// The facts that are unknown at the moment, as bits: see the constants.
-    blind: u32,
+    /// A bit set of the facts that are currently unobservable. The constants below are its indexes.
+    hidden: u32,
     effects: Vec<(u8, Effect)>,
 }
 
@@ -51,46 +52,49 @@ const API: u8 = 0;
 const OWN_PORT: u8 = 1;
 const VOTE: u8 = 2;
 const VOLUME: u8 = 3;
-/// Each of these has one bit for each server.
+/// Each of these is the first in a range with one bit per server.
 const PORTS: u8 = 4;
 const DISKS: u8 = 9;
 const PODS: u8 = 14;
 
-impl World {
+impl SimulatedCluster {
     fn size(&self) -> u8 {
         self.faults.len() as u8
     }
 
-    fn sees(&self, fact: u8) -> bool {
-        self.blind & (1 << fact) == 0
+    fn can_observe(&self, fact: u8) -> bool {
+        self.hidden & (1 << fact) == 0
     }
 
-    fn fault(&self, server: u8) -> Option<Fault> {
+    fn fault(&self, server: u8) -> Option<ServerFault> {
         let fault = self.faults.get(usize::from(server)).copied().flatten();
-        match fault.filter(|_| self.second >= FAULT_BEGINS) {
-            Some(Fault::SlowAsLeader) => (server == self.leader).then_some(Fault::Slow),
+        match fault.filter(|_| self.second >= FAULT_START) {
+            Some(ServerFault::SlowAsLeader) => (server == self.leader).then_some(ServerFault::Slow),
             fault => fault,
         }
     }
 
-    fn answers(&self, server: u8) -> bool {
-        !matches!(self.fault(server), Some(Fault::Frozen | Fault::Dead))
+    fn responds(&self, server: u8) -> bool {
+        !matches!(
+            self.fault(server),
+            Some(ServerFault::Frozen | ServerFault::Dead)
+        )
     }
 
     fn log_end(&self, server: u8) -> Option<LogEnd> {
-        let stores = |server| matches!(self.fault(server), None | Some(Fault::Slow));
+        let stores = |server| matches!(self.fault(server), None | Some(ServerFault::Slow));
         let index = if stores(server) && stores(self.leader) {
             self.second
         } else {
-            FAULT_BEGINS
+            FAULT_START
         };
         Some((1, 1 + index))
     }
 
     fn disk(&self, server: u8) -> DiskView {
         match self.fault(server) {
-            Some(Fault::Hangs) => disk(self.second - FAULT_BEGINS, TIMEOUT),
-            Some(Fault::Slow) => DiskView {
+            Some(ServerFault::Hangs) => disk(self.second - FAULT_START, TIMEOUT),
+            Some(ServerFault::Slow) => DiskView {
                 busy: seconds(7),
                 ..disk(1, TIMEOUT)
             },
@@ -99,9 +103,9 @@ impl World {
     }
 
     fn answer(&self, own: u8) -> Answer {
-        if !self.answers(own) {
+        if !self.responds(own) {
             Answer::Silent
-        } else if self.sees(API) || self.sees(OWN_PORT) {
+        } else if self.can_observe(API) || self.can_observe(OWN_PORT) {
             Answer::Leader(at(self.leader))
         } else {
             Answer::Unknown
@@ -112,74 +116,81 @@ impl World {
         let mut view = healthy(self.size(), own, self.leader);
         view.log_end = self
             .log_end(own)
-            .filter(|_| self.sees(OWN_PORT) && self.answers(own));
+            .filter(|_| self.can_observe(OWN_PORT) && self.responds(own));
         view.answer = self.answer(own);
         view.peers.take_if(|_| view.answer.leader().is_none());
         for other in 0..self.size() {
             view.others
                 .entry(at(other))
                 .and_modify(|it| it.log_end = self.log_end(other));
-            if !self.answers(other) || !self.sees(PORTS + other) {
+            if !self.responds(other) || !self.can_observe(PORTS + other) {
                 view.others.remove(&at(other));
             }
         }
         view
     }
 
-    fn perform(&mut self, own: u8, task: Task, history: &mut History) {
+    fn perform(&mut self, own: u8, task: Task, state: &mut MonitorState) {
         let all = 0..self.size();
         match task {
-            Task::Ask(Question::Leader) => history.note_answer(self.answer(own), None),
-            Task::Ask(Question::Vote) => history.note_vote(match self.rules {
-                _ if self.sees(API) && self.sees(VOTE) => Ok(String::new()),
-                Rules::UnknownMeansNoVote => Err(NotProved::No(failure())),
-                _ => Err(NotProved::Unknown(failure())),
+            Task::Query(Query::Leader) => state.record_leader(self.answer(own), None),
+            Task::Query(Query::Voter) => state.record_voter_check(match self.mutation {
+                _ if self.can_observe(API) && self.can_observe(VOTE) => Ok(String::new()),
+                Mutation::UnknownMeansNoVote => Err(VoterCheckError::Failed(failure())),
+                _ => Err(VoterCheckError::Inconclusive(failure())),
             }),
-            Task::Ask(Question::Cluster) => history.note_cluster(self.view(own)),
-            Task::ReadVolume if self.sees(VOLUME) => {
-                history.note_space(self.fault(own) == Some(Fault::WasFull) && self.second < 25);
-                history.note_snapshots(Vec::new());
+            Task::Query(Query::Cluster) => state.record_cluster(self.view(own)),
+            Task::ReadVolume if self.can_observe(VOLUME) => {
+                state.record_space(
+                    self.fault(own) == Some(ServerFault::WasFull) && self.second < 25,
+                );
+                state.record_snapshots(Vec::new());
             }
-            Task::AskDisks => {
-                history.witnesses = all
-                    .filter(|it| self.answers(*it) && self.sees(DISKS + it))
-                    .filter(|it| self.fault(*it) != Some(Fault::Hangs))
-                    .map(|it| match self.rules {
-                        Rules::EachDiskIsFast => witness(it, Some(self.leader)),
-                        _ => Witness {
-                            busy: Some(self.disk(it).busy),
-                            ..witness(it, Some(self.leader))
-                        },
-                    })
-                    .collect();
+            Task::QueryPeerDisks => {
+                state.disk.record_peers(
+                    all.filter(|it| self.responds(*it) && self.can_observe(DISKS + it))
+                        .filter(|it| self.fault(*it) != Some(ServerFault::Hangs))
+                        .map(|it| match self.mutation {
+                            Mutation::EachDiskIsFast => peer_disk(it, Some(self.leader)),
+                            _ => PeerDiskStatus {
+                                busy: Some(self.disk(it).busy),
+                                ..peer_disk(it, Some(self.leader))
+                            },
+                        })
+                        .collect(),
+                );
             }
             Task::ConnectToPods => {
-                let answers: Vec<_> = all
-                    .filter(|it| self.sees(PODS + it) || self.rules == Rules::UnknownMeansSilent)
+                let results: Vec<_> = all
+                    .filter(|it| {
+                        self.can_observe(PODS + it)
+                            || self.mutation == Mutation::UnknownMeansUnreachable
+                    })
                     .map(|it| {
                         (
                             at(it).ip(),
-                            self.sees(PODS + it) && self.fault(it) != Some(Fault::Dead),
+                            self.can_observe(PODS + it)
+                                && self.fault(it) != Some(ServerFault::Dead),
                         )
                     })
                     .collect();
-                history.failover.count(&answers);
+                state.failover.record_round(&results);
             }
-            Task::MarkSilentServer => {
-                let ip = history.failover.to_mark().map(|(_, ip)| ip);
+            Task::MarkUnreachablePod => {
+                let ip = state.failover.pod_to_mark().map(|(_, ip)| ip);
                 for marked in all.filter(|it| Some(at(*it).ip()) == ip) {
-                    history.failover.set_marked(at(marked).ip());
+                    state.failover.record_marked(at(marked).ip());
                     self.effects.push((marked, Effect::Marked));
                 }
             }
-            Task::TransferFromSlowDisk | Task::GiveUpLeadership if own == self.leader => {
+            Task::ReplaceSlowLeader | Task::ReplaceStuckLeader if own == self.leader => {
                 self.effects.push((own, Effect::Transferred));
-                // A leader whose disk hangs cannot even resign.
-                if self.fault(own) != Some(Fault::Hangs) {
+                // A leader with a hung disk cannot even step down.
+                if self.fault(own) != Some(ServerFault::Hangs) {
                     self.replace_leader();
                 }
-                if self.rules == Rules::ForgetsTransfers {
-                    history.schedule.hasten(task);
+                if self.mutation == Mutation::ForgetsTransfers {
+                    state.expedite(task);
                 }
             }
             _ => {}
@@ -190,100 +201,113 @@ impl World {
         self.leader = (self.leader + 1) % self.size();
     }
 
-    /// Plays one second of a server. Returns whether its agent still runs.
-    fn step(&mut self, own: u8, history: &mut History) -> bool {
-        (history.now, history.disk) = (seconds(self.second), self.disk(own));
-        let (verdict, served) = (decide(history), history.serves);
-        for task in verdict.tasks {
-            history.begin(task);
-            self.perform(own, task, history);
-            history.end(task);
+    /// Simulates one second of a server. Returns whether its agent is still running.
+    fn step(&mut self, own: u8, state: &mut MonitorState) -> bool {
+        state.advance_to(seconds(self.second));
+        state.disk.record_view(self.disk(own));
+        let (due, served) = (decide(state), state.is_serving());
+        for task in due.tasks {
+            state.start_task(task);
+            self.perform(own, task, state);
+            state.finish_task(task);
         }
-        if served && !history.serves && history.answer != Answer::Unknown {
+        if served && !state.is_serving() && state.agent.answer() != Answer::Unknown {
             self.effects.push((own, Effect::Unready));
         }
         self.effects
-            .extend(verdict.restart.map(|_| (own, Effect::Restarted)));
-        if own == self.leader && (verdict.restart.is_some() || !self.answers(own)) {
+            .extend(due.restart.map(|_| (own, Effect::Restarted)));
+        if own == self.leader && (due.restart.is_some() || !self.responds(own)) {
             self.replace_leader();
         }
-        verdict.restart.is_none() && self.fault(own) != Some(Fault::Dead)
+        due.restart.is_none() && self.fault(own) != Some(ServerFault::Dead)
     }
 }
 
-/// Plays seeds with three and five servers. `fault` gives each server its fault.
-fn search(rules: Rules, fault: impl Fn(u8) -> Option<Fault>) -> impl Iterator<Item = World> {
+/// Simulates several seeds, with three and five servers. `fault` assigns each server its fault.
+fn simulate(
+    mutation: Mutation,
+    fault: impl Fn(u8) -> Option<ServerFault>,
+) -> impl Iterator<Item = SimulatedCluster> {
     (0..10).map(move |seed| {
         let (mut random, size) = (Rng::with_seed(seed), 3 + 2 * (seed % 2) as u8);
-        let mut world = World {
-            rules,
+        let mut cluster = SimulatedCluster {
+            mutation,
             faults: (0..size).map(&fault).collect(),
             leader: random.u8(..2),
             second: 0,
-            blind: 0,
+            hidden: 0,
             effects: Vec::new(),
         };
-        let mut agents: Vec<_> = (0..size).map(|own| (own, History::default())).collect();
-        for (_, history) in &mut agents {
-            history.failover = pods(&"R".repeat(size.into()));
+        let mut agents: Vec<_> = (0..size)
+            .map(|own| (own, MonitorState::default()))
+            .collect();
+        for (_, state) in &mut agents {
+            state.failover = pods(&"R".repeat(size.into()));
         }
         for second in 0..SECONDS {
-            world.second = second;
+            cluster.second = second;
             if second > 2 && random.u8(..25) == 0 {
                 // A half, a quarter or an eighth of the facts.
-                world.blind = (0..random.u8(1..4)).fold(u32::MAX, |bits, _| bits & random.u32(..));
+                cluster.hidden =
+                    (0..random.u8(1..4)).fold(u32::MAX, |bits, _| bits & random.u32(..));
             }
-            agents.retain_mut(|(own, history)| world.step(*own, history));
+            agents.retain_mut(|(own, state)| cluster.step(*own, state));
         }
-        world
+        cluster
     })
 }
 
-fn effects(rules: Rules, fault: impl Fn(u8) -> Option<Fault>) -> Vec<(u8, Effect)> {
-    search(rules, fault)
-        .flat_map(|world| world.effects)
+fn effects(mutation: Mutation, fault: impl Fn(u8) -> Option<ServerFault>) -> Vec<(u8, Effect)> {
+    simulate(mutation, fault)
+        .flat_map(|cluster| cluster.effects)
         .collect()
 }
 
 #[test]
-fn whatever_becomes_unknown_a_healthy_cluster_is_left_alone() {
-    assert_eq!(effects(Rules::Convene, |_| None), []);
-    for weaker in [Rules::UnknownMeansNoVote, Rules::UnknownMeansSilent] {
-        assert_ne!(effects(weaker, |_| None), [], "{weaker:?}");
+fn healthy_cluster_is_left_alone_whatever_becomes_unobservable() {
+    assert_eq!(effects(Mutation::None, |_| None), []);
+    for mutated in [
+        Mutation::UnknownMeansNoVote,
+        Mutation::UnknownMeansUnreachable,
+    ] {
+        assert_ne!(effects(mutated, |_| None), [], "{mutated:?}");
     }
 }
 
 #[test]
-fn the_fault_of_one_server_hits_only_that_server() {
-    for (fault, help) in [
-        (Fault::Hangs, Effect::Restarted),
-        (Fault::Slow, Effect::Transferred),
-        (Fault::WasFull, Effect::Restarted),
-        (Fault::Frozen, Effect::Unready),
-        (Fault::Dead, Effect::Marked),
+fn fault_of_one_server_affects_only_that_server() {
+    for (fault, repair) in [
+        (ServerFault::Hangs, Effect::Restarted),
+        (ServerFault::Slow, Effect::Transferred),
+        (ServerFault::WasFull, Effect::Restarted),
+        (ServerFault::Frozen, Effect::Unready),
+        (ServerFault::Dead, Effect::Marked),
     ] {
-        let found = effects(Rules::Convene, |server| (server == 0).then_some(fault));
+        let found = effects(Mutation::None, |server| (server == 0).then_some(fault));
         assert!(
             found.iter().all(|(server, _)| *server == 0),
             "{fault:?}: {found:?}"
         );
-        assert!(found.contains(&(0, help)), "{fault:?}: {found:?}");
+        assert!(found.contains(&(0, repair)), "{fault:?}: {found:?}");
     }
-    let weaker = effects(Rules::UnknownMeansSilent, |server| {
-        (server == 0).then_some(Fault::Dead)
+    let mutated = effects(Mutation::UnknownMeansUnreachable, |server| {
+        (server == 0).then_some(ServerFault::Dead)
     });
-    assert!(weaker.iter().any(|(server, _)| *server != 0));
+    assert!(mutated.iter().any(|(server, _)| *server != 0));
 }
 
 #[test]
-fn if_all_disks_are_slow_leadership_does_not_go_round() {
-    assert_eq!(effects(Rules::Convene, |_| Some(Fault::Slow)), []);
-    assert_eq!(effects(Rules::Convene, |_| Some(Fault::Hangs)), []);
-    assert_ne!(effects(Rules::EachDiskIsFast, |_| Some(Fault::Slow)), []);
-    // If the load follows the leader, each server tries once.
-    let repeats = |rules| {
-        search(rules, |_| Some(Fault::SlowAsLeader))
-            .any(|world| world.effects.len() > world.faults.len())
+fn leadership_does_not_rotate_if_all_disks_are_slow() {
+    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Slow)), []);
+    assert_eq!(effects(Mutation::None, |_| Some(ServerFault::Hangs)), []);
+    assert_ne!(
+        effects(Mutation::EachDiskIsFast, |_| Some(ServerFault::Slow)),
+        []
+    );
+    // If the slowness follows the leader, each server transfers at most once.
+    let repeats = |mutation| {
+        simulate(mutation, |_| Some(ServerFault::SlowAsLeader))
+            .any(|cluster| cluster.effects.len() > cluster.faults.len())
     };
-    assert!(!repeats(Rules::Convene) && repeats(Rules::ForgetsTransfers));
+    assert!(!repeats(Mutation::None) && repeats(Mutation::ForgetsTransfers));
 }

@@ -19,9 +19,9 @@ fn device_progress_vetoes_the_kill() {
         ("busy, then hung", |s| s.saturating_sub(60), Some(65)),
     ];
     for (name, device_idle, expected) in cases {
-        let killed = first(BLOCKED, TIMEOUT, |history| {
-            history.disk.device_idle = Some(seconds(device_idle(history.now.as_secs())));
-            ends(history)
+        let killed = first_second(BLOCKED, TIMEOUT, |state| {
+            state.disk.view_mut().device_idle = Some(seconds(device_idle(state.now().as_secs())));
+            kills(state)
         });
         assert_eq!(killed, expected, "{name}");
     }
@@ -38,16 +38,16 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
     ] {
         for has_counter in [false, true] {
             let case: Case = |s| BLOCKED(s).snapshot(None);
-            let killed = first(case, TIMEOUT, |history| {
-                history.disk.device_idle = has_counter.then_some(history.now);
-                history.temp_snapshot = temp;
-                history.note_snapshots(Vec::from_iter(partial.map(|bytes| Snapshot {
+            let killed = first_second(case, TIMEOUT, |state| {
+                state.disk.view_mut().device_idle = has_counter.then_some(state.now());
+                state.disk.record_temp_snapshot(temp);
+                state.record_snapshots(Vec::from_iter(partial.map(|bytes| Snapshot {
                     term: 1,
                     index: 1,
                     bytes,
                     is_partial: true,
                 })));
-                ends(history)
+                kills(state)
             });
             let expected = if has_counter { 20 } else { expected };
             assert_eq!(killed, Some(expected), "{name}, counter: {has_counter}");
@@ -59,11 +59,13 @@ fn any_snapshot_delays_the_kill_only_without_a_device_counter() {
 fn only_a_scratch_file_postpones_the_transfer_and_device_progress_does_not() {
     for (scratch_file_until, expected) in [(0, 10), (40, 50)] {
         let case: Case = |_| IDLE.at(Leads).disk(6).snapshot(None);
-        let transferred = first(case, TIMEOUT, |history| {
-            history.disk.device_idle = Some(Duration::ZERO);
-            history.temp_snapshot = (history.now < seconds(scratch_file_until)).then_some(MB);
-            history.note_snapshots(Vec::new());
-            transfers(history)
+        let transferred = first_second(case, TIMEOUT, |state| {
+            state.disk.view_mut().device_idle = Some(Duration::ZERO);
+            state
+                .disk
+                .record_temp_snapshot((state.now() < seconds(scratch_file_until)).then_some(MB));
+            state.record_snapshots(Vec::new());
+            transfers(state)
         });
         assert_eq!(transferred, Some(expected));
     }

@@ -1,0 +1,36 @@
+//! Tracks whether the per-Pod Service still has the address that the agent advertises.
+
+use super::streak::Streak;
+use std::net::IpAddr;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct AdvertisedAddress {
+    current: Option<IpAddr>,
+    /// The Service's address at the last read, if it differed from `current`.
+    new: Option<IpAddr>,
+    /// Consecutive reads returned the same new address.
+    confirmed: Streak,
+}
+
+impl AdvertisedAddress {
+    pub fn current(&self) -> Option<IpAddr> {
+        self.current
+    }
+
+    /// The Service's new address, once two consecutive reads have agreed on it.
+    pub fn confirmed_change(&self) -> Option<IpAddr> {
+        self.new.filter(|_| self.confirmed.is_active())
+    }
+
+    /// Records the address from the state file. `None` keeps the last known one.
+    pub fn record_current(&mut self, address: Option<IpAddr>) {
+        self.current = address.or(self.current);
+    }
+
+    pub(super) fn record_new(&mut self, now: Duration, new: Option<IpAddr>) {
+        self.confirmed
+            .observe(now, new.is_some() && new == self.new);
+        self.new = new;
+    }
+}

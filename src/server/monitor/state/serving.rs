@@ -1,0 +1,25 @@
+//! Whether a server should stay in its Services: readiness, with tolerance for an election.
+
+use super::replication::UNREADY_AFTER;
+use super::streak::Streak;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct Serving {
+    is_serving: bool,
+    unready: Streak,
+}
+
+impl Serving {
+    pub fn is_serving(&self) -> bool {
+        self.is_serving
+    }
+
+    /// A server starts serving when it becomes ready. It stops after [`UNREADY_AFTER`] without
+    /// readiness, or as soon as it is unready and `must_leave` is set.
+    pub fn update(&mut self, now: Duration, is_ready: bool, must_leave: bool) {
+        self.unready.observe(now, !is_ready);
+        let is_tolerated = !must_leave && self.unready.duration() < UNREADY_AFTER;
+        self.is_serving = is_ready || self.is_serving && is_tolerated;
+    }
+}
