@@ -20,7 +20,7 @@
 //! | restarts a server * | it has returned "Raft leader not found in server lookup mapping" for 60 s | if its gossip does not list the leader as alive, or if no majority is caught up without this server | disables it |
 //! | restarts a server under the restart lock (`AddressChanged`) | its per-Pod Service has a new address in two reads, 10 s apart | if the Service is missing | no effect |
 //! | restarts the container * (`ExpectChanged`) | the StatefulSet was scaled before a cluster had formed | | no effect |
-//! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that had a leader throughout | while it only rate-limits requests; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
+//! | restarts a client * | its gossip has shut down, or it has no leader or no live server 60 s after joining servers that have a leader | while it only rate-limits requests; within 60 s of an outage; if the servers reject its certificate, unless a restart gets it a new one (`auto_encrypt`, or valid new files) | disables it |
 //! | kills the leader, and starts it again when the disk responds | an fsync has been pending for `--disk-timeout`; a restore adds 1 s per MB, up to 15 minutes | if its log or a snapshot has grown in that time, its block device has completed a write in the last 5 s, its last log index is unknown, or no majority has just completed an fsync | disables it |
 //!
 //! Actions marked with * back off after each restart, exponentially from a minute up to an hour.

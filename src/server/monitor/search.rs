@@ -44,30 +44,26 @@ impl Monitor {
             .map(|(_, view)| view.leader.is_some())
             .max();
         let have_leader = servers_have_leader(&config.agent, leader.as_ref().err(), discovered);
-        self.state().agent.record_search(have_leader);
         let next = rules::after_search(&self.state(), answer_of(&leader), have_leader);
-        match next {
-            AfterSearch::Wait => return,
-            AfterSearch::Join => {}
-            AfterSearch::Restart => {
-                self.state()
-                    .request_restart(RestartCause::ClientDisconnected);
-                // Without auto-repair, the agent keeps running and another join is its only chance.
-                if self.state().auto_repair.is_enabled() {
-                    return;
-                }
+        if next == AfterSearch::Restart {
+            self.state()
+                .request_restart(RestartCause::ClientDisconnected);
+            // Without auto-repair, the agent keeps running and another join is its only chance.
+            if self.state().auto_repair.is_enabled() {
+                return;
             }
         }
-        if is_leaving(&config.agent_client).await {
-            return;
+        if next == AfterSearch::Wait || is_leaving(&config.agent_client).await {
+            return self.state().record_search(have_leader, false);
         }
         let addresses = discovery.join_addresses(config);
+        let mut has_joined = false;
         // Join every address, because one of them may be a Service that routes back to this server.
         for result in join_all(addresses.iter().map(|it| join(&config.agent_client, it))).await {
             match result {
                 Some(Ok(())) => {
                     METRICS.joins.inc();
-                    self.state().record_join(have_leader);
+                    has_joined = true;
                 }
                 Some(Err(error))
                     if config.role == Role::Client && error.is_about_ended_gossip() =>
@@ -77,6 +73,7 @@ impl Monitor {
                 _ => {}
             }
         }
+        self.state().record_search(have_leader, has_joined);
         let cause = match leader {
             Ok(Some(_)) => None,
             _ => wiring::diagnose(config, &discovery, self.context.state().in_cluster).await,

@@ -141,9 +141,11 @@ impl MonitorState {
         self.address.record_new(self.now, new);
     }
 
-    /// Records a successful join. `servers_have_leader` is `None` if no server responded.
-    pub fn record_join(&mut self, servers_have_leader: Option<bool>) {
-        self.agent.record_join(self.now, servers_have_leader);
+    /// Records the result of a search. `servers_have_leader` is `None` if no server responded, and
+    /// `has_joined` is whether the search ended with a successful join.
+    pub fn record_search(&mut self, servers_have_leader: Option<bool>, has_joined: bool) {
+        self.agent
+            .record_search(self.now, servers_have_leader, has_joined);
     }
 
     /// Requests a restart. Ignored during backoff, because the cause may have cleared by the time a

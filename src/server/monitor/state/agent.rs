@@ -28,7 +28,7 @@ pub struct AgentHealth {
     disconnected: Streak,
     /// Whether a join has succeeded during the current `disconnected` streak.
     has_joined: bool,
-    /// When the agent first joined servers that have had a leader at every search since.
+    /// See [`Self::joined_at`].
     joined_at: Option<Duration>,
 }
 
@@ -101,8 +101,8 @@ impl AgentHealth {
         self.has_joined
     }
 
-    /// When the agent joined servers that have had a leader ever since, if it is still
-    /// disconnected.
+    /// When the agent first joined a server, if it is still disconnected and no search since has
+    /// found the cluster down or leaderless.
     pub fn joined_at(&self) -> Option<Duration> {
         self.joined_at
     }
@@ -128,16 +128,19 @@ impl AgentHealth {
         self.not_in_catalog = not_in_catalog;
     }
 
-    /// Records whether the discovered servers have a leader. Time spent in an outage is not the
-    /// client's fault, so anything but a leader resets its restart timer.
-    pub fn record_search(&mut self, servers_have_leader: Option<bool>) {
-        self.joined_at
-            .take_if(|_| servers_have_leader != Some(true));
-    }
-
-    pub(super) fn record_join(&mut self, now: Duration, servers_have_leader: Option<bool>) {
-        self.has_joined = true;
-        if servers_have_leader == Some(true) {
+    pub(super) fn record_search(
+        &mut self,
+        now: Duration,
+        servers_have_leader: Option<bool>,
+        has_joined: bool,
+    ) {
+        self.has_joined |= has_joined;
+        // Time spent in an outage must not count against the client. If the servers could not be
+        // queried, as with a rejected certificate, a successful join at least shows that they run.
+        let is_cluster_up = servers_have_leader.unwrap_or(has_joined);
+        if !is_cluster_up {
+            self.joined_at = None;
+        } else if has_joined {
             self.joined_at.get_or_insert(now);
         }
     }

@@ -159,7 +159,7 @@ fn client_joins_or_restarts_only_if_that_can_help() {
         let [server, mut state] = [MonitorState::default(), client()].map(|mut state| {
             if let Some(ago) = joined {
                 state.advance_to(seconds(6000 - ago));
-                state.record_join(Some(true));
+                state.record_search(Some(true), true);
             }
             state.advance_to(seconds(6000));
             state
@@ -179,35 +179,35 @@ fn client_joins_or_restarts_only_if_that_can_help() {
 }
 
 #[test]
-fn client_restart_timer_runs_only_while_the_servers_have_a_leader() {
-    // Each case maps the current second to whether the servers have a leader.
-    type HaveLeader = fn(u64) -> Option<bool>;
-    let cases: [(&str, HaveLeader, Option<u64>); 6] = [
-        ("no outage", |_| Some(true), Some(60)),
-        ("an outage ends", |s| Some(s >= 300), Some(360)),
-        (
-            "the servers return",
-            |s| (s >= 300).then_some(true),
-            Some(360),
-        ),
-        (
-            "an outage after the join",
-            |s| Some(!(30..300).contains(&s)),
-            Some(360),
-        ),
-        ("an endless outage", |_| Some(false), None),
-        ("a rejected certificate", |_| None, None),
-    ];
-    for (name, servers, expected) in cases {
+fn client_restart_timer_does_not_run_during_an_outage() {
+    // What a search finds: whether the servers have a leader, and whether a join succeeds.
+    type Found = (Option<bool>, bool);
+    const HEALTHY: Found = (Some(true), true);
+    const LEADERLESS: Found = (Some(false), true);
+    const DOWN: Found = (None, false);
+    const UNKNOWN: Found = (None, true);
+    // The servers are healthy, except during the given range of seconds.
+    for (name, found, range, expected) in [
+        ("no outage", HEALTHY, 0..0, Some(60)),
+        ("an outage ends", LEADERLESS, 0..300, Some(360)),
+        ("the servers return", DOWN, 0..300, Some(360)),
+        ("an outage after the join", LEADERLESS, 30..300, Some(360)),
+        ("a shutdown after the join", DOWN, 30..300, Some(360)),
+        ("an endless outage", LEADERLESS, 0..600, None),
+        ("a rejected certificate", UNKNOWN, 0..600, None),
+        ("some queries time out", UNKNOWN, 20..50, Some(60)),
+    ] {
         let mut state = client();
         let restarted = (0..600).step_by(10).find(|second| {
+            let (have_leader, can_join) = if range.contains(second) {
+                found
+            } else {
+                HEALTHY
+            };
             state.advance_to(seconds(*second));
             state.record_leader(Answer::NoServer, None);
-            state.agent.record_search(servers(*second));
-            let next = after_search(&state, Answer::NoServer, servers(*second));
-            if next == AfterSearch::Join {
-                state.record_join(servers(*second));
-            }
+            let next = after_search(&state, Answer::NoServer, have_leader);
+            state.record_search(have_leader, can_join && next == AfterSearch::Join);
             next == AfterSearch::Restart
         });
         assert_eq!(restarted, expected, "{name}");
