@@ -76,7 +76,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Each check is a new process, so the volume stands in for the history of `convene run`.
+/// Each check is a new process, so the volume replaces the in-memory state of `convene run`.
 async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure> {
     if what != Probe::Ready {
         return observer.evaluate(what);
