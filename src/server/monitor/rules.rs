@@ -223,7 +223,8 @@ fn voters_with_working_disk(
 /// Whether this server is a leader with a hung disk that the others could replace.
 ///
 /// Such a leader keeps sending heartbeats, so no election starts (hashicorp/consul#22064). If the
-/// other disks are hung too, nobody could be elected, and a kill would only take down reads as well.
+/// other disks are hung too, no server could be elected, and a kill would only take down reads as
+/// well.
 fn is_hung_leader(state: &MonitorState) -> bool {
     let (cluster, disk) = (state.replication.view(), state.disk.view());
     let hung_for = disk.waited.min(state.replication.unchanged_for());
