@@ -236,9 +236,9 @@ pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
         .is_some_and(|volume| !is_temporary(volume));
     let (raft, volume, path) = (raft.display(), &claim.name, &claim.mount_path);
     let fix = format!(
-        "save the data with consul snapshot save\n\
-         set data_dir or -data-dir to {path}, and mount no other volume below it. In the Helm \
-         chart of convene, remove data_dir from extraConfig and extraArgs\n\
+        "back up the data with consul snapshot save\n\
+         set data_dir or -data-dir to {path}, and do not mount another volume below it. With the \
+         Helm chart of convene, remove data_dir from extraConfig and extraArgs\n\
          restore the data with consul snapshot restore"
     );
     let details = format!("the data is in {raft}, but the volume {volume} is mounted at {path}");

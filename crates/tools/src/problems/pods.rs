@@ -25,7 +25,7 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
     ),
     (
         "advertise_reconnect_timeout can only be used on a client",
-        "convene init has prepared a client: add -server to the command of the init container",
+        "convene init generated a client config: add -server to the command of the init container",
     ),
     (
         "ImagePull",
@@ -192,8 +192,8 @@ fn waits_for_secure(view: &ClusterView, why: &str) -> (String, String) {
         None => why.to_owned(),
     };
     let fix = format!(
-        "# wait: consul-secure creates this object as soon as it runs. The kubelet then needs up \
-         to two minutes to notice that\n{}",
+        "# wait: consul-secure creates this object once it is running. The kubelet can then take \
+         up to two minutes to mount it\n{}",
         view.kubectl("describe pod -l app.kubernetes.io/component=secure")
     );
     (details, fix)

@@ -1,6 +1,6 @@
 //! Checks for mistakes in how a StatefulSet uses convene.
 //!
-//! Only the Pod can tell whether DNS, RBAC and the network work for it. So these checks repeat
+//! DNS, RBAC and network access can only be tested from inside the Pod, so these checks repeat
 //! convene's own [`Diagnosis`], with the same reason and message as in the Pod's log.
 
 use super::check::Finding;

@@ -29,7 +29,7 @@ pub const CASES: &[Case] = &[
     ),
     (
         "GossipKeyDiffers",
-        // Consul 2 begins its messages in lower case.
+        // Consul 2 starts its log messages in lowercase.
         |view| log(view, &refused("[fd00::9]").to_lowercase()),
         |view| log_at(view, &[JUST_NOW], &refused("[fd00::9]")),
     ),
