@@ -1,4 +1,5 @@
-//! Collects the [`ClusterView`]. This changes nothing, and concludes nothing from a failed call.
+//! Collects the [`ClusterView`]. Collection is read-only, and a failed request yields an unknown
+//! value, never a conclusion.
 
 mod files;
 mod inside;
@@ -28,11 +29,11 @@ use tokio::time::sleep;
 pub use files::convene_program;
 pub use kubernetes::view_of;
 
-/// The pauses before a server that is behind the leader is asked again. While clients write, most
-/// are behind for a moment.
+/// The delays before each re-query of a lagging server. Under write load, most followers lag
+/// briefly.
 const STALL_PAUSES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(5)];
 
-/// Where the person's servers are. Whatever is `None` is found as `kubectl` would find it.
+/// Identifies the servers' StatefulSet. Kubeconfig, context and namespace default as in `kubectl`.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     pub kubeconfig: Option<&'a Path>,
@@ -41,7 +42,7 @@ pub struct Target<'a> {
     pub stateful_set: Option<&'a str>,
 }
 
-/// Collects views of one StatefulSet, and keeps the connections into its Pods for the next view.
+/// Collects views of one StatefulSet, reusing the connections to its Pods between views.
 pub struct Collector {
     asker: Asker,
     name: String,
@@ -49,7 +50,8 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Finds the StatefulSet, and reads the person's token as Consul's own CLI does.
+    /// Finds the StatefulSet, and reads the user's ACL token from the same environment variables as
+    /// the Consul CLI.
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
         let (kube, knows_interactive) = tokio::join!(
             connect(target.kubeconfig, target.context),
@@ -86,8 +88,8 @@ impl Collector {
         })
     }
 
-    /// Collects what says whether Consul works, and why not. Fails if the StatefulSet or its Pods
-    /// cannot be read.
+    /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
+    /// the StatefulSet or its Pods cannot be read.
     pub async fn collect(&mut self) -> Result<ClusterView, Failure> {
         let kube = &self.asker.kube;
         let Some(stateful_set) = kube.get(&self.name).await? else {
@@ -96,12 +98,12 @@ impl Collector {
         let mut view = kubernetes::read(kube, stateful_set).await?;
         view.kubectl = self.asker.kubectl.clone();
         self.ask(&mut view, |_| true).await;
-        // The answers are of different moments, so a leadership transfer can show two leaders.
+        // The responses are not simultaneous, so a leadership transfer can look like two leaders.
         if view.writes() == Writes::SeveralLeaders {
             self.ask(&mut view, |_| true).await;
         }
-        // While clients write, a follower's answer can be newer than the leader's. So ask the
-        // leader last.
+        // Under write load, a follower's response can be newer than the leader's, so query the
+        // leader again.
         if view.all().any(|server| view.has_diverged(server)) {
             let leader = view.leader().map(|leader| leader.name.clone());
             self.ask(&mut view, |server| Some(&server.name) == leader.as_ref())
@@ -119,7 +121,8 @@ impl Collector {
         Ok(view)
     }
 
-    /// Collects what `doctor` examines besides, which can be much in a large cluster.
+    /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive
+    /// in a large Kubernetes cluster.
     pub async fn collect_all(&mut self) -> Result<ClusterView, Failure> {
         let kube = self.asker.kube.clone();
         let (view, more) = tokio::join!(self.collect(), kubernetes::read_more(&kube));
@@ -154,7 +157,7 @@ impl Collector {
         .await;
     }
 
-    /// Asks the servers that are behind the leader again, and notes those whose logs stand still.
+    /// Re-queries the servers that lag behind the leader, and marks those whose logs are stalled.
     pub async fn find_stalled(&mut self, view: &mut ClusterView) {
         let Some(leaders_end) = view.leader().and_then(Server::log_end) else {
             return;
@@ -164,7 +167,7 @@ impl Collector {
             .filter_map(|server| Some((server.name.clone(), server.log_end()?)))
             .filter(|(_, end)| *end < leaders_end)
             .collect();
-        // Ask into a copy: beside the leader's older answer, a newer one would seem to diverge.
+        // Use a copy: compared with the leader's earlier response, a newer log would look diverged.
         let mut later = view.clone();
         for pause in STALL_PAUSES {
             if stalled.is_empty() {
@@ -191,7 +194,8 @@ impl Collector {
         self.links.extend(links);
     }
 
-    /// Asks only leaders, since any other server may not have applied its whole log.
+    /// Counts user data on leaders only, because other servers may not have applied their whole
+    /// log.
     async fn count_stored(&self, view: &mut ClusterView) {
         let leaders: Vec<_> = view
             .all()
@@ -211,7 +215,7 @@ impl Collector {
         &self.asker.kube
     }
 
-    /// Returns the way to a server's HTTP API that was found for the last view.
+    /// Returns the transport to a server's HTTP API that worked for the last view.
     pub fn api(&self, server: &str) -> Option<Remote> {
         self.links.get(server)?.api(self.asker.token.as_ref())
     }
@@ -229,7 +233,7 @@ impl Collector {
 async fn find(kube: &Kube) -> Result<String, Failure> {
     let own = variable("HOSTNAME").as_deref().and_then(Ordinal::of_pod);
     let mut all: Vec<StatefulSet> = match (kube.list("", "").await, own) {
-        // In a server's own Pod, the service account can read only the StatefulSet of that server.
+        // Inside a server's Pod, RBAC allows reading only that server's StatefulSet.
         (Err(error), Some(own)) if error.is_forbidden() => return Ok(own.stateful_set),
         (listed, _) => listed?,
     };
@@ -248,14 +252,14 @@ async fn find(kube: &Kube) -> Result<String, Failure> {
         names => Err(Failure::new(
             Reason::InvalidConfiguration,
             format!(
-                "several StatefulSets run Consul: name one of {}",
+                "several StatefulSets run Consul: specify one of {}",
                 names.join(", ")
             ),
         )),
     }
 }
 
-/// Whether the StatefulSet's name or command says that it runs servers, and not clients.
+/// Whether the StatefulSet's name or command indicates servers rather than clients.
 fn is_named_server(stateful_set: &StatefulSet) -> bool {
     let words = words(&Objects::of(stateful_set.clone()).container);
     stateful_set.name_any().contains("server")
@@ -273,16 +277,17 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
             format!("deployment/{}", found.name_any())
         });
     let message = format!(
-        "no StatefulSet {name} in namespace {} of {}: set --namespace, or name the StatefulSet. If \
-         the servers run in {place}, this command cannot examine them. `consul operator raft \
-         list-peers` shows their votes: see docs/migrate.md#a-deployment",
+        "no StatefulSet {name} in namespace {} of {}: set --namespace, or pass the name of the \
+         StatefulSet. If the servers run in {place}, this command cannot examine them. Use \
+         `consul operator raft list-peers` to list the voters: see docs/migrate.md#a-deployment",
         kube.namespace,
         kube.asked()
     );
     Failure::new(Reason::InvalidConfiguration, message)
 }
 
-/// Whether a Deployment's first container runs an agent. A later one is usually a client.
+/// Whether a Deployment's first container runs an agent. An agent in a later container is usually a
+/// client sidecar.
 fn begins_with_agent(deployment: &Deployment) -> Option<bool> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     let container = pod.containers.first()?;

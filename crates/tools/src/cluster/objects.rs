@@ -1,5 +1,5 @@
-//! The Kubernetes objects around the servers, and what their manifest says about Consul. Checks and
-//! commands read them.
+//! The Kubernetes objects related to the servers, and the Consul configuration that can be inferred
+//! from their manifest.
 
 use super::known::Known;
 use crate::agent::settings::data_dir_of_hcl;
@@ -30,14 +30,14 @@ const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
 
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
-    /// The parts of the StatefulSet.
+    /// The StatefulSet, split into this field and the next three.
     pub metadata: ObjectMeta,
     pub stateful_set: StatefulSetSpec,
     pub pod_spec: PodSpec,
     pub container: Container,
-    /// The data directory of an agent that runs.
+    /// The data directory of a running agent.
     pub data_dir: Option<String>,
-    /// The StatefulSet's warning Events, the oldest first.
+    /// The StatefulSet's warning Events, oldest first.
     pub events: Known<Vec<Event>>,
     /// The Service that the StatefulSet names as its `serviceName`.
     pub headless: Known<Option<Service>>,
@@ -46,7 +46,7 @@ pub struct Objects {
     pub storage_classes: Known<Vec<StorageClass>>,
     /// The Pod of deploy/components/secure, which creates the cluster's tokens and certificates.
     pub secure: Option<Pod>,
-    /// What that Pod logged in the last ten minutes.
+    /// The last ten minutes of that Pod's log.
     pub secure_log: Vec<LogLine>,
     /// Whether the namespace has a LimitRange. `None` if that is unknown.
     pub has_limit_range: Option<bool>,
@@ -56,15 +56,16 @@ pub struct Objects {
     pub budgets: Known<Vec<PodDisruptionBudget>>,
     pub roles: Known<Vec<Role>>,
     pub nodes: Known<Vec<Node>>,
-    /// The Pods of all namespaces: clients, and applications that should be registered in Consul.
+    /// Pods in all namespaces, for checking client agents and applications that should be
+    /// registered.
     pub all_pods: Known<Vec<Pod>>,
     pub backups: Known<Vec<CronJob>>,
-    /// The volume of the backups, if `kubectl apply --prune` manages its claim.
+    /// The backup volume, if `kubectl apply --prune` manages its PVC.
     pub prunable: Option<PersistentVolume>,
 }
 
 impl Objects {
-    /// Returns what the StatefulSet alone shows.
+    /// Fills in the fields that can be derived from the StatefulSet alone.
     pub fn of(object: StatefulSet) -> Self {
         let mut stateful_set = object.spec.unwrap_or_default();
         stateful_set.service_name.take_if(|name| name.is_empty());
@@ -98,7 +99,7 @@ impl Objects {
             .unwrap_or_default()
     }
 
-    /// The label selector of the servers' Pods, as `kubectl` takes it.
+    /// The label selector of the server Pods, in `kubectl` syntax.
     pub fn selector(&self) -> String {
         let labels = self.stateful_set.selector.match_labels.iter().flatten();
         labels
@@ -124,7 +125,7 @@ impl Objects {
             .map(str::to_owned)
     }
 
-    /// Returns Consul's data directory, if an agent or the manifest shows it.
+    /// Returns Consul's data directory, from a running agent or else from the manifest.
     pub fn data_directory(&self) -> Option<String> {
         // The entrypoint of Consul's image adds `-data-dir` with this directory.
         let is_default =
@@ -143,7 +144,7 @@ impl Objects {
             })
     }
 
-    /// Returns the specification that the StatefulSet would give to a server's Pod.
+    /// Returns the Pod spec that the StatefulSet controller would create for a server.
     pub fn pod_spec_of(&self, server: &str) -> PodSpec {
         let mut spec = self.pod_spec.clone();
         spec.hostname = Some(server.to_owned());
@@ -163,9 +164,9 @@ impl Objects {
         spec
     }
 
-    /// Returns the volume that has the data in a Pod, and its mount. If the data directory is
-    /// unknown, that is a volume that outlives the Pod: the one at the image's own directory, or
-    /// else the first.
+    /// Returns the mount and volume that hold the data directory. If the directory is unknown,
+    /// falls back to a persistent volume: the one mounted at the image's default directory, or else
+    /// the first.
     pub fn data_volume(&self, pod: &PodSpec) -> Option<(VolumeMount, Volume)> {
         let mounted = self
             .container
@@ -190,7 +191,8 @@ impl Objects {
         }
     }
 
-    /// Returns the data directory for a command: if it is unknown, the place of the data's volume.
+    /// Returns the data directory to use in a command, falling back to the data volume's mount
+    /// path.
     pub fn data_path(&self) -> String {
         self.data_directory()
             .or_else(|| Some(self.data_volume(&self.pod_spec_of(""))?.0.mount_path))
@@ -210,7 +212,7 @@ impl Objects {
     }
 }
 
-/// Whether a volume ends with its Pod.
+/// Whether a volume is deleted with its Pod.
 pub fn is_temporary(volume: &Volume) -> bool {
     let volume = json!(volume);
     TEMPORARY_VOLUMES
@@ -218,7 +220,7 @@ pub fn is_temporary(volume: &Volume) -> bool {
         .any(|kind| volume.get(kind).is_some())
 }
 
-/// Returns the claim of a volume, unless it can also have the data of other servers.
+/// Returns the name of a volume's PVC, unless the PVC may be shared with other servers.
 pub fn own_claim(volume: &Volume, server: &str) -> Option<String> {
     let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
     name.ends_with(server).then(|| name.clone())
@@ -230,8 +232,8 @@ pub fn words(container: &Container) -> String {
     words.map(String::as_str).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the container of the agent. A sidecar can have Consul's image too, for example to save
-/// snapshots. `claims` are the names of the StatefulSet's claim templates.
+/// Returns the container that most likely runs the agent. A sidecar can use Consul's image too, for
+/// example to save snapshots. `claims` are the names of the StatefulSet's claim templates.
 pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
     let best = (pod.containers.iter())
         .filter(|container| runs_consul(container))
@@ -262,8 +264,8 @@ pub fn runs_consul(container: &Container) -> bool {
         || words.contains("agent") && (words.contains("consul") || image.contains("consul"))
 }
 
-/// Whether the container has Consul's own image, or a copy of it. Bitnami's image has the same
-/// name, but other defaults.
+/// Whether the container uses the official Consul image or a mirror of it. Bitnami's image has the
+/// same name but different defaults.
 fn has_consuls_image(container: &Container) -> bool {
     is_named_consul(container) && !json!(container).to_string().contains("bitnami")
 }
@@ -272,7 +274,7 @@ fn is_named_consul(container: &Container) -> bool {
     CONSUL_IMAGES.contains(&image(container).0)
 }
 
-/// Returns the last part of the name of a container's image, and its tag.
+/// Returns the last path segment of a container's image name, and its tag.
 pub fn image(container: &Container) -> (&str, Option<&str>) {
     let image = container.image.as_deref().unwrap_or_default();
     let name = image.rsplit('/').next().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Reads the Kubernetes objects of a view.
 //!
-//! What can make a disk count as lost is read by its name, since a list can be cut off.
+//! Objects whose absence can mark a disk as lost are read by name, because a list can be truncated.
 
 use super::pod;
 use crate::cluster::objects::{Objects, is_temporary, own_claim};
@@ -21,14 +21,14 @@ use std::collections::BTreeSet;
 const BACKUP_LABELS: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
 const SECURE_LABEL: &str = "app.kubernetes.io/component=secure";
 const SECURE_CONTAINER: &str = "secure";
-/// The label of the claim with the backups, and that by which `kubectl apply --prune --applyset`
-/// finds its objects.
+/// The label on the backup PVC, and the label by which `kubectl apply --prune --applyset` tracks
+/// its objects.
 const KEEP_LABEL: &str = "convene.dev/keep";
 const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
-/// The provisioner of a StorageClass whose volumes a person creates.
+/// The provisioner of a StorageClass with statically provisioned volumes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// Returns the view that the StatefulSet alone gives.
+/// Builds a view from the StatefulSet alone.
 pub fn view_of(object: StatefulSet) -> ClusterView {
     let (name, (first, replicas)) = (object.name_any(), ordinals(&object));
     let status = object.status.clone().unwrap_or_default();
@@ -88,7 +88,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
         kube.list("", ""),
         kube.all(),
     );
-    // Without these, a server that was scaled away would look as if it had never been there.
+    // Without these lists, a server removed by a scale-down would look as if it never existed.
     for error in [pods.as_ref().err(), claims.as_ref().err()]
         .into_iter()
         .flatten()
@@ -129,7 +129,7 @@ pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<ClusterView,
     Ok(view)
 }
 
-/// Returns the servers beyond the replicas that have a Pod or a claim.
+/// Returns the servers outside the replica range that have a Pod or a PVC.
 fn extra(view: &ClusterView, pods: &[Pod]) -> Vec<Server> {
     let mut names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
     for template in view.objects.claim_templates() {
@@ -165,7 +165,7 @@ async fn read_server(
         server.events = Known::Is(Vec::new());
         return Ok(());
     };
-    // Select by the UID, since an earlier Pod had the same name.
+    // Select by UID, because earlier Pods had the same name.
     let of_uid = format!("involvedObject.uid={}", pod.uid().unwrap_or_default());
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let node = OptionFuture::from(node.map(|name| kube.get_global::<Node>(name)));
@@ -184,14 +184,15 @@ async fn read_server(
     Ok(())
 }
 
-/// Returns the Events that `fields` selects, the oldest first.
+/// Returns the Events that match the field selector, oldest first.
 async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
     let mut events = kube.list::<Event>("", fields).await?;
     events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
     Ok(events)
 }
 
-/// Finds out where the data of each server is. This needs the data directory, which an agent tells.
+/// Determines where each server's data is stored. Call this after querying the agents, which
+/// provides the data directory.
 pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
     let servers = view.servers.iter_mut().chain(&mut view.extra);
     join_all(
@@ -201,7 +202,7 @@ pub async fn read_storage(kube: &Kube, view: &mut ClusterView) {
     read_replaceable(kube, view).await;
 }
 
-/// Finds out whether the servers that look empty would get volumes for new claims.
+/// Determines, for each empty server, whether a replacement PVC would get a volume.
 async fn read_replaceable(kube: &Kube, view: &mut ClusterView) {
     let mut empty: Vec<_> = view
         .servers
@@ -217,7 +218,8 @@ async fn read_replaceable(kube: &Kube, view: &mut ClusterView) {
     }
 }
 
-/// Whether the StorageClass of a claim creates volumes, or has enough that wait for a claim.
+/// Whether a PVC's StorageClass provisions volumes dynamically, or has at least `needed` unbound
+/// volumes.
 async fn offers_volumes(
     kube: &Kube,
     objects: &Objects,
@@ -305,7 +307,7 @@ pub async fn read_more(kube: &Kube) -> Objects {
     }
 }
 
-/// Returns the volume of a claim that is meant to stay, but that `kubectl` would prune.
+/// Returns the volume of a PVC that should be kept, but that `kubectl apply --prune` could delete.
 pub async fn read_prunable(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
     let claim = objects.claims.seen().iter().find(|claim| {
         claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)

@@ -1,4 +1,4 @@
-//! A check, and its answer: no, yes or unknown.
+//! The definition of a check and its three-valued result: no, yes or unknown.
 
 use super::Problem;
 use crate::cluster::{ClusterView, PodState, Server};
@@ -7,31 +7,31 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The cluster or one of its servers does not work, or a setting exposes or loses its data.
+    /// The cluster or one of its servers is down, or the config exposes or loses data.
     Error,
     /// The cluster may lose its quorum or its data.
     Warning,
 }
 
-/// What a problem has to do with an outage.
+/// How a problem relates to an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Consul accepts no writes.
     Outage,
-    /// It keeps a server from working, and waiting does not help.
+    /// Keeps a server down, and does not resolve without intervention.
     Cause,
-    /// It may matter in an outage.
+    /// May be relevant during an outage.
     Related,
-    /// It can wait until an outage is over.
+    /// Not urgent, and therefore hidden during an outage.
     Later,
 }
 
 #[derive(Debug)]
 pub struct Finding {
-    /// The objects as `kubectl` names them, such as `statefulset/consul-server`.
+    /// The affected objects in `kubectl` notation, such as `statefulset/consul-server`.
     pub object: String,
-    /// The check's description, and then details of this problem. The checks return only the
-    /// details, which may be empty.
+    /// The check's description, followed by details. A check function returns only the details,
+    /// which may be empty, and [`Check::run`] prepends the description.
     pub message: String,
     pub fix: String,
 }
@@ -40,23 +40,23 @@ pub struct Finding {
 pub enum Verdict {
     No,
     Yes(Finding),
-    /// Nothing was found, but these facts are missing.
+    /// Nothing was found, but some inputs are unavailable, for these reasons.
     Unknown(Vec<String>),
 }
 
-/// The facts without which a check cannot say no.
+/// An input that a check needs in order to rule out its problem.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Need {
-    /// The answers that each agent gives without a token.
+    /// Agent state that is readable without a token.
     Agents,
-    /// The answers that ACLs can hide.
+    /// Agent state that ACLs can hide.
     Token,
     Files,
     Logs,
     Events,
     Services,
     Ingresses,
-    /// The variables that `envFrom` sets.
+    /// The environment variables that `envFrom` sets.
     Variables,
     Budgets,
     Roles,
@@ -70,12 +70,11 @@ pub(super) enum Need {
 #[derive(Debug)]
 pub struct Check {
     pub problem: Problem,
-    /// The name of the check. It does not change between versions.
+    /// The name of the check, which is stable across versions.
     pub reason: &'static str,
     pub severity: Severity,
     pub kind: Kind,
-    /// What is wrong, and what the consequence is. Each finding and the documentation show this
-    /// text.
+    /// The problem and its consequence, as shown in every finding and in the docs.
     pub description: &'static str,
     pub(super) needs: &'static [Need],
     pub(super) find: fn(&ClusterView) -> Option<Finding>,
@@ -102,7 +101,7 @@ impl Check {
 }
 
 impl Need {
-    /// Says why these facts are unknown.
+    /// Returns why this input is unavailable, or `None` if it is available.
     fn missing(self, view: &ClusterView) -> Option<String> {
         let objects = &view.objects;
         let mut running = view
@@ -143,7 +142,7 @@ impl Need {
     }
 }
 
-/// Says why it is unknown where the volume of a Pod without a node can be used.
+/// Returns why the node affinity of an unscheduled Pod's volume is unknown.
 fn volume_of_waiting(server: &Server) -> Option<&str> {
     let claim = server.claim().filter(|_| server.node.is_none())?;
     claim.nodes.why_unknown()

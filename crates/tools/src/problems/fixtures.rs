@@ -1,4 +1,4 @@
-//! The healthy cluster of `deploy/server`, and the changes of it that several checks are tried on.
+//! A healthy cluster built from `deploy/server`, and the mutations that the checks' tests share.
 
 use super::{Check, Severity};
 pub use super::{Finding, examine};
@@ -17,10 +17,10 @@ pub use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 pub type Change = fn(&mut ClusterView);
-/// The name of a check, a mistake that only this check reports, and a similar but harmless change
-/// that no check reports.
+/// A check's name, a fault that only this check reports, and a similar but harmless change that no
+/// check reports.
 pub type Case = (&'static str, Change, Change);
-/// A mistake, and a part of its fix.
+/// A fault, and a substring of its expected fix.
 pub type Fix = (Change, &'static str);
 
 pub const NOW: &str = "2026-01-01T12:00:00Z";
@@ -30,7 +30,7 @@ pub const TWO_MINUTES_AGO: &str = "2026-01-01T11:58:00Z";
 pub const RESCUE: &str = "convene rescue --namespace=default consul-server";
 pub const ATTACHES: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
 
-/// Returns the facts about a healthy StatefulSet: what the Kubernetes API and the agents answer.
+/// Builds the view of a healthy cluster from its Kubernetes objects.
 pub fn running(
     stateful_set: Value,
     services: Vec<Service>,
@@ -186,7 +186,7 @@ pub fn lose_leader(view: &mut ClusterView) {
     agents(view).for_each(|agent| (agent.leader, agent.commits) = (None, Some(false)));
 }
 
-/// A Pod that is not ready, with the warning that convene writes while it waits.
+/// Marks a Pod as not ready, with the warning Event that convene emits while waiting.
 pub fn waiting(server: &mut Server, since: &str, reason: Reason) {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
     change_pod(server, &json!({"status": {"conditions": [condition]}}));
@@ -201,7 +201,7 @@ pub fn convene_warns(reason: Reason) -> Event {
     }))
 }
 
-/// ACLs deny requests without a token.
+/// Enables ACLs with a default-deny policy.
 pub fn acls(view: &mut ClusterView) {
     agents(view).for_each(|agent| agent.tuning.as_mut().unwrap().is_open = false);
 }
@@ -230,7 +230,7 @@ pub fn warning(said: &str) -> Event {
     typed(json!({"metadata": {}, "involvedObject": {}, "message": said}))
 }
 
-/// A Pod whose container has crashed, with `said` as its log.
+/// Puts server 1 into CrashLoopBackOff, with `said` as its log.
 pub fn crash(view: &mut ClusterView, said: &str) {
     let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
     container(view, state, json!({"terminated": {"exitCode": 1}}));
@@ -238,13 +238,13 @@ pub fn crash(view: &mut ClusterView, said: &str) {
     log(view, said);
 }
 
-/// A Pod that cannot be scheduled.
+/// Makes server 1 unschedulable.
 pub fn unscheduled(view: &mut ClusterView, said: &str) {
     let condition = json!({"type": "PodScheduled", "status": "False", "message": said});
     pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
-/// deploy/components/secure, which creates the secrets and tokens.
+/// Adds deploy/components/secure, which creates the Secrets and tokens.
 pub fn secure(view: &mut ClusterView) {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     view.objects.secure = Some(typed(ready));
@@ -258,7 +258,7 @@ pub fn cpu(view: &mut ClusterView, limit: &str) {
     pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
 
-/// A line that a server has repeated for a long time, and still does.
+/// Makes server 1 log a line repeatedly, for over a minute and until now.
 pub fn log(view: &mut ClusterView, said: &str) {
     log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], said);
 }
@@ -277,7 +277,7 @@ pub fn cleanup(view: &mut ClusterView, lets_convene_remove: bool) {
     tuning(view, 0).lets_convene_remove = lets_convene_remove;
 }
 
-/// Gives the container of the second server its state, and the state of its last run.
+/// Sets the current and last state of server 1's container.
 pub fn container(view: &mut ClusterView, state: Value, last: Value) {
     let status = json!({"name": "consul", "state": state, "lastState": last});
     pod(view, 1, json!({"status": {"containerStatuses": [status]}}));
@@ -296,8 +296,7 @@ pub fn retention(view: &mut ClusterView, policy: &str) {
         .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
 }
 
-/// The second server finds no node. Its volume belongs to this node, and that of the first to
-/// node0.
+/// Makes server 1 unschedulable, with its volume bound to `node` and that of server 0 to node0.
 pub fn volume_on(view: &mut ClusterView, node: &str) {
     for (server, node) in view.servers.iter_mut().zip(["node0", node]) {
         let nodes = Known::Is(Some(format!("kubernetes.io/hostname in ({node})")));
@@ -330,7 +329,7 @@ pub fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
         .collect()
 }
 
-/// Replaces a server's Pod by one that was created at this time, and whose container waits.
+/// Replaces a server's Pod with one created at `created`, whose container is waiting.
 pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &str, said: &str) {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});

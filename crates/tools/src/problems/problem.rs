@@ -1,6 +1,6 @@
 //! The problems that `doctor` can find.
 
-/// What a check looks for. Two checks can find the same problem, with different severities.
+/// What a check looks for. Several checks can report the same problem with different severities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problem {
     AuthorityEnds,

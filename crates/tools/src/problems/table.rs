@@ -1,4 +1,4 @@
-//! The table of all problems.
+//! The table of all checks, and the functions that run them.
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
 use super::logged::LASTING;
@@ -10,7 +10,7 @@ use crate::cluster::ClusterView;
 
 macro_rules! checks {
     ($($reason:ident $severity:ident $kind:ident [$($need:ident),*] $find:path, $description:literal;)+) => {
-        /// All checks, the most urgent first.
+        /// All checks, most urgent first.
         pub const CHECKS: &[Check] = &[$(Check {
             problem: Problem::$reason,
             reason: stringify!($reason),
@@ -27,36 +27,40 @@ checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
     ForeignServers Error Related [Agents, AllPods] foreign::foreign_servers,
-        "Servers of another cluster are Raft peers of this one, so one cluster can overwrite the \
-         data of the other.";
+        "Servers of another cluster are Raft peers of this one, so either cluster can overwrite \
+         the other's data.";
     DiskFull Error Cause [Files, Logs] diagnosis::disk_full,
-        "A server's disk is full, so it can neither vote nor save a write.";
+        "A server's disk is full, so it can neither vote nor persist writes.";
     LogSealed Error Cause [Logs] diagnosis::log_sealed,
-        "A server's disk was full. Its Raft log refuses all writes until the agent restarts.";
+        "A server's disk was full, and its Raft log rejects all writes until the agent restarts.";
     NotStoring Error Related [Agents] diagnosis::not_storing,
-        "A server stores no writes, so it does not count for a majority. If it leads, Consul \
-         accepts no writes.";
+        "A server is not persisting writes, so it does not count toward the quorum. If it is the \
+         leader, Consul accepts no writes.";
     OutOfMemory Error Cause [] crashes::out_of_memory,
-        "The kernel has killed a server, since it needed more memory than it may have.";
+        "A server ran out of memory and was killed by the kernel.";
     CertificateRejected Error Cause [Logs] diagnosis::certificate_rejected,
-        "The servers do not accept each other's certificates.";
+        "The servers reject each other's TLS certificates.";
     ServerPortClosed Error Cause [Logs] diagnosis::server_port_closed,
-        "The servers run, but cannot connect to each other's server port.";
+        "The servers are running, but cannot connect to each other's RPC port.";
     DataNotReadable Error Cause [Logs] diagnosis::data_not_readable,
-        "The agent may not open its own data, so it does not start.";
+        "The agent cannot start, because it lacks permission to open its data directory.";
     ProbeKillsServers Error Cause [Events] diagnosis::probe_kills_servers,
-        "Kubernetes restarts servers that work, since their liveness probe fails.";
+        "Kubernetes restarts healthy servers, because their liveness probe fails.";
     VolumesOnOneNode Error Cause [Volumes] diagnosis::volumes_on_one_node,
-        "The volumes of several servers belong to one node, but the servers may not share a node.";
+        "The volumes of several servers are bound to the same node, but Pod anti-affinity \
+         forbids the servers from sharing it.";
     DataDiverged Error Cause [Agents] diagnosis::data_diverged,
-        "A server has data that the leader lacks. This happens if old disks return after a recovery.";
+        "A server has data that the leader lacks. This happens when a stale disk returns after a \
+         recovery.";
     LeaderNotTracked Error Cause [Agents] agents::leader_not_tracked,
-        "A server follows the leader, but answers requests with the status 500: \"Raft leader not \
-         found in server lookup mapping\".";
+        "A server follows the leader, but fails requests with HTTP 500: \"Raft leader not found \
+         in server lookup mapping\".";
     NodeIdChanged Error Cause [Events] identity::waits_with_new_id,
-        "Servers wait, since `-node-id` is not the ID of their data.";
+        "Servers are waiting to start, because `-node-id` does not match the node ID in their \
+         data directory.";
     ClusterMarkerRefused Error Cause [Events] pods::marker_refused,
-        "Servers wait, since Kubernetes refuses to write the cluster marker.";
+        "Servers are waiting to start, because the Kubernetes API rejects writes to the cluster \
+         marker.";
     NotAServer Error Related [Files] wiring::not_a_server,
         "The agents run as clients, because their command lacks `-server`.";
     ConfigNotLoaded Error Related [] wiring::config_not_loaded,
@@ -81,154 +85,165 @@ checks! {
     ExpectUnknown Error Related [Logs] wiring::expect_unknown,
         "No server has `--expect` or `bootstrap_expect`, so no cluster forms.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
-        "So few voters answer that they cannot elect a leader.";
+        "Too few voters are reachable to elect a leader.";
     NoLeader Error Outage [Agents] agents::no_leader,
-        "The servers have no common leader, so Consul accepts no writes: they start, an election \
-         is in progress, or they cannot reach each other.";
+        "The servers do not agree on a leader, so Consul accepts no writes. They may be \
+         starting, holding an election, or unable to reach each other.";
     NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
-        "The servers answer, but none of them has ever been part of a cluster.";
+        "The servers are running, but have never bootstrapped a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
-        "The servers are configured for different datacenters, so they do not join each other.";
+        "The servers are configured for different datacenters, so they cannot join each other.";
     GossipKeyDiffers Error Cause [Files] secrets::key_shuts_out,
-        "The servers keep an old gossip key on their volumes. A server with a new volume has the \
-         key of the settings, so it cannot join.";
+        "The servers use a stale gossip key from their volumes. A server with a new volume uses \
+         the configured key, so it cannot join.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
-        "The servers have different gossip keys, or only some have one, so they do not join each other.";
+        "The servers have different gossip keys, or only some have one, so they cannot join each \
+         other.";
     SameNodeId Error Cause [Logs] identity::same_node_id,
-        "Two servers have the same node ID, so they do not join.";
+        "Two servers have the same node ID, so they cannot join each other.";
     SameNodeName Error Cause [Files] identity::same_node_name,
-        "Two servers have the same name, so they do not join.";
+        "Two servers have the same node name, so they cannot join each other.";
     TokenUnknown Error Related [Logs] logs::token_unknown,
-        "Consul does not know the ACL token that its servers use.";
+        "The servers use an ACL token that does not exist in Consul.";
     SecretUnusable Error Related [] secrets::secure_warns,
         "`consul-secure` cannot use a Secret or a certificate.";
     SecretUnusable Error Later [Files] secrets::gossip_not_encrypted,
-        "Gossip is not encrypted, since the servers find no key in their Secret.";
+        "Gossip is not encrypted, because the servers' Secret contains no usable key.";
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
-        "All volumes are empty, although a cluster had already formed. So the servers wait, and \
-         do not form a new cluster.";
+        "All volumes are empty, although a cluster existed before. The servers are waiting \
+         instead of bootstrapping a new cluster.";
     PodNotRunning Error Cause [Events] pods::not_running,
-        "A server's Pod is missing, or does not start.";
+        "A server's Pod is missing or fails to start.";
     PodNotDeleted Error Cause [] pods::not_deleted,
-        "A server's Pod is stuck while it terminates, so Kubernetes cannot start the new Pod.";
+        "A server's Pod is stuck in Terminating, so Kubernetes cannot create its replacement.";
     PodNotReady Error Related [] pods::not_ready,
-        "A server has been unready for over a minute, which is longer than a normal start.";
+        "A server has not been ready for over a minute, which is longer than a normal startup.";
     ProbePort Error Related [] manifests::probe_port,
-        "The probes use a port that `convene run` does not open.";
+        "The probes use a port that `convene run` does not listen on.";
     ServerService Error Related [Services] services::server_service,
-        "A server cannot be reached through its own Service.";
+        "A server is unreachable through its per-Pod Service.";
     BootstrapForced Error Related [] setup::bootstrap_flag,
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
-         override. A server with an empty disk would form a second cluster, so it cannot start.";
+         override. A server with an empty disk would bootstrap a second cluster, so it cannot \
+         start.";
     DataNotPersistent Error Related [] manifests::data_beside_volume,
-        "The servers have persistent volumes, but keep their data elsewhere. They lose it when \
-         their Pods are deleted.";
+        "The servers have persistent volumes, but store their data elsewhere. The data is lost \
+         when their Pods are deleted.";
     OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
-        "Consul's API can be reached from outside of the Kubernetes cluster, without a token.";
+        "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
     DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
-        "A server's disk is nearly full, and will stop the server.";
+        "A server's disk is nearly full. The server stops working when it fills up.";
     AuthorityEnds Warning Later [Files] diagnosis::authority_ends,
-        "The certificate authority ends within 90 days. Then the servers refuse each other.";
+        "The CA certificate expires within 90 days. After that, the servers reject each other's \
+         connections.";
     CertificateEnds Warning Later [Files] diagnosis::certificate_ends,
-        "A server's certificate ends soon, and nobody has renewed it.";
+        "A server's certificate expires soon and has not been renewed.";
     NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
-        "`-node-id` has changed. If all IDs change at once, there may be no leader.";
+        "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
+         unable to elect a leader.";
     UpdatesPaused Warning Later [] manifests::updates_paused,
-        "A rescue has left the update strategy at `OnDelete`, so a rollout replaces no Pod.";
+        "`convene rescue` left the update strategy set to `OnDelete`, so rollouts do not replace \
+         any Pods.";
     AutoRepairDisabled Warning Related [] auto_repair::disabled,
         "Auto-repair is disabled, so convene does not replace a leader with a hung disk or restart \
          a stuck agent.";
     Unprotected Warning Related [Events] pods::unprotected,
-        "convene could not read a server's settings. So it started the agent unchanged, and does \
-         not protect this server when it starts or stops.";
+        "convene could not read a server's configuration, so it started the agent unchanged and \
+         does not protect this server during startup or shutdown.";
     VariableIgnored Warning Related [Variables] setup::variable_ignored,
-        "Variables have no effect, since only the entrypoint of Consul's image reads them, and \
-         the container's command goes around it.";
+        "Some environment variables have no effect, because only the Consul image's entrypoint \
+         reads them, and the container's command bypasses it.";
     GracePeriod Warning Later [] setup::grace_period,
-        "The Pods' grace period is shorter than convene assumes without its Role. A server can be \
-         killed while it leaves, so a scale-down can end without a leader.";
+        "The Pods' termination grace period is shorter than convene assumes when it cannot read \
+         the Pod. A server can be killed while leaving, so a scale-down can leave the cluster \
+         without a leader.";
     TokenMissing Warning Later [Token, Variables] setup::token_missing,
-        "Consul has ACLs, but convene has no token. Servers still start and leave, but with less \
-         protection.";
+        "ACLs are enabled, but convene has no token. Servers still start and leave, but with \
+         less protection.";
     KubernetesUnavailable Warning Related [Files] wiring::api_unavailable_while_healthy,
         "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
          restart lock.";
     HeadlessService Warning Related [Services] services::headless_service,
-        "The servers cannot find each other through their Service before they are ready.";
+        "The servers cannot discover each other through their Service until they are ready.";
     ReadinessProbe Warning Later [] manifests::readiness_probe,
-        "During a rollout, Kubernetes restarts a server before the previous one votes again.";
+        "During a rollout, Kubernetes can restart a server before the previous one is a voter \
+         again.";
     HostNetworkDns Warning Related [] manifests::host_network_dns,
-        "Servers with `hostNetwork` cannot resolve the names of Services.";
+        "Servers with `hostNetwork` cannot resolve Service names.";
     OrderedStart Warning Related [] wiring::ordered_start_risk,
-        "Kubernetes starts the servers one after another, but the first one cannot become ready \
+        "Kubernetes starts the servers one at a time, but the first one cannot become ready \
          without the others.";
     LivenessProbe Warning Related [] manifests::liveness_probe,
         "The liveness probe fails without a leader, so Kubernetes restarts the servers before \
          they can elect one.";
     Sidecar Warning Related [] pods::sidecar,
-        "A service mesh accepts connections for a server even if it does not run, so the other \
-         servers wait in vain for an answer.";
+        "A service mesh sidecar accepts connections for a server even while that server is down, \
+         so its peers wait for a response that never comes.";
     DeadVoter Warning Later [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
     DeadNonVoter Warning Later [Token] agents::dead_non_voter,
         "Raft still lists a non-voter that no longer exists, so autopilot reports the cluster as \
          unhealthy.";
     VoterMissing Warning Later [Token] agents::voter_missing,
-        "Some servers of the StatefulSet do not vote.";
+        "Some servers of the StatefulSet are not voters.";
     EvenServers Warning Later [] manifests::even_servers,
-        "The number of servers is even, so one adds no safety: four servers survive one \
-         failure, just like three.";
+        "An even number of servers adds no fault tolerance: four servers tolerate one failure, \
+         just like three.";
     DataNotPersistent Warning Related [] manifests::data_not_persistent,
         "The servers lose their data when their Pods are deleted.";
     ClaimsDeleted Warning Later [] manifests::claims_deleted,
-        "Kubernetes deletes the volumes when the StatefulSet is scaled down or deleted.";
+        "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted.";
     ClaimsDeleted Warning Later [Claims] backups::backups_prunable,
-        "`kubectl apply --prune` deletes the backups as soon as the manifests lack their claim.";
+        "`kubectl apply --prune` will delete the backups if their PVC is removed from the \
+         manifests.";
     ClaimTerminating Warning Related [Claims] pods::claim_terminating,
-        "Somebody has deleted the PersistentVolumeClaim of a running server, which loses its data \
-         when its Pod stops.";
+        "The PVC of a running server has been deleted. The server loses its data when its Pod \
+         stops.";
     SameNode Warning Later [] pods::same_node,
-        "Too many servers run on one node: if that node fails, the cluster loses its quorum.";
+        "Too many servers run on one node. If that node fails, the cluster loses quorum.";
     SameZone Warning Related [Nodes] zones::same_zone,
-        "Most servers run in one zone, although there are others: if that zone fails, the cluster \
-         loses its quorum.";
+        "Most servers run in one zone, although other zones are available. If that zone fails, \
+         the cluster loses quorum.";
     ServerNotInRole Warning Later [Roles] coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning Later [Services] services::server_address,
-        "A server gets a new address at each restart, which changes the Raft membership.";
+        "A server gets a new IP address on every restart, which changes the Raft configuration.";
     ServiceNotAdvertised Warning Later [Services] services::service_not_advertised,
-        "A server has a Service of its own, but advertises its Pod's address. So it leaves the \
-         cluster at each restart.";
+        "A server has a per-Pod Service but advertises its Pod IP, so it leaves the cluster on \
+         every restart.";
     ServerService Warning Related [Services] services::moved_port,
-        "A Service leads to the usual port of Consul, but the servers listen at another one.";
+        "A Service targets one of Consul's default ports, but the servers listen on a different \
+         port.";
     AutopilotCleanup Warning Later [Token] agents::autopilot_cleanup,
         "Consul's autopilot can remove a server from the cluster while that server only restarts.";
     GossipKeyDiffers Warning Later [Logs] logs::clients_gossip_key,
-        "Clients have another gossip key than the servers, so they cannot join.";
+        "Clients cannot join, because their gossip key differs from the servers' key.";
     GossipKeyDiffers Warning Later [Files] secrets::key_not_used,
-        "The servers keep an old gossip key on their volumes, and ignore that of their settings. \
-         So a client, or a server with a new volume, cannot join.";
+        "The servers use a stale gossip key from their volumes and ignore the configured key, so \
+         clients and servers with a new volume cannot join.";
     ClientsCrash Warning Later [AllPods] clients::clients_crash,
-        "Clients of these servers crash again and again, so their applications cannot reach Consul.";
+        "Client agents of this cluster are crash-looping, so their applications cannot reach \
+         Consul.";
     WritesFail Warning Later [Token] agents::writes_fail,
-        "With this version of Consul, some writes of applications fail with the status 500.";
+        "With this Consul version, some application writes fail with HTTP 500.";
     LocksWithClients Warning Later [Token] agents::locks_with_clients,
-        "Applications still lose their locks when a server restarts slowly: the servers' \
-         `suspicion_mult` has no effect while clients are members too.";
+        "Applications still lose their locks when a server is slow to restart, because the \
+         servers' `suspicion_mult` has no effect while clients are in the gossip pool.";
     PreStopLeave Warning Later [] services::pre_stop_leave,
-        "A server leaves the cluster at each restart, although its address stays the same.";
+        "A server leaves the cluster on every restart, although its address is stable.";
     DisruptionBudget Warning Later [Budgets] manifests::disruption_budget,
-        "When nodes are drained, too many servers can stop at once, or no server can stop at all.";
+        "During a node drain, either too many servers can be evicted at the same time, or none \
+         can be evicted at all.";
     BackupOverdue Warning Later [Backups] backups::backup_overdue,
         "Backups have stopped, so a restore would lose everything since the last backup.";
     OpenApi Warning Later [Token, Services] exposure::open_to_some_networks,
-        "A load balancer lets some networks outside of the Kubernetes cluster use Consul's API \
-         without a token.";
+        "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
+         the Kubernetes cluster.";
     NotSynced Warning Later [AllPods] applications::not_synced,
-        "Pods with annotations for Consul run on nodes without `convene sync`.";
+        "Pods with Consul service annotations run on nodes without `convene sync`.";
     CpuLimit Warning Later [] manifests::cpu_limit,
-        "A low CPU limit throttles the leader, which then loses its leadership.";
+        "A low CPU limit can throttle the leader until it loses leadership.";
 }
 
 /// The findings that follow from any mistake in a new StatefulSet.
@@ -241,7 +256,7 @@ const SYMPTOMS: [Problem; 3] = [
 #[derive(Debug, Default)]
 pub struct Report {
     pub findings: Vec<(&'static Check, Finding)>,
-    /// Why checks have no answer, each reason once.
+    /// Why some checks were inconclusive, without duplicates.
     pub not_checked: Vec<String>,
 }
 
@@ -264,7 +279,7 @@ pub fn examine(view: &ClusterView) -> Report {
     report.not_checked.sort();
     report.not_checked.dedup();
     let findings = &mut report.findings;
-    // During an outage, advice for later only distracts.
+    // During an outage, non-urgent findings are a distraction.
     if findings.iter().any(|(check, _)| check.kind == Kind::Outage) {
         findings.retain(|(check, _)| check.kind != Kind::Later);
     }
@@ -272,7 +287,7 @@ pub fn examine(view: &ClusterView) -> Report {
     if wiring::has_not_formed(view) {
         findings.sort_by_key(|(check, _)| SYMPTOMS.contains(&check.problem));
     }
-    // While there are two clusters, each restart can destroy data.
+    // With two clusters, any restart can destroy data, so suppress all other fixes.
     if findings
         .iter()
         .any(|(check, _)| check.problem == Problem::TwoClusters)
@@ -282,17 +297,17 @@ pub fn examine(view: &ClusterView) -> Report {
     report
 }
 
-/// Runs only the checks for this problem.
+/// Whether any check for `problem` has a finding. Skips all other checks.
 pub fn is_found(view: &ClusterView, problem: Problem) -> bool {
     CHECKS
         .iter()
         .any(|check| check.problem == problem && (check.find)(view).is_some())
 }
 
-/// Returns the findings that keep a server from working, whatever the time.
+/// Returns the findings that keep a server down and will not resolve without intervention.
 pub fn causes(view: &ClusterView) -> Vec<(&'static Check, Finding)> {
     let mut findings = examine(view).findings;
-    // Empty volumes are an outage and its cause at once.
+    // Empty volumes are both an outage and its cause.
     findings
         .retain(|(check, _)| check.kind == Kind::Cause || check.problem == Problem::VolumesEmpty);
     findings

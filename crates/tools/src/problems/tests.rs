@@ -1,4 +1,4 @@
-//! Runs the cases that stand beside each check, and tests what holds for all checks.
+//! Runs the cases defined next to each check, and tests the properties that all checks share.
 
 use super::fixtures::*;
 use super::*;
@@ -33,7 +33,7 @@ const FIXES: &[&[Fix]] = &[
     pods::tests::FIXES,
 ];
 
-/// Returns a cluster for each mistake of the cases and the fixes.
+/// Returns one view for each fault in `CASES` and `FIXES`.
 fn mistakes() -> impl Iterator<Item = ClusterView> {
     let of_cases = CASES.concat().into_iter().map(|(_, change, _)| change);
     let of_fixes = FIXES.concat().into_iter().map(|(change, _)| change);
@@ -82,10 +82,10 @@ fn a_shell_understands_each_fix() {
                 script += &format!("{command}\n");
                 assert!(!command.contains(" # "), "{command}");
             } else if !line.starts_with('#') {
-                // Somebody may paste the text too.
+                // Users may paste the prose too.
                 script += &format!("{line}\n");
             } else {
-                // zsh has no comments by default, and would wait for the end of a quote.
+                // Interactive zsh does not recognize comments, and would wait for a closing quote.
                 assert!(!line.contains(special), "{line}");
             }
         }
@@ -109,7 +109,7 @@ fn each_check_finds_its_case_and_no_other() {
         );
     }
     let mut tried: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
-    // This one always comes with an outage, and has a test of its own.
+    // This check always accompanies an outage, so it has its own test.
     tried.insert("ServerPortClosed");
     tried.extend(wiring::tests::REPORTED);
     assert_eq!(tried, CHECKS.iter().map(|check| check.reason).collect());
@@ -133,7 +133,7 @@ fn what_another_fix_solves_has_no_fix_of_its_own() {
     assert!(fix(&view).ends_with("--replicas=5"));
     pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
     assert!(fix(&view).ends_with("--replicas=3"));
-    // The claim of the server that goes away stays.
+    // The PVC of the removed server is retained.
     retention(&mut view, "Delete");
     let found = findings(&view);
     let scale = found
@@ -156,8 +156,7 @@ fn a_new_failure_is_told_at_once() {
     assert!(examine(&silent).not_checked[0].contains("consul-server-0"));
 }
 
-/// The leader of one cluster can take over the servers of the other. So no finding may restart a
-/// server.
+/// The leader of one cluster can take over the other's servers, so no fix may restart a server.
 #[test]
 fn while_there_are_two_clusters_nothing_else_may_happen() {
     let mut view = deploy_server(3);
@@ -304,7 +303,7 @@ fn only_the_claim_with_the_data_is_deleted() {
     assert_eq!(deleted("consul agent", "/consul/data"), data);
     assert_eq!(deleted("consul agent -data-dir=/data", "/data"), data);
     assert_eq!(deleted("consul agent -data-dir=/data", "/other"), None);
-    // Nothing shows where the data is.
+    // The data directory is unknown.
     assert_eq!(deleted("consul agent", "/other"), config);
 }
 
