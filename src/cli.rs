@@ -25,7 +25,7 @@ use std::time::Duration;
 use tracing::Level;
 
 /// Environment variables that are not flags.
-const VARIABLES: &str = "\
+const ENV_VARS_HELP: &str = "\
 Other environment variables:
   CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN_FILE and other variables of the Consul CLI
           How to reach the agent
@@ -36,7 +36,7 @@ Other environment variables:
 
 /// Starts and stops Consul servers on Kubernetes without losing their quorum.
 #[derive(Debug, Parser)]
-#[command(name = "convene", version, max_term_width = 110, after_long_help = VARIABLES)]
+#[command(name = "convene", version, max_term_width = 110, after_long_help = ENV_VARS_HELP)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,

@@ -102,7 +102,7 @@ fn started(args: &DataDirArg) -> Result<(Config, Option<State>), Failure> {
     let (data_dir, running) = find_agent(args);
     let data = DataDir::open(&data_dir).map_err(|error| match args.data_dir {
         Some(_) => error.into(),
-        None => not_found(running.as_ref(), error),
+        None => data_dir_not_found(running.as_ref(), error),
     })?;
     let state = data.state()?;
     let config = Config::of_started(running, state.as_ref(), &data_dir);
@@ -111,7 +111,7 @@ fn started(args: &DataDirArg) -> Result<(Config, Option<State>), Failure> {
 
 /// Explains why no data directory was found. `error` is from opening the agent's `data_dir` or, if
 /// that is unknown, the default of Consul's image.
-fn not_found(running: Option<&AgentCommand>, error: volume::Error) -> Failure {
+fn data_dir_not_found(running: Option<&AgentCommand>, error: volume::Error) -> Failure {
     let why = match running {
         Some(agent) if agent.config.text("data_dir").is_some() => return error.into(),
         Some(agent) => format!(

@@ -126,7 +126,7 @@ impl Config {
                     .to_owned(),
             );
         }
-        config.keep_family_of_virtual_ips();
+        config.preserve_virtual_ip_family();
         // Create a missing data directory as Consul does, except for a server in a Pod. There it
         // means that no volume is mounted, and the data would be lost with the Pod.
         config.create_data_dir = args.create_data_dir
@@ -147,8 +147,8 @@ impl Config {
         };
         let mut warnings = Vec::new();
         let given_name = variable("POD_NAME");
-        let knows_pod = given_name.is_some() || !is_on_host_network();
-        if !knows_pod && role == Role::Server {
+        let is_pod_name_known = given_name.is_some() || !is_on_host_network();
+        if !is_pod_name_known && role == Role::Server {
             warnings.push(
                 "set POD_NAME (fieldRef: metadata.name): with hostNetwork, convene cannot detect \
                  this Pod's name, because the hostname is the node's"
@@ -164,13 +164,14 @@ impl Config {
         let dns = Dns::new(&args.nameserver);
         let namespace = namespace(&dns);
         // Outside Kubernetes, a hostname such as `ip-10-0-1-23` only looks like it has an ordinal.
-        let ordinal = Ordinal::of_pod(&pod_name).filter(|_| knows_pod && namespace.is_some());
+        let ordinal =
+            Ordinal::of_pod(&pod_name).filter(|_| is_pod_name_known && namespace.is_some());
         let given_ips = pod_ips(&mut warnings);
         // Outside of Kubernetes, Consul chooses among this host's addresses.
-        let chooses = given_ips.is_none() && namespace.is_none();
+        let consul_selects_address = given_ips.is_none() && namespace.is_none();
         let (pod_ips, second_ip) = match given_ips {
             Some(given) => (given, None),
-            None if chooses => (bound_ips(&agent), None),
+            None if consul_selects_address => (bound_ips(&agent), None),
             None => {
                 let mut routed = route_ips().into_iter();
                 (routed.next().into_iter().collect(), routed.next())
@@ -182,7 +183,7 @@ impl Config {
                 .map(|error| format!("CONSUL_HTTP_ADDR is ignored: {error}")),
         );
         let advertise = match advertise(&agent, &pod_ips, &mut warnings) {
-            Advertise::Auto if chooses => Advertise::Given(None),
+            Advertise::Auto if consul_selects_address => Advertise::Given(None),
             advertise => advertise,
         };
         let has_stateful_set = role == Role::Server && ordinal.is_some();

@@ -5,7 +5,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 
 /// The error context entries in which clap echoes user input.
-const REPEATED: [ContextKind; 3] = [
+const ECHOED_INPUT: [ContextKind; 3] = [
     ContextKind::InvalidArg,
     ContextKind::InvalidSubcommand,
     ContextKind::InvalidValue,
@@ -37,9 +37,9 @@ impl Mistake {
             .split_once("\n\nFor more information")
             .unwrap_or((&rendered, ""));
         let mut message = message.trim_end().to_owned();
-        for kind in REPEATED {
+        for kind in ECHOED_INPUT {
             if let Some(ContextValue::String(word)) = error.get(kind) {
-                message = message.replace(word, &without_secret(word));
+                message = message.replace(word, &redact_secret(word));
             }
         }
         let help = match subcommand {
@@ -92,7 +92,7 @@ fn tip(error: &clap::Error, arguments: &[OsString], command: &str) -> Option<Str
 
 /// Redacts everything after `=`, as in `provider=aws secret_access_key=…`. The part before it is
 /// kept only if it looks like a name, because a Base64 gossip key ends with `=`.
-fn without_secret(word: &str) -> String {
+fn redact_secret(word: &str) -> String {
     let Some((name, _)) = word.split_once('=') else {
         return word.to_owned();
     };

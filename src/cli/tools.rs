@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use std::path::PathBuf;
 
 /// The exit code section of `rescue --help`.
-const RESCUE: &str = "\
+const RESCUE_EXIT_CODES: &str = "\
 Exit codes:
   0   the cluster is healthy
   1   the cluster is not healthy yet
@@ -66,7 +66,7 @@ pub struct InjectArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_long_help = RESCUE)]
+#[command(after_long_help = RESCUE_EXIT_CODES)]
 pub struct RescueArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The ANSI sequence that clears the screen and moves the cursor to the top.
-const CLEAR: &str = "\x1b[2J\x1b[H";
+const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H";
 
 pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     let mut collector = collector(&args.cluster).await?;
@@ -59,7 +59,7 @@ async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Fai
             (Err(failure), _) => eprintln!("{failure}"),
             (Ok(view), Output::Json) => print_line!("{}", show::picture_json(view, &examine(view))),
             (Ok(view), _) if std::io::stdout().is_terminal() => {
-                print_line!("{CLEAR}{}", show::placed_picture(view));
+                print_line!("{CLEAR_SCREEN}{}", show::placed_picture(view));
             }
             (Ok(view), _) => print_line!("{}\n", show::placed_picture(view)),
         }

@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// The path of Consul's original entrypoint script (see `Dockerfile`).
-const REAL: &str = "/usr/local/libexec/docker-entrypoint.sh";
+const ORIGINAL_ENTRYPOINT: &str = "/usr/local/libexec/docker-entrypoint.sh";
 
 /// Returns convene's command line, rewritten if the binary was invoked as `docker-entrypoint.sh`.
 /// Does not return if this process execs the agent or another command.
@@ -35,7 +35,7 @@ pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Result<Vec<OsStri
     else {
         return Ok(given);
     };
-    let command: Vec<OsString> = [REAL.into()]
+    let command: Vec<OsString> = [ORIGINAL_ENTRYPOINT.into()]
         .into_iter()
         .chain(command.iter().cloned())
         .collect();

@@ -27,7 +27,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         install::install(directory)?;
     }
     let command = AgentCommand::read(args.command)?;
-    variables::warn_of_init_container(&command);
+    variables::warn_for_init_container(&command);
     // Files that are mounted only in the agent's container cannot be read here. Then the command
     // must set `server` and `data_dir`.
     let is_known = ["server", "data_dir"]
@@ -61,7 +61,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
     let prepared = async {
         if let Some(pod) = read_this_pod(&context).await {
             add_bootstrap_flag_of_pod(&mut context, &pod);
-            variables::warn_of_pod(&pod);
+            variables::warn_for_pod(&pod);
             if let Some(mistake) = pod.spec.as_ref().and_then(check_pod) {
                 context.events.warn(mistake.reason, &mistake.message).await;
             }

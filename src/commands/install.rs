@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
     let target = directory.join("convene");
-    copy_this_program(&target).map_err(|error| {
+    copy_current_exe(&target).map_err(|error| {
         let message = format!("could not write {}: {error}", target.display());
         Failure::new(Reason::VolumeNotWritable, message)
     })?;
@@ -16,7 +16,7 @@ pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
 }
 
 /// Copies the running binary to `target` atomically.
-fn copy_this_program(target: &Path) -> std::io::Result<()> {
+fn copy_current_exe(target: &Path) -> std::io::Result<()> {
     let new = target.with_extension("new");
     // `create_new` never follows a symlink, but fails on a leftover of an interrupted run.
     let _ = fs::remove_file(&new);

@@ -13,7 +13,7 @@ pub(super) fn warn_of_own(command: &AgentCommand) {
 }
 
 /// For `init`, which has the agent's command but cannot tell whether an entrypoint wraps it.
-pub(super) fn warn_of_init_container(command: &AgentCommand) {
+pub(super) fn warn_for_init_container(command: &AgentCommand) {
     // A command that starts with `agent` is passed to the entrypoint in the agent's container.
     if command.began_with_agent {
         return;
@@ -30,7 +30,7 @@ pub(super) fn warn_of_init_container(command: &AgentCommand) {
 
 /// For `init`, which can find the agent container's environment only in the Pod spec. Without
 /// permission to read the Pod, only `convene doctor` reports these variables.
-pub(super) fn warn_of_pod(pod: &Pod) {
+pub(super) fn warn_for_pod(pod: &Pod) {
     for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
         ignored_in(container, &[]).into_iter().for_each(ignored);
     }

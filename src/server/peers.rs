@@ -6,7 +6,7 @@
 
 mod candidates;
 
-pub use candidates::{OwnService, service_addresses, service_by_api};
+pub use candidates::{PerPodService, service_addresses, service_by_api};
 pub use query::{EMPTY_GREETING, GREETING, Status, View, greeting};
 
 use crate::server::kubernetes::KubeApi;
@@ -73,7 +73,7 @@ pub async fn discover(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -
     join_all(
         only_listed
             .iter_mut()
-            .map(|peer| peer.ask_each_address(config)),
+            .map(|peer| peer.query_each_address(config)),
     )
     .await;
     for peer in &mut only_listed {
@@ -103,7 +103,7 @@ pub async fn discover_within(
         seen.extend(peer.addresses.iter().chain(&peer.service));
         true
     });
-    join_all(found.peers.iter_mut().map(|peer| peer.ask(config, limit))).await;
+    join_all(found.peers.iter_mut().map(|peer| peer.query(config, limit))).await;
     found
 }
 
@@ -139,7 +139,7 @@ pub async fn merge_by_pod(config: &Config, kube: &KubeApi, found: &mut Discovery
     }
 }
 
-fn why_empty(source: &Source) -> String {
+fn empty_source_hint(source: &Source) -> String {
     const SERVICE: &str = "Check the name. The Service needs publishNotReadyAddresses: true, and a \
                            selector that matches the servers. New Pods take a few seconds to \
                            appear in DNS";
@@ -201,7 +201,7 @@ impl Discovery {
                     .into(),
             ];
         }
-        config.sources.iter().map(why_empty).collect()
+        config.sources.iter().map(empty_source_hint).collect()
     }
 
     /// Whether `other` provably shares no node ID with any discovered server's view.
@@ -230,8 +230,9 @@ impl Discovery {
         for (server, ip) in addresses {
             // Only use an address that is unresponsive and that no other server has taken over.
             let unknown = self.peers.iter().position(|peer| {
-                let is_silent = matches!(peer.status, Status::NotRunning(_) | Status::Unknown(_));
-                is_silent && peer.name == ip.to_string()
+                let is_unresponsive =
+                    matches!(peer.status, Status::NotRunning(_) | Status::Unknown(_));
+                is_unresponsive && peer.name == ip.to_string()
             });
             let Some(unknown) = unknown else {
                 continue;
@@ -289,14 +290,17 @@ impl Peer {
     }
 
     /// Queries the server with a timeout of `limit`.
-    async fn ask(&mut self, config: &Config, limit: Duration) {
-        if timeout(limit, self.ask_each_address(config)).await.is_err() {
+    async fn query(&mut self, config: &Config, limit: Duration) {
+        if timeout(limit, self.query_each_address(config))
+            .await
+            .is_err()
+        {
             self.status = Status::Unknown("did not answer in time".to_owned());
         }
     }
 
     /// Tries the server's addresses in order until one responds.
-    async fn ask_each_address(&mut self, config: &Config) {
+    async fn query_each_address(&mut self, config: &Config) {
         for ip in &self.addresses {
             let serf_port = self.serf_port.unwrap_or(config.serf_port);
             (self.status, self.node_name) = query::ask(config, *ip, serf_port).await;

@@ -8,7 +8,7 @@
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it.
 //! 5. `old_address` makes the peers' gossip accept a new address.
-//! 6. `delete_spent_files` deletes two files that apply to a single start or run.
+//! 6. `delete_one_shot_files` deletes two files that apply to a single start or run.
 //! 7. `render` writes the agent's config.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
@@ -38,10 +38,11 @@ use advertise::Advertised;
 use commit::{record_start, settings};
 use convene_report::{Failure, Reason};
 use decide::{
-    Decision, Rule, Start, StartFacts, decide, helps_to_start_now, servers_with_data, start_now,
+    Decision, Rule, Start, StartFacts, decide, servers_with_data, should_suggest_start_now,
+    start_now,
 };
 use observation::observe;
-use progress::Progress;
+use progress::WaitReporter;
 use render::write_config;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -51,7 +52,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 /// The file in which Consul records when the server last ran.
-const LAST_SEEN: &str = "server_metadata.json";
+const SERVER_METADATA_FILE: &str = "server_metadata.json";
 
 #[derive(Debug)]
 pub struct Prepared {
@@ -83,7 +84,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
 /// Locks the data directory, waiting while another process holds the lock, such as the agent of a
 /// force-deleted Pod. Returns `None` if the volume is not writable.
 async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
-    let mut progress = Progress::new(context);
+    let mut progress = WaitReporter::new(context);
     loop {
         match context.data.try_lock() {
             Ok(Some(lock)) => return Ok(Some(lock)),
@@ -93,19 +94,19 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
                     .wait(Failure::new(Reason::VolumeInUse, message))
                     .await;
             }
-            Err(error) => return not_writable(context, error).map(|()| None),
+            Err(error) => return handle_unwritable_volume(context, error).map(|()| None),
         }
     }
 }
 
 async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
     context.add_to_service().await;
-    warn_of_missing_token(&context.config);
+    warn_if_token_missing(&context.config);
     let address = wait_for_address(context).await?;
     let mut own = context.config.own_addresses();
     own.extend(address.ip.iter().chain(&address.service));
     let (start, facts) = wait_for_start(context, &address, &own).await?;
-    identity::warn_of_new_id(&facts);
+    identity::warn_if_node_id_changed(&facts);
     if start.rule == Rule::Vote {
         report_loss(context, &facts).await;
     }
@@ -116,7 +117,7 @@ async fn prepare_server(context: &Context) -> Result<OsString, Failure> {
         let node_id = facts.volume.node_id.as_deref().filter(|_| keeps_data);
         old_address::announce(context, &facts, node_id, advertise, &own).await;
     }
-    delete_spent_files(context)?;
+    delete_one_shot_files(context)?;
     write_config(context, start, &address, &facts.discovery)
 }
 
@@ -127,7 +128,7 @@ async fn wait_for_start<'a>(
     address: &Advertised,
     own: &BTreeSet<IpAddr>,
 ) -> Result<(Start, StartFacts<'a>), Failure> {
-    let (mut progress, begun) = (Progress::new(context), Instant::now());
+    let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let fatal_recovery = pending_recovery::why_fatal(context);
     let mut has_announced = false;
     loop {
@@ -135,9 +136,9 @@ async fn wait_for_start<'a>(
         if !context.data.has_raft_data()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut facts = observe(context, marker, own, begun).await?;
+        let mut facts = observe(context, marker, own, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
-        cancel_void_recovery(context, &mut facts)?;
+        cancel_obsolete_recovery(context, &mut facts)?;
         if let Some(obstacle) = &fatal_recovery
             && facts.volume.has_peers_json
         {
@@ -167,8 +168,8 @@ async fn wait_for_start<'a>(
         };
         let obstacle = identity::explain(obstacle, &context.config, &facts);
         progress.set_cause(find_cause(context, &facts, obstacle.reason).await);
-        if helps_to_start_now(&facts, &obstacle) {
-            progress.wait_or_start_now(obstacle).await;
+        if should_suggest_start_now(&facts, &obstacle) {
+            progress.wait_and_suggest_start_now(obstacle).await;
         } else {
             progress.wait(obstacle).await;
         }
@@ -195,7 +196,7 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
 }
 
 /// Warns about the features that are unavailable without an ACL token.
-fn warn_of_missing_token(config: &Config) {
+fn warn_if_token_missing(config: &Config) {
     if !config.lacks_token() {
         return;
     }
@@ -217,17 +218,17 @@ fn warn_of_missing_token(config: &Config) {
 /// operator forces the start.
 async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
     let Context { config, data, .. } = context;
-    let mut progress = Progress::new(context);
+    let mut progress = WaitReporter::new(context);
     loop {
         let state = data.state()?;
         let pending = match advertise::find(config, &context.kube, state.as_ref()).await {
             Err(failure) if failure.reason == Reason::LoadBalancerPending => failure,
             found => return found,
         };
-        if take_override(context, &pending).await? {
+        if is_start_forced(context, &pending).await? {
             return Ok(advertise::of_pod(config, Vec::new()));
         }
-        progress.wait_or_start_now(pending).await;
+        progress.wait_and_suggest_start_now(pending).await;
     }
 }
 
@@ -246,7 +247,7 @@ async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<Mar
 }
 
 /// Cancels a `convene recover` on this volume if this server would lead a second cluster.
-fn cancel_void_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
+fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Result<(), Failure> {
     if facts.volume.has_peers_json
         && let Some(why) =
             pending_recovery::why_void(&facts.volume, facts.marker.content(), &facts.discovery)
@@ -262,7 +263,7 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
     let decision = decide(facts);
     if let Decision::Wait(obstacle) | Decision::RemovePredecessor { obstacle, .. } = &decision
         && let Some(start) = start_now(facts, obstacle)
-        && take_override(context, obstacle).await?
+        && is_start_forced(context, obstacle).await?
     {
         return Ok(Decision::Start(start));
     }
@@ -270,7 +271,7 @@ async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decis
 }
 
 /// Returns whether the operator has forced the start, and publishes a warning if so.
-async fn take_override(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
+async fn is_start_forced(context: &Context, obstacle: &Failure) -> Result<bool, Failure> {
     if context.data.read(START_NOW)?.is_none() {
         return Ok(false);
     }
@@ -313,7 +314,7 @@ async fn report_loss(context: &Context, facts: &StartFacts<'_>) {
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
     let discovery = find_for_client(&context.config, &context.kube).await;
-    let address = advertise::of_client(&context.config);
+    let address = advertise::for_client(&context.config);
     let remembered = remember(context, |volume| {
         // Without an ID, Consul chooses a random one.
         let old = volume.node_id.take();
@@ -321,8 +322,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         volume.node_id = context.config.agent.node_id().or(new);
         volume.state = Some(settings(context, &address, None));
     });
-    remembered.or_else(|failure| not_writable(context, failure))?;
-    delete_spent_files(context)?;
+    remembered.or_else(|failure| handle_unwritable_volume(context, failure))?;
+    delete_one_shot_files(context)?;
     let config_argument = write_config(context, Rule::Client.start(), &address, &discovery)?;
     Ok(Prepared {
         config_argument,
@@ -330,26 +331,26 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     })
 }
 
-/// Deletes [`START_NOW`], which applies to a single start, and [`LAST_SEEN`].
+/// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
 ///
-/// Consul refuses to start if [`LAST_SEEN`] is corrupt or more than a week old, so a cluster that
-/// was down for a week would never come back. Deleting it disables Consul's protection against
-/// stale servers, which only a cluster marker replaces. Setting `server_rejoin_age_max` keeps that
-/// protection.
-fn delete_spent_files(context: &Context) -> Result<(), Failure> {
+/// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
+/// cluster that was down for a week would never come back. Deleting it disables Consul's protection
+/// against stale servers, which only a cluster marker replaces. Setting `server_rejoin_age_max`
+/// keeps that protection.
+fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
     if let Err(error) = data.delete_file(START_NOW) {
-        not_writable(context, error)?;
+        handle_unwritable_volume(context, error)?;
     }
     if config.agent.get("server_rejoin_age_max").is_none() {
-        let _ = fs::remove_file(data.path.join(LAST_SEEN));
+        let _ = fs::remove_file(data.path.join(SERVER_METADATA_FILE));
     }
     Ok(())
 }
 
 /// Handles a full or read-only volume. That is fatal for an empty server, and only a warning for a
 /// client or a server with data.
-fn not_writable(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
+fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
     if context.config.role == Role::Server && !context.data.has_raft_data()? {
         let fix =

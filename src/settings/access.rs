@@ -46,17 +46,17 @@ pub(super) fn agent_client(agent: &AgentConfig) -> AgentClient {
         servers_name: agent.servers_name(),
         servers_tls: agent.servers_tls(),
     };
-    with_variables(agent_client)
+    apply_env_overrides(agent_client)
 }
 
 pub(super) fn http_addr() -> Result<Option<Endpoint>, String> {
-    let ssl = flag("CONSUL_HTTP_SSL") == Some(true);
+    let ssl = env_bool("CONSUL_HTTP_SSL") == Some(true);
     variable("CONSUL_HTTP_ADDR")
         .map(|text| Endpoint::parse(&text, ssl))
         .transpose()
 }
 
-fn flag(name: &str) -> Option<bool> {
+fn env_bool(name: &str) -> Option<bool> {
     parse_bool(&variable(name)?)
 }
 
@@ -69,7 +69,7 @@ pub(super) fn is_on_this_host(endpoint: &Endpoint) -> bool {
 }
 
 /// Applies Consul's own `CONSUL_HTTP_*` variables.
-pub(super) fn with_variables(mut agent_client: AgentClient) -> AgentClient {
+pub(super) fn apply_env_overrides(mut agent_client: AgentClient) -> AgentClient {
     // Ignore a Service address, which may be set for applications: each request to it could reach a
     // different server.
     if let Some(endpoint) = http_addr().ok().flatten().filter(is_on_this_host) {
@@ -84,7 +84,7 @@ pub(super) fn with_variables(mut agent_client: AgentClient) -> AgentClient {
     path("CONSUL_CLIENT_CERT", &mut agent_client.tls.cert_file);
     path("CONSUL_CLIENT_KEY", &mut agent_client.tls.key_file);
     agent_client.tls.unverified =
-        flag("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
+        env_bool("CONSUL_HTTP_SSL_VERIFY").map_or(agent_client.tls.unverified, |verify| !verify);
     agent_client.token = match (
         variable("CONSUL_HTTP_TOKEN_FILE"),
         variable("CONSUL_HTTP_TOKEN"),
@@ -108,7 +108,7 @@ mod tests {
     use std::ffi::OsString;
 
     #[test]
-    fn the_agents_configuration_tells_where_agents_are_asked() {
+    fn api_endpoint_follows_the_agent_config() {
         for (words, local) in [
             ("", "http://127.0.0.1:8500"),
             ("-client=0.0.0.0 -http-port=1", "http://127.0.0.1:1"),

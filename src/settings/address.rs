@@ -41,7 +41,7 @@ impl Config {
 
     /// Keeps Consul's default `bind_addr` on an IPv6 server that has already run with it. Consul
     /// derives the IP family of virtual IPs from this setting, so `::` would change them.
-    pub(super) fn keep_family_of_virtual_ips(&mut self) {
+    pub(super) fn preserve_virtual_ip_family(&mut self) {
         // Without either `advertise_addr` or `bind_addr`, Consul does not start on IPv6.
         let needs_no_bind = self.role == Role::Server
             && self.uses_ipv6()
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_is_evaluated_where_its_result_is_clear() {
+    fn templates_are_evaluated_only_if_unambiguous() {
         let on = |names: &[(&str, &str)], template: &str| {
             let interfaces: Vec<_> = names
                 .iter()

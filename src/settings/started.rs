@@ -1,7 +1,7 @@
 //! Reconstructs the config of an agent that another process started, for probes, hooks and tools.
 
 use super::Config;
-use super::access::{http_addr, is_on_this_host, with_variables};
+use super::access::{apply_env_overrides, http_addr, is_on_this_host};
 use super::args::DiscoveryArgs;
 use crate::volume::State;
 use convene_consul::access::Tls;
@@ -11,10 +11,10 @@ use convene_network::dns::Dns;
 use std::path::Path;
 
 /// The user's agent config, and whether it is complete.
-enum Known {
-    All(AgentConfig),
+enum KnownSettings {
+    Complete(AgentConfig),
     /// The agent may have more settings.
-    Part(AgentConfig),
+    Partial(AgentConfig),
 }
 
 impl Config {
@@ -50,14 +50,14 @@ impl Config {
         // A state file that was not written at startup can only belong to a server.
         let is_server = state.is_none_or(|state| state.server || state.node_name.is_none());
         let (agent, has_unread_files) = match known_settings(saved, running, is_server) {
-            Known::All(agent) => (agent, false),
-            Known::Part(agent) => (agent, true),
+            KnownSettings::Complete(agent) => (agent, false),
+            KnownSettings::Partial(agent) => (agent, true),
         };
         let mut config = Self::new(args, agent);
         config.has_unread_files = has_unread_files;
         config.init_mistake = init_mistake;
         config.data_dir = data_dir.to_owned();
-        config.keep_family_of_virtual_ips();
+        config.preserve_virtual_ip_family();
         let Some(state) = state else { return config };
         config.node_name = state.node_name.clone().unwrap_or(config.node_name);
         config.namespace = state.namespace.clone().or(config.namespace);
@@ -83,7 +83,7 @@ impl Config {
             agent_client.local = config.agent_client.local;
             agent_client.listener_of = config.agent_client.listener_of;
         }
-        config.agent_client = with_variables(agent_client);
+        config.agent_client = apply_env_overrides(agent_client);
         config
     }
 
@@ -108,11 +108,11 @@ impl Config {
         state: Option<&State>,
         data_dir: &Path,
     ) -> Self {
-        let knows_access =
+        let has_api_settings =
             running.is_some() || state.is_some_and(|state| state.agent_client.is_some());
         let mut config = Self::started(args, running, state, data_dir);
         // Use the Consul CLI's TLS settings, such as `CONSUL_CACERT`.
-        if !knows_access && config.agent_client.tls != Tls::default() {
+        if !has_api_settings && config.agent_client.tls != Tls::default() {
             config.agent_client.servers_tls = Some(config.agent_client.tls.clone());
         }
         config
@@ -120,17 +120,21 @@ impl Config {
 }
 
 /// Prefers the settings persisted at startup, because the config files may have changed since.
-fn known_settings(saved: Option<&State>, running: Option<AgentCommand>, is_server: bool) -> Known {
+fn known_settings(
+    saved: Option<&State>,
+    running: Option<AgentCommand>,
+    is_server: bool,
+) -> KnownSettings {
     if let Some(agent) = saved.and_then(|state| state.agent.clone()) {
-        return Known::All(agent.into());
+        return KnownSettings::Complete(agent.into());
     }
     match running {
-        Some(running) if running.unclear.is_empty() => Known::All(running.config),
-        Some(running) => Known::Part(running.config),
+        Some(running) if running.unclear.is_empty() => KnownSettings::Complete(running.config),
+        Some(running) => KnownSettings::Partial(running.config),
         None => {
             let mut role = AgentConfig::default();
             role.put("server", is_server.into());
-            Known::Part(role)
+            KnownSettings::Partial(role)
         }
     }
 }

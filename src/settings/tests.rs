@@ -14,7 +14,7 @@ pub(super) fn agent(words: &str) -> AgentConfig {
 }
 
 #[test]
-fn a_server_with_its_own_address_does_not_count_others_of_its_host() {
+fn bind_address_excludes_other_host_addresses() {
     let own = |words: &str| Config::new(&DiscoveryArgs::default(), agent(words)).own_addresses();
     let (first, second) = ("127.0.0.1", "127.0.0.2");
     assert_eq!(
@@ -32,7 +32,7 @@ fn a_server_with_its_own_address_does_not_count_others_of_its_host() {
 }
 
 #[test]
-fn an_address_of_the_pod_counts_as_not_given() {
+fn configured_pod_ip_is_treated_as_auto() {
     let pod_ips = ["10.0.0.1".parse().unwrap()];
     for (words, expected) in [
         ("-advertise=10.0.0.1 -bind=0.0.0.0", Advertise::Auto),
@@ -115,7 +115,7 @@ fn a_token_is_needed_unless_it_is_known_that_there_are_no_acls() {
 
 /// Run alongside plain Consul, `convene recover` writes a state file without agent settings.
 #[test]
-fn a_state_file_without_a_start_says_nothing_about_the_agent() {
+fn state_file_without_agent_settings_overrides_nothing() {
     let file = r#"{"node_name": "", "server": false, "server_port": 0, "raft_peers": []}"#;
     let state = State::parse(file.as_bytes()).unwrap();
     let running = || {
@@ -135,7 +135,7 @@ fn a_state_file_without_a_start_says_nothing_about_the_agent() {
 }
 
 #[test]
-fn settings_that_changed_after_the_start_do_not_count() {
+fn settings_changed_after_startup_are_ignored() {
     let words = ["consul", "agent", "-bind=127.0.0.3", "-data-dir=/tmp"];
     let running = || AgentCommand::read(words.map(OsString::from).to_vec()).ok();
     let started = State {
@@ -149,7 +149,7 @@ fn settings_that_changed_after_the_start_do_not_count() {
 }
 
 #[test]
-fn an_earlier_pods_address_is_not_asked() {
+fn previous_pod_ip_is_never_queried() {
     let directory = tempfile::tempdir().unwrap();
     for (client, expected) in [
         ("203.0.113.1", "http://127.0.0.1:8500"),

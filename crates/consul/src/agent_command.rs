@@ -51,7 +51,7 @@ pub struct AgentCommand {
 
 /// Whether to read the config file that convene rendered, which contains no user settings.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rendered {
+enum RenderedFile {
     Skip,
     Read,
 }
@@ -66,14 +66,14 @@ impl AgentCommand {
     /// a single argument, such as `"-encrypt KEY"`, because Consul's own error would leak the
     /// value.
     pub fn read(words: Vec<OsString>) -> Result<Self, Failure> {
-        Self::read_in(words, env::current_dir().ok(), Rendered::Skip)
+        Self::read_in(words, env::current_dir().ok(), RenderedFile::Skip)
     }
 
     /// Reads the command of a process whose working directory is `directory`.
     fn read_in(
         mut words: Vec<OsString>,
         directory: Option<PathBuf>,
-        rendered: Rendered,
+        rendered: RenderedFile,
     ) -> Result<Self, Failure> {
         let began_with_agent = words.first().is_some_and(|word| word == "agent");
         if began_with_agent {
@@ -171,7 +171,7 @@ impl AgentCommand {
 
     /// Reads the files, then the flags, then the values of `-hcl`, as Consul does. Later settings
     /// override earlier ones.
-    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered: Rendered) {
+    fn read_config(&mut self, flags: &[Flag], local_config: &str, rendered: RenderedFile) {
         let format = flags
             .iter()
             .rfind(|flag| flag.name == "config-format")
@@ -195,7 +195,7 @@ impl AgentCommand {
                 .is_some_and(|path| path.ends_with(RENDERED_CONFIG));
             if is_rendered {
                 self.rendered.clone_from(&path);
-                if rendered == Rendered::Skip {
+                if rendered == RenderedFile::Skip {
                     continue;
                 }
             }
@@ -238,8 +238,8 @@ impl AgentCommand {
                 "join" | "retry-join" => json!([value]),
                 _ => json!(value),
             };
-            self.flags.put(&key(name), value.clone());
-            self.config.put(&key(name), value);
+            self.flags.put(&config_key(name), value.clone());
+            self.config.put(&config_key(name), value);
         }
         for flag in flags.iter().filter(|flag| flag.name == "hcl") {
             self.merge("-hcl", flag.value.as_bytes(), Format::Hcl);
@@ -328,7 +328,7 @@ pub fn with_flags<'a>(config: AgentConfig, words: impl Iterator<Item = &'a str>)
 }
 
 /// Returns the config file key that corresponds to a flag.
-fn key(flag: &str) -> String {
+fn config_key(flag: &str) -> String {
     let key = flag.replace('-', "_");
     match key.as_str() {
         "advertise" | "bind" | "client" => format!("{key}_addr"),
@@ -474,7 +474,7 @@ mod tests {
             AgentCommand::read_in(
                 words.map(OsString::from).to_vec(),
                 directory,
-                Rendered::Skip,
+                RenderedFile::Skip,
             )
             .unwrap()
         };
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn what_consul_refuses_is_unclear() {
+    fn values_that_consul_rejects_are_reported() {
         let data = "-data-dir=/tmp";
         for (words, unclear) in [
             (vec!["-server"], 0),
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn files_count_below_flags_and_lists_append() {
+    fn flags_override_files_and_lists_append() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         fs::create_dir(path.join("d")).unwrap();

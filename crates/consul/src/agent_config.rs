@@ -254,16 +254,20 @@ impl AgentConfig {
         let values = match format {
             _ if content.is_empty() => return Ok(()),
             Format::Json => {
-                serde_json::from_str::<Option<Needed>>(&String::from_utf8_lossy(content))
+                serde_json::from_str::<Option<NeededSettings>>(&String::from_utf8_lossy(content))
                     // serde_json's own message may quote a value.
                     .map_err(|error| format!("line {}: not a valid JSON object", error.line()))?
-                    .map_or_else(Map::new, |Needed(values)| values)
+                    .map_or_else(Map::new, |NeededSettings(values)| values)
             }
             Format::Hcl => hcl::read(content, is_needed)?,
         };
         for (key, value) in values {
             let is_list = LISTS.contains(&key.to_lowercase().as_str());
-            hcl::put(&mut self.0, &key, if is_list { value } else { only(value) });
+            hcl::put(
+                &mut self.0,
+                &key,
+                if is_list { value } else { unwrap_lists(value) },
+            );
         }
         Ok(())
     }
@@ -308,11 +312,13 @@ pub fn absolute(path: &Path, directory: Option<&Path>) -> Option<PathBuf> {
 }
 
 /// Recursively unwraps single-element lists, as Consul does.
-fn only(value: Value) -> Value {
+fn unwrap_lists(value: Value) -> Value {
     match value {
-        Value::Array(mut list) if list.len() == 1 => only(list.remove(0)),
+        Value::Array(mut list) if list.len() == 1 => unwrap_lists(list.remove(0)),
         Value::Object(map) => {
-            let values = map.into_iter().map(|(key, value)| (key, only(value)));
+            let values = map
+                .into_iter()
+                .map(|(key, value)| (key, unwrap_lists(value)));
             Value::Object(values.collect())
         }
         value => value,
@@ -320,15 +326,15 @@ fn only(value: Value) -> Value {
 }
 
 /// A JSON object filtered to the keys in `NEEDED` during deserialization.
-struct Needed(Map<String, Value>);
+struct NeededSettings(Map<String, Value>);
 
-impl<'de> Deserialize<'de> for Needed {
+impl<'de> Deserialize<'de> for NeededSettings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(Self(Map::new()))
     }
 }
 
-impl<'de> Visitor<'de> for Needed {
+impl<'de> Visitor<'de> for NeededSettings {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {

@@ -18,11 +18,11 @@ use std::net::IpAddr;
 
 /// The Pod annotation that holds the Serf port, as a number or a port name. Consul's go-discover
 /// reads it too.
-const JOIN_PORT: &str = "consul.hashicorp.com/auto-join-port";
+const JOIN_PORT_ANNOTATION: &str = "consul.hashicorp.com/auto-join-port";
 
 /// The per-Pod Service annotation that, if set to `cluster-ip`, makes the server advertise the
 /// ClusterIP instead of the load balancer's address.
-const ADVERTISE: &str = "convene.dev/advertise";
+const ADVERTISE_ANNOTATION: &str = "convene.dev/advertise";
 
 /// The RBAC rule that a selector requires.
 const LIST_RULE: &str = r#"{apiGroups: [""], resources: [pods], verbs: [list]}"#;
@@ -34,9 +34,9 @@ type AnyError = Box<dyn Error>;
 pub(super) async fn find(config: &Config, kube: &KubeApi, own: &BTreeSet<IpAddr>) -> Discovery {
     let found = config.sources.iter().map(async |source| match source {
         Source::StatefulSet => siblings(config, kube).await,
-        Source::Pods(selector) => Ok(selected(config, kube, selector).await),
-        Source::Srv(name) => targets(config, name, own).await,
-        Source::Hosts(hosts) => Ok(at_hosts(config, hosts, own).await),
+        Source::Pods(selector) => Ok(find_by_selector(config, kube, selector).await),
+        Source::Srv(name) => resolve_srv(config, name, own).await,
+        Source::Hosts(hosts) => Ok(resolve_hosts(config, hosts, own).await),
     });
     let mut all = Discovery::default();
     let mut inside = own.clone();
@@ -157,8 +157,9 @@ async fn sibling(
         Ok(Some(pod)) => Peer::new(name, addresses(&pod), "has no address yet"),
         Err(_) => {
             // The headless Service usually has the name of the StatefulSet.
-            let host = pod_host(config, &name)
-                .unwrap_or_else(|| in_cluster(config, &format!("{name}.{}", ordinal.stateful_set)));
+            let host = pod_host(config, &name).unwrap_or_else(|| {
+                cluster_dns_name(config, &format!("{name}.{}", ordinal.stateful_set))
+            });
             let addresses = resolve(config, &host).await?;
             Peer::new(name, addresses, "has no address in DNS")
         }
@@ -183,7 +184,7 @@ async fn resolve(config: &Config, host: &str) -> Result<BTreeSet<IpAddr>, AnyErr
 
 /// The per-Pod Service: the Service with the same name as a server's Pod.
 #[derive(Debug, Default)]
-pub struct OwnService {
+pub struct PerPodService {
     /// The Service's addresses, in order of preference for advertising. Empty if the Service does
     /// not exist or is headless.
     pub addresses: Vec<IpAddr>,
@@ -191,7 +192,7 @@ pub struct OwnService {
     /// [`Reason::LoadBalancerPending`] or [`Reason::LoadBalancerNamed`].
     pub problem: Option<Failure>,
     /// Whether the Kubernetes API failed, leaving only the ClusterIP from DNS.
-    pub api_fails: bool,
+    pub api_failed: bool,
 }
 
 /// Looks up a per-Pod Service through the Kubernetes API, falling back to DNS.
@@ -199,14 +200,14 @@ pub async fn service_addresses(
     config: &Config,
     kube: &KubeApi,
     pod: &str,
-) -> Result<OwnService, dns::Error> {
-    let api_fails = match service_by_api(config, kube, pod).await {
+) -> Result<PerPodService, dns::Error> {
+    let api_failed = match service_by_api(config, kube, pod).await {
         Ok(service) => return Ok(service),
         Err(error) => !error.is_forbidden(),
     };
-    let found = config.dns.addresses(&in_cluster(config, pod)).await?;
-    Ok(OwnService {
-        addresses: by_family(
+    let found = config.dns.addresses(&cluster_dns_name(config, pod)).await?;
+    Ok(PerPodService {
+        addresses: sort_by_family(
             config,
             found
                 .into_iter()
@@ -214,7 +215,7 @@ pub async fn service_addresses(
                 .collect(),
         ),
         problem: None,
-        api_fails,
+        api_failed,
     })
 }
 
@@ -223,31 +224,31 @@ pub async fn service_by_api(
     config: &Config,
     kube: &KubeApi,
     pod: &str,
-) -> Result<OwnService, kubernetes::Error> {
+) -> Result<PerPodService, kubernetes::Error> {
     let service = kube.get::<Service>(pod).await?;
-    let mut service = service.as_ref().map(of_service).unwrap_or_default();
-    service.addresses = by_family(config, service.addresses);
+    let mut service = service.as_ref().map(parse_service).unwrap_or_default();
+    service.addresses = sort_by_family(config, service.addresses);
     Ok(service)
 }
 
 /// Sorts addresses, so that those of the agent's IP family come first.
-fn by_family(config: &Config, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+fn sort_by_family(config: &Config, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     addresses.sort_by_key(|ip| ip.is_ipv6() != config.uses_ipv6());
     addresses
 }
 
-fn of_service(service: &Service) -> OwnService {
+fn parse_service(service: &Service) -> PerPodService {
     let parse = |ip: &String| ip.parse::<IpAddr>().ok();
     let spec = service.spec.clone().unwrap_or_default();
     let cluster_ips = spec.cluster_ips.iter().flatten().filter_map(parse);
     let advertises_cluster_ip = service
         .annotations()
-        .get(ADVERTISE)
+        .get(ADVERTISE_ANNOTATION)
         .is_some_and(|value| value == "cluster-ip");
     if spec.type_.as_deref() != Some("LoadBalancer") || advertises_cluster_ip {
-        return OwnService {
+        return PerPodService {
             addresses: cluster_ips.collect(),
-            ..OwnService::default()
+            ..PerPodService::default()
         };
     }
     let balancer = service
@@ -276,14 +277,14 @@ fn of_service(service: &Service) -> OwnService {
         ),
     };
     let problem = external.is_empty().then(|| Failure::new(reason, message));
-    OwnService {
+    PerPodService {
         addresses: external.into_iter().chain(cluster_ips).collect(),
         problem,
-        api_fails: false,
+        api_failed: false,
     }
 }
 
-fn in_cluster(config: &Config, name: &str) -> String {
+fn cluster_dns_name(config: &Config, name: &str) -> String {
     let namespace = config.namespace.as_deref().unwrap_or("default");
     format!("{name}.{namespace}.svc.{}.", config.dns.cluster_domain())
 }
@@ -299,7 +300,7 @@ fn pod_host(config: &Config, pod: &str) -> Option<String> {
 }
 
 /// Finds the Pods that match a selector.
-async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
+async fn find_by_selector(config: &Config, kube: &KubeApi, selector: &Selector) -> Discovery {
     let mut found = Discovery::default();
     match pods(kube, selector).await {
         Ok(pods) => {
@@ -309,7 +310,7 @@ async fn selected(config: &Config, kube: &KubeApi, selector: &Selector) -> Disco
                 if is_own_namespace && pod.metadata.name.as_ref() == Some(&config.pod_name) {
                     found.includes_self = true;
                 } else if !is_over(pod) && !is_terminating(pod) {
-                    found.peers.push(peer_of(pod, selector.host_network));
+                    found.peers.push(peer_from_pod(pod, selector.host_network));
                 }
             }
         }
@@ -346,7 +347,7 @@ async fn pods(kube: &KubeApi, selector: &Selector) -> Result<Vec<Pod>, AnyError>
 }
 
 /// Converts a Pod to a peer. With `host_network`, uses the node's IP address.
-fn peer_of(pod: &Pod, host_network: bool) -> Peer {
+fn peer_from_pod(pod: &Pod, host_network: bool) -> Peer {
     let addresses = if host_network {
         pod.status
             .iter()
@@ -364,7 +365,7 @@ fn peer_of(pod: &Pod, host_network: bool) -> Peer {
 /// Resolves the Serf port as go-discover does: the annotation holds a number or a container port
 /// name.
 fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
-    let named = annotation(pod, JOIN_PORT)?;
+    let named = annotation(pod, JOIN_PORT_ANNOTATION)?;
     if let Ok(port) = named.parse() {
         return Some(port);
     }
@@ -379,18 +380,18 @@ fn join_port(pod: &Pod, host_network: bool) -> Option<u16> {
         .ok()
 }
 
-async fn targets(
+async fn resolve_srv(
     config: &Config,
     name: &str,
     own: &BTreeSet<IpAddr>,
 ) -> Result<Discovery, AnyError> {
     let targets = config.dns.services(name).await?.into_iter();
     let hosts: Vec<Host> = targets.map(|name| Host { name, port: None }).collect();
-    Ok(at_hosts(config, &hosts, own).await)
+    Ok(resolve_hosts(config, &hosts, own).await)
 }
 
 /// Resolves hosts to peers, one per address.
-async fn at_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Discovery {
+async fn resolve_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Discovery {
     let resolved = join_all(hosts.iter().map(async |host| match host.name.parse() {
         Ok(ip) => Ok(BTreeSet::from([ip])),
         Err(_) => resolve(config, &host.name).await,
@@ -405,9 +406,9 @@ async fn at_hosts(config: &Config, hosts: &[Host], own: &BTreeSet<IpAddr>) -> Di
         // The agent stops retrying once it has joined itself, so it must not get its own hostname.
         // A name shared by all servers is harmless: if it resolves to this server, later servers
         // find this one.
-        let leads_only_here = !addresses.is_empty() && addresses.is_subset(own);
+        let resolves_only_to_self = !addresses.is_empty() && addresses.is_subset(own);
         let is_pod_name = host.name.split('.').next() == config.pod_name.split('.').next();
-        let is_own = is_pod_name || hosts.len() > 1 && leads_only_here;
+        let is_own = is_pod_name || hosts.len() > 1 && resolves_only_to_self;
         // The Pod's own name is in /etc/hosts, so it resolves even without a Service.
         found.includes_self |= !is_pod_name && !addresses.is_disjoint(own);
         if !is_address && !is_own {

@@ -2,7 +2,7 @@
 //! the Pod IP.
 
 use crate::server::kubernetes::KubeApi;
-use crate::server::peers::{EMPTY_GREETING, GREETING, OwnService, greeting, service_addresses};
+use crate::server::peers::{EMPTY_GREETING, GREETING, PerPodService, greeting, service_addresses};
 use crate::settings::{Advertise, Config};
 use crate::volume::State;
 use convene_report::{Failure, Reason};
@@ -48,23 +48,23 @@ pub async fn find(
     if config.ordinal.is_none() || config.advertise != Advertise::Auto {
         return Ok(of_pod(config, Vec::new()));
     }
-    let before = state
+    let previous_ip = state
         .filter(|state| state.outlives_pod)
         .and_then(|state| state.advertise);
     let service = match service_addresses(config, kube, &config.pod_name).await {
         // A Service without an address is fatal only at the first start. Later, the server keeps
         // its previous address.
-        Ok(OwnService {
+        Ok(PerPodService {
             problem: Some(failure),
             ..
         }) if state.is_none() => return Err(failure),
         // Also keep the previous address if only DNS responded, because DNS does not return load
         // balancer addresses.
-        Ok(OwnService {
+        Ok(PerPodService {
             problem,
             addresses,
-            api_fails,
-        }) if problem.is_some() || api_fails => before.into_iter().chain(addresses).collect(),
+            api_failed,
+        }) if problem.is_some() || api_failed => previous_ip.into_iter().chain(addresses).collect(),
         Ok(service) => service.addresses,
         Err(error) => {
             warn!(
@@ -72,13 +72,13 @@ pub async fn find(
                 "could not look up the per-Pod Service; advertising its address from the last \
                  start if there is one, or else the Pod's address"
             );
-            before.into_iter().collect()
+            previous_ip.into_iter().collect()
         }
     };
     let Some(ip) = service.first().copied() else {
         return Ok(of_pod(config, service));
     };
-    if ip.is_ipv6() != config.uses_ipv6() && before != Some(ip) {
+    if ip.is_ipv6() != config.uses_ipv6() && previous_ip != Some(ip) {
         warn!(
             reason = %Reason::ServiceUnreachable, %ip,
             "the Service {0} has no address of the IP family that this server uses: advertising the \
@@ -104,7 +104,7 @@ pub async fn find(
     } else {
         UNLIKELY_SERVICE_TIMEOUT
     };
-    if before == Some(ip) || reaches_itself(config, ip, limit).await {
+    if previous_ip == Some(ip) || is_self_reachable(config, ip, limit).await {
         return Ok(Advertised {
             ip: Some(ip),
             outlives_pod: true,
@@ -136,18 +136,18 @@ pub fn of_pod(config: &Config, service: Vec<IpAddr>) -> Advertised {
 
 /// Chooses a client agent's address. Consul detects IPv4 addresses, but IPv6 addresses only if they
 /// are public.
-pub fn of_client(config: &Config) -> Advertised {
-    let must_tell = config.uses_ipv6() && config.advertise == Advertise::Auto;
+pub fn for_client(config: &Config) -> Advertised {
+    let must_configure = config.uses_ipv6() && config.advertise == Advertise::Auto;
     Advertised {
-        ip: config.pod_ips.first().copied().filter(|_| must_tell),
+        ip: config.pod_ips.first().copied().filter(|_| must_configure),
         ..Advertised::default()
     }
 }
 
 /// Whether a connection to `ip` reaches this process within `limit`. [`greet`] must be running.
-async fn reaches_itself(config: &Config, ip: IpAddr, limit: Duration) -> bool {
-    let (address, begun) = ((ip, config.server_port).into(), Instant::now());
-    while begun.elapsed() < limit {
+async fn is_self_reachable(config: &Config, ip: IpAddr, limit: Duration) -> bool {
+    let (address, start_time) = ((ip, config.server_port).into(), Instant::now());
+    while start_time.elapsed() < limit {
         if let Ok(Ok(Some(text))) = timeout(CONNECT_TIMEOUT, greeting(address)).await
             && text.starts_with(GREETING)
         {

@@ -2,9 +2,9 @@
 
 use super::advertise::Advertised;
 use super::decide::{
-    Decision, Rule, Start, StartFacts, decide, inherited_node_id, takes_old_vote, wait,
+    Decision, Rule, Start, StartFacts, decide, inherited_node_id, inherits_vote, wait,
 };
-use super::not_writable;
+use super::handle_unwritable_volume;
 use crate::server::cluster::ledger::{AgentStart, NodeId};
 use crate::server::cluster::marker::{MarkerStatus, new_id};
 use crate::server::cluster::record::{self, Recorded, archive, record_on, try_record};
@@ -31,7 +31,7 @@ pub(super) async fn record_start(
         archive: start.archive,
         votes: match start.rule {
             Rule::Vote | Rule::Bootstrap => true,
-            Rule::StartNow => takes_old_vote(facts),
+            Rule::StartNow => inherits_vote(facts),
             _ => false,
         },
         node_id: node_id(context, start, &facts.discovery),
@@ -41,7 +41,9 @@ pub(super) async fn record_start(
     let was_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
     match try_record_start(context, start, &starting, facts).await {
         Ok(decision) => return Ok(decision),
-        Err(record::Error::Volume(error)) if !start.archive => not_writable(context, error)?,
+        Err(record::Error::Volume(error)) if !start.archive => {
+            handle_unwritable_volume(context, error)?
+        }
         Err(record::Error::Kubernetes(failure)) if !(needs_marker(start, facts) && was_read) => {
             warn!(
                 reason = %Reason::ClusterMarkerUnreadable,
@@ -129,8 +131,8 @@ pub(super) fn settings(
     let config = &context.config;
     let ordinal = config.ordinal.as_ref();
     // An unreadable config file may override any default.
-    let knows_all = !config.has_unread_files;
-    let knows_port = knows_all || config.agent.get("ports.server").is_some();
+    let is_config_complete = !config.has_unread_files;
+    let is_port_known = is_config_complete || config.agent.get("ports.server").is_some();
     State {
         node_name: Some(config.node_name.clone()),
         namespace: config.namespace.clone(),
@@ -142,8 +144,8 @@ pub(super) fn settings(
         bootstrap_expect,
         restarting: config.role == Role::Server,
         by_init: config.container == Container::Init,
-        server_port: knows_port.then_some(config.server_port),
-        agent_client: knows_all.then(|| config.agent_client.clone()),
+        server_port: is_port_known.then_some(config.server_port),
+        agent_client: is_config_complete.then(|| config.agent_client.clone()),
         agent: config.saved_agent(),
         discovery: Some(config.saved_discovery()),
         ..State::default()

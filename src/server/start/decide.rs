@@ -45,9 +45,9 @@ pub use vote::servers_with_data;
 
 /// How long an empty server waits for unresponsive peers if there is no evidence of a cluster.
 /// NetworkPolicies and DNS can delay a new Pod's first connections for this long.
-const SILENT_PEER_TIMEOUT: Duration = Duration::from_secs(60);
+const UNRESPONSIVE_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same timeout outside Kubernetes.
-const SILENT_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
+const UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
 /// How long an empty server without a marker waits for a server that is starting with data.
 const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an empty server without a marker waits for peers that are not listening yet. After a
@@ -185,7 +185,7 @@ impl Rule {
 
 /// Returns what a starting server does next.
 pub fn decide(facts: &StartFacts<'_>) -> Decision {
-    let decision = by_rules(facts);
+    let decision = apply_rules(facts);
     if let Decision::Start(start) = decision
         && would_lead_second_cluster(facts, start)
     {
@@ -203,7 +203,7 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
 /// Whether this server starts with its data regardless of its peers' responses, so that it need not
 /// wait for unresponsive ones. `facts` must predate any wait. A pending recovery is excluded,
 /// because a response can cancel it.
-pub fn needs_no_answer(facts: &StartFacts<'_>) -> bool {
+pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
     facts
         .volume
         .state
@@ -219,7 +219,7 @@ fn would_lead_second_cluster(facts: &StartFacts<'_>, start: Start) -> bool {
     facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
 }
 
-fn by_rules(facts: &StartFacts<'_>) -> Decision {
+fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     if let Some(damage) = &facts.damage {
         return unknown_volume(facts, damage);
     }
@@ -231,14 +231,14 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
         return other_volume(facts, state);
     }
     if let MarkerStatus::Unreadable(reason) = &facts.marker
-        && !gives_up_marker(facts)
+        && !has_marker_wait_timed_out(facts)
     {
         return without_marker(facts, reason);
     }
-    let sees_cluster = facts.discovery.in_cluster().next().is_some();
-    match (facts.volume.has_data, sees_cluster) {
-        (true, _) if is_old(facts) => with_old_data(facts),
-        (true, _) => Decision::Start(with_data(facts, sees_cluster)),
+    let peer_has_cluster = facts.discovery.in_cluster().next().is_some();
+    match (facts.volume.has_data, peer_has_cluster) {
+        (true, _) if is_stale(facts) => with_stale_data(facts),
+        (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
         (false, true) => join(facts),
         (false, false) if facts.marker.has_cluster() => wait(
             Reason::ClusterMarkerExists,
@@ -257,7 +257,9 @@ fn by_rules(facts: &StartFacts<'_>) -> Decision {
 fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if !facts.volume.has_data && all_are_empty(facts) {
         return Decision::Start(Start {
-            bootstrap_expect: facts.user_expect.filter(|_| !is_later_pod_of_one(facts)),
+            bootstrap_expect: facts
+                .user_expect
+                .filter(|_| !must_defer_to_first_pod(facts)),
             ..Rule::Bootstrap.start()
         });
     }
@@ -273,7 +275,7 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
              servers then need no Kubernetes API. Or let the Pods reach the API, which a \
              NetworkPolicy may prevent"
         }
-        (false, Some(_)) if !finds_all(facts) => &format!(
+        (false, Some(_)) if !found_expected_servers(facts) => &format!(
             "This wait lasts until the API responds, because convene cannot find all servers \
              without it{}. Let the Pods reach the API, or discover the servers through a headless \
              Service, with --discover=dns:NAME",
@@ -297,7 +299,7 @@ fn without_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
 }
 
 /// Whether the wait for an unreadable marker has timed out. It never does for an empty server.
-fn gives_up_marker(facts: &StartFacts<'_>) -> bool {
+fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
     let has_leader = facts
         .discovery
         .in_cluster()
@@ -327,13 +329,13 @@ pub fn start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> Option<Start> {
 /// Whether to suggest [`start_now`] to the operator. Without a leader, an empty server helps only
 /// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
 /// formed yet.
-pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
+pub fn should_suggest_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
     let helps = match obstacle.reason {
         Reason::ClusterMarkerExists => false,
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
             facts.marker.has_cluster() || facts.discovery.in_cluster().next().is_some()
         }
-        Reason::NoLeader => takes_old_vote(facts) && vote::completes_majority(facts),
+        Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
         _ => true,
     };
     helps && start_now(facts, obstacle).is_some()
@@ -342,7 +344,7 @@ pub fn helps_to_start_now(facts: &StartFacts<'_>, obstacle: &Failure) -> bool {
 /// Whether a server forced into a leaderless cluster by [`start_now`] keeps its predecessor's node
 /// ID. With a new ID, the next leader removes the previous one, which can cost it its quorum. But
 /// while the previous data can come back, only a new ID marks that data as stale.
-pub fn takes_old_vote(facts: &StartFacts<'_>) -> bool {
+pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     let discovery = &facts.discovery;
     let is_possible = match &facts.marker {
         MarkerStatus::Present(marker) => marker.has_lost(facts.pod_name),
@@ -364,7 +366,7 @@ pub fn inherited_node_id(start: Start, discovery: &Discovery, node_name: &str) -
 /// volumes may be mounted late.
 fn all_are_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
-        && finds_all(facts)
+        && found_expected_servers(facts)
         && facts
             .discovery
             .peers
@@ -373,7 +375,7 @@ fn all_are_empty(facts: &StartFacts<'_>) -> bool {
 }
 
 /// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
-fn finds_all(facts: &StartFacts<'_>) -> bool {
+fn found_expected_servers(facts: &StartFacts<'_>) -> bool {
     let count = u32::try_from(1 + facts.discovery.peers.len()).ok();
     facts.user_expect.is_some() && facts.user_expect <= count
 }
@@ -465,17 +467,17 @@ fn adopt_fresh(facts: &StartFacts<'_>) -> Decision {
 
 /// Whether the data is stale, because the cluster continued without this volume. Only the cluster
 /// marker can prove that. Data chosen with `convene recover` is never stale.
-fn is_old(facts: &StartFacts<'_>) -> bool {
+fn is_stale(facts: &StartFacts<'_>) -> bool {
     let Volume { state, node_id, .. } = &facts.volume;
-    let went_on = facts.marker.content().is_some_and(|marker| {
+    let is_superseded = facts.marker.content().is_some_and(|marker| {
         marker.went_on_without(facts.pod_name, node_id.as_deref(), state.as_ref())
     });
-    !facts.volume.has_peers_json && (went_on || facts.peer_on_old_claim.is_some())
+    !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
 }
 
 /// `OldData`: archives stale data and joins as an empty server. This requires a leader, because the
 /// volume could otherwise hold the only copy.
-fn with_old_data(facts: &StartFacts<'_>) -> Decision {
+fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
     if let (None, Some(other)) = (facts.discovery.leader(), &facts.peer_on_old_claim) {
         let this = facts.pod_name;
         return wait(
@@ -511,10 +513,10 @@ fn with_old_data(facts: &StartFacts<'_>) -> Decision {
 /// `Data`: starts with the existing data. Consul creates a Raft log at its first start even if no
 /// cluster forms, so a server with a log may still need to bootstrap. Setting `bootstrap_expect` is
 /// harmless, because Consul ignores it once the log has entries.
-fn with_data(facts: &StartFacts<'_>, sees_cluster: bool) -> Start {
+fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> Start {
     let state = facts.volume.state.as_ref();
     let was_in_cluster = state.is_some_and(|state| state.in_cluster);
-    let bootstrap_expect = if was_in_cluster || sees_cluster || facts.marker.has_cluster() {
+    let bootstrap_expect = if was_in_cluster || peer_has_cluster || facts.marker.has_cluster() {
         None
     } else if let Decision::Start(start) = bootstrap(facts) {
         start.bootstrap_expect
@@ -567,11 +569,11 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
         peers, failures, ..
     } = &facts.discovery;
     let timeout = if facts.identity.namespace.is_some() {
-        SILENT_PEER_TIMEOUT
+        UNRESPONSIVE_PEER_TIMEOUT
     } else {
-        SILENT_PEER_TIMEOUT_WITHOUT_POD
+        UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD
     };
-    if is_later_pod_of_one(facts) {
+    if must_defer_to_first_pod(facts) {
         if !peers.is_empty() {
             return Decision::Start(Rule::Bootstrap.start());
         }
@@ -583,13 +585,13 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
             );
         }
     }
-    let must_know = match facts.expect {
+    let must_wait = match facts.expect {
         Expect::Servers(_) => facts.waited < timeout,
         // A server that only joins does not depend on its peers' state.
         Expect::ToJoin => false,
         Expect::Unknown => true,
     };
-    let silent = peers
+    let unresponsive = peers
         .iter()
         .find(|peer| matches!(peer.status, Status::Unknown(_) | Status::Foreign(_)))
         .map(|peer| {
@@ -597,8 +599,8 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
             (Reason::PeerUnknown, problem)
         });
     let failed = failures.first().cloned();
-    let unknown = silent.or(failed.map(|failure| (Reason::DiscoveryFailed, failure)));
-    match unknown.filter(|_| must_know) {
+    let unknown = unresponsive.or(failed.map(|failure| (Reason::DiscoveryFailed, failure)));
+    match unknown.filter(|_| must_wait) {
         Some((reason, problem)) => wait(
             reason,
             format!("waiting to find out whether a cluster exists: {problem}"),
@@ -612,7 +614,7 @@ fn bootstrap(facts: &StartFacts<'_>) -> Decision {
 
 /// Whether `bootstrap_expect` is 1 although this Pod's ordinal implies more servers. Only the first
 /// Pod bootstraps then. If the replica count is known, [`bootstrap_expect`] handles this case.
-fn is_later_pod_of_one(facts: &StartFacts<'_>) -> bool {
+fn must_defer_to_first_pod(facts: &StartFacts<'_>) -> bool {
     facts.expect == Expect::Servers(1)
         && facts.discovery.replicas.is_none()
         && facts.identity.stateful_set.is_some()

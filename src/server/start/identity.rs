@@ -9,15 +9,15 @@ use tracing::warn;
 /// Replaces `obstacle` with a more specific failure if one of these flags caused it.
 pub(super) fn explain(obstacle: Failure, config: &Config, facts: &StartFacts<'_>) -> Failure {
     let cause = match obstacle.reason {
-        Reason::VolumeOutdated => changed_id(facts),
-        Reason::PredecessorListed => shared_flag(config, facts),
+        Reason::VolumeOutdated => diagnose_changed_id(facts),
+        Reason::PredecessorListed => diagnose_duplicate_identity(config, facts),
         _ => None,
     };
     cause.unwrap_or(obstacle)
 }
 
 /// Warns if the configured node ID differs from the one stored with the data.
-pub(super) fn warn_of_new_id(facts: &StartFacts<'_>) {
+pub(super) fn warn_if_node_id_changed(facts: &StartFacts<'_>) {
     if let Some(old_id) = &facts.replaced_id {
         warn!(
             reason = %Reason::NodeIdChanged, old_id,
@@ -28,7 +28,7 @@ pub(super) fn warn_of_new_id(facts: &StartFacts<'_>) {
 }
 
 /// Detects a server that would start if it used the node ID stored on its volume.
-fn changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
+fn diagnose_changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
     let mut without_flag = facts.clone();
     without_flag.volume.node_id = Some(facts.replaced_id.clone()?);
     let message = "waiting for a leader, because -node-id or node_id does not match the data on \
@@ -39,7 +39,7 @@ fn changed_id(facts: &StartFacts<'_>) -> Option<Failure> {
 }
 
 /// Detects a running peer that already has this server's configured node name or node ID.
-fn shared_flag(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
+fn diagnose_duplicate_identity(config: &Config, facts: &StartFacts<'_>) -> Option<Failure> {
     facts.discovery.in_cluster().find_map(|(peer, view)| {
         let mut servers = view.servers().iter();
         let listed = servers.find(|server| server.ip().is_some_and(|ip| peer.is_at(ip)))?;

@@ -1,7 +1,7 @@
 //! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
 //! Read-only.
 
-use super::decide::{Expect, StartFacts, needs_no_answer};
+use super::decide::{Expect, StartFacts, starts_regardless_of_peers};
 use crate::server::cluster::claims::{self, deleted_claim};
 use crate::server::cluster::marker::{Marker, MarkerStatus};
 use crate::server::cluster::record::read_volume;
@@ -29,12 +29,12 @@ const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads the volume, queries the peers, and returns the input for [`super::decide`]. `own` holds
-/// this server's addresses, and `begun` is when discovery started.
+/// this server's addresses, and `start_time` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,
     own: &BTreeSet<IpAddr>,
-    begun: Instant,
+    start_time: Instant,
 ) -> Result<StartFacts<'a>, Failure> {
     let mut volume = read_volume(&context.data)?;
     let damage = match context.data.state_file()? {
@@ -70,7 +70,7 @@ pub(super) async fn observe<'a>(
         discovery: Discovery::default(),
         waited: Duration::ZERO,
     };
-    let mut discovery = find_servers(context, &facts, begun).await;
+    let mut discovery = find_servers(context, &facts, start_time).await;
     if let Some(marker) = facts.marker.content() {
         facts
             .own_addresses
@@ -85,25 +85,25 @@ pub(super) async fn observe<'a>(
     Ok(StartFacts {
         expect: Expect::new(config, &discovery),
         discovery,
-        waited: begun.elapsed(),
+        waited: start_time.elapsed(),
         ..facts
     })
 }
 
-async fn find_servers(context: &Context, facts: &StartFacts<'_>, begun: Instant) -> Discovery {
+async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Instant) -> Discovery {
     let config = &context.config;
     let is_new_pod =
         facts.volume.state.is_none() && config.namespace.is_some() && config.expect != Some(1);
     if is_new_pod && facts.marker == MarkerStatus::Unused {
-        sleep_until(begun + DNS_DELAY).await;
+        sleep_until(start_time + DNS_DELAY).await;
     }
     loop {
-        let discovery = if needs_no_answer(facts) {
+        let discovery = if starts_regardless_of_peers(facts) {
             discover_within(config, &context.kube, &facts.own_addresses, MEMBER_TIMEOUT).await
         } else {
             discover(config, &context.kube, &facts.own_addresses).await
         };
-        if !is_early(config, &discovery) || begun.elapsed() >= ADDRESSES_TIMEOUT {
+        if !awaits_pod_ips(config, &discovery) || start_time.elapsed() >= ADDRESSES_TIMEOUT {
             return discovery;
         }
         sleep(ADDRESSES_INTERVAL).await;
@@ -120,8 +120,8 @@ async fn add_node_names(context: &Context, discovery: &mut Discovery) {
         return;
     }
     let running = discovery.peers.iter_mut().filter(|peer| peer.runs());
-    let asked = running.map(async |peer| peer.node_name = node_name(context, peer).await);
-    join_all(asked).await;
+    let queries = running.map(async |peer| peer.node_name = node_name(context, peer).await);
+    join_all(queries).await;
 }
 
 /// Derives a peer's node name from its gossip member list, where it is the only live member at its
@@ -140,7 +140,7 @@ async fn node_name(context: &Context, peer: &Peer) -> Option<String> {
 
 /// Whether no peer is running yet and the Kubernetes API still lacks a peer's Pod IP. Servers that
 /// start concurrently would then miss each other, whereas one that starts later finds this one.
-fn is_early(config: &Config, discovery: &Discovery) -> bool {
+fn awaits_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     let Discovery {
         peers, replicas, ..
     } = discovery;
@@ -186,7 +186,7 @@ async fn find_other_losses(
         if deleted.is_none() && !marker.has_lost(server) {
             continue;
         }
-        if has_pod || count_as_empty(context, server, discovery).await {
+        if has_pod || mark_as_empty(context, server, discovery).await {
             lost.extend(deleted);
         }
     }
@@ -195,7 +195,7 @@ async fn find_other_losses(
 
 /// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.
 /// Returns false if there is no such peer, or if something responds at that address.
-async fn count_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
+async fn mark_as_empty(context: &Context, server: &str, discovery: &mut Discovery) -> bool {
     let service = service_by_api(&context.config, &context.kube, server).await;
     let addresses = service.map(|service| service.addresses).unwrap_or_default();
     let peer = discovery

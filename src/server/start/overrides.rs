@@ -38,7 +38,7 @@ fn forces_bootstrap(container: &Container) -> bool {
 }
 
 /// Warns about each rendered setting that a flag overrides.
-pub(super) fn warn_of_overrides(overrides: &AgentConfig, rendered: &Value) {
+pub(super) fn warn_about_overrides(overrides: &AgentConfig, rendered: &Value) {
     for setting in overridden(overrides, rendered) {
         warn!(
             reason = %Reason::SettingOverridden, setting,
@@ -70,7 +70,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_flag_with_another_value_overrides_a_setting() {
+    fn flag_overrides_a_setting_only_if_its_value_differs() {
         let rendered = json!({
             "retry_join": ["10.0.0.2"],
             "server": true,

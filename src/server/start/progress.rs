@@ -12,14 +12,14 @@ use tracing::field::display;
 use tracing::warn;
 
 /// The delay between retries.
-const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a wait must last before an Event is published.
-const EVENT_AFTER: Duration = Duration::from_secs(5);
+const EVENT_DELAY: Duration = Duration::from_secs(5);
 /// How often the Event is republished. Kubernetes deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
 /// Reports one wait during startup. Dropping it clears the reported obstacle.
-pub(super) struct Progress<'a> {
+pub(super) struct WaitReporter<'a> {
     context: &'a Context,
     /// The current reason for waiting, first observed at `since`.
     reason: Option<Reason>,
@@ -30,7 +30,7 @@ pub(super) struct Progress<'a> {
     next_event: Instant,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> WaitReporter<'a> {
     pub(super) fn new(context: &'a Context) -> Self {
         let now = Instant::now();
         Self {
@@ -59,12 +59,12 @@ impl<'a> Progress<'a> {
     }
 
     /// Like [`Self::wait`], but also suggests [`START_NOW`].
-    pub(super) async fn wait_or_start_now(&mut self, obstacle: Failure) {
-        self.wait_with(obstacle, &self.way_out()).await;
+    pub(super) async fn wait_and_suggest_start_now(&mut self, obstacle: Failure) {
+        self.wait_with(obstacle, &self.override_help()).await;
     }
 
     /// Returns the instructions for forcing the start.
-    fn way_out(&self) -> String {
+    fn override_help(&self) -> String {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
@@ -89,11 +89,11 @@ impl<'a> Progress<'a> {
 
     /// Returns a hint about service meshes, which only affect init containers.
     fn hint(&self, reason: Reason) -> &'static str {
-        let is_about_network = matches!(
+        let is_network_error = matches!(
             reason,
             Reason::ClusterMarkerUnreadable | Reason::DiscoveryFailed
         );
-        if is_about_network && self.context.config.container == Container::Init {
+        if is_network_error && self.context.config.container == Container::Init {
             ". In a service mesh, an init container may have no network. Then exclude port 443 \
              from the mesh, or use `convene run`"
         } else {
@@ -101,19 +101,19 @@ impl<'a> Progress<'a> {
         }
     }
 
-    async fn wait_with(&mut self, mut failure: Failure, way_out: &str) {
+    async fn wait_with(&mut self, mut failure: Failure, override_help: &str) {
         if let Some(cause) = &self.cause {
             failure.message = format!("{cause}. Still {failure}");
         }
         self.context.obstacle.send_replace(Some(failure.clone()));
         let Failure { reason, message } = failure;
-        let message = message + self.hint(reason) + way_out;
+        let message = message + self.hint(reason) + override_help;
         let now = Instant::now();
         if self.reason != Some(reason) {
             self.reason = Some(reason);
             self.since = now;
             self.log = Limit::default();
-            self.next_event = now + EVENT_AFTER;
+            self.next_event = now + EVENT_DELAY;
         }
         if self.log.allows() {
             let cause = self.cause.as_ref().map(|it| display(it.reason));
@@ -126,11 +126,11 @@ impl<'a> Progress<'a> {
                 .publish(EventType::Warning, reason, &message)
                 .await;
         }
-        sleep(INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-impl Drop for Progress<'_> {
+impl Drop for WaitReporter<'_> {
     fn drop(&mut self) {
         self.context.obstacle.send_replace(None);
     }

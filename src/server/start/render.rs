@@ -6,8 +6,8 @@
 
 use super::advertise::Advertised;
 use super::decide::{Rule, Start};
-use super::not_writable;
-use super::overrides::warn_of_overrides;
+use super::handle_unwritable_volume;
+use super::overrides::warn_about_overrides;
 use crate::server::context::Context;
 use crate::server::peers::Discovery;
 use crate::settings::{Config, Role};
@@ -62,9 +62,9 @@ pub(super) fn write_config(
     );
     context.set_stable_address(address.outlives_pod);
     let rendered = render(config, start.bootstrap_expect, address, &join);
-    warn_of_overrides(&config.overrides, &rendered);
+    warn_about_overrides(&config.overrides, &rendered);
     data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
-        .or_else(|error| not_writable(context, error))?;
+        .or_else(|error| handle_unwritable_volume(context, error))?;
     Ok(format!("-hcl={rendered}").into())
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn replace_if_safe(
         .warn(Reason::StateFileDamaged, &message)
         .await;
     if let Err(error) = context.data.rename(STATE, DAMAGED_STATE) {
-        super::not_writable(context, error)?;
+        super::handle_unwritable_volume(context, error)?;
     }
     facts.damage = None;
     Ok(())

@@ -1,6 +1,6 @@
 //! Finds running agents through `/proc` and parses their commands.
 
-use super::{AgentCommand, RENDERED_CONFIG, Rendered};
+use super::{AgentCommand, RENDERED_CONFIG, RenderedFile};
 use crate::agent_config::{AgentConfig, DEFAULT_DATA_DIR};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 const TICK_MS: u64 = 10;
 /// How long after its start a process may take to read its config files. The entrypoint of Consul's
 /// image writes one of them first.
-const READ_AFTER: Duration = Duration::from_secs(1);
+const CONFIG_READ_DELAY: Duration = Duration::from_secs(1);
 
 /// An agent process in this container or on this host.
 pub struct RunningAgent {
@@ -36,7 +36,7 @@ impl RunningAgent {
     /// Returns the effective config, including the settings that convene added.
     pub fn all_settings(&self) -> Option<AgentConfig> {
         let directory = self.command.directory.clone();
-        let command = AgentCommand::read_in(self.words.clone(), directory, Rendered::Read);
+        let command = AgentCommand::read_in(self.words.clone(), directory, RenderedFile::Read);
         Some(command.ok()?.config)
     }
 
@@ -48,7 +48,7 @@ impl RunningAgent {
 
     /// Parses a process's `/proc` directory. Returns `None` if it is not an agent that persists
     /// data.
-    fn of_process(process: &Path) -> Option<Self> {
+    fn from_process(process: &Path) -> Option<Self> {
         let pid = Pid::from_raw(process.file_name()?.to_str()?.parse().ok()?);
         let words: Vec<_> = fs::read(process.join("cmdline"))
             .ok()?
@@ -62,8 +62,9 @@ impl RunningAgent {
         }
         let directory = fs::read_link(process.join("cwd")).ok();
         let (data_dir, mut command) = AgentCommand::of_running(words.clone(), directory)?;
-        command.is_in_force = started_at(process)
-            .is_some_and(|started| are_older(&command.files, started + READ_AFTER));
+        command.is_in_force = started_at(process).is_some_and(|started| {
+            are_unmodified_since(&command.files, started + CONFIG_READ_DELAY)
+        });
         command.keeps_data.then_some(Self {
             pid,
             data_dir,
@@ -79,7 +80,8 @@ impl AgentCommand {
     fn of_running(words: Vec<OsString>, directory: Option<PathBuf>) -> Option<(PathBuf, Self)> {
         let as_json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
         let read = |words: &[OsString]| {
-            let agent = Self::read_in(words.to_vec(), directory.clone(), Rendered::Skip).ok()?;
+            let agent =
+                Self::read_in(words.to_vec(), directory.clone(), RenderedFile::Skip).ok()?;
             let directory = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
             let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
             Some((directory, agent))
@@ -101,7 +103,7 @@ impl AgentCommand {
 /// Returns the running agents that persist data.
 fn running_agents() -> impl Iterator<Item = RunningAgent> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.filter_map(|entry| RunningAgent::of_process(&entry.path()))
+    processes.filter_map(|entry| RunningAgent::from_process(&entry.path()))
 }
 
 /// Returns the running agent's data directory and command. `data_dir` selects among several agents
@@ -134,7 +136,7 @@ fn started_at(process: &Path) -> Option<SystemTime> {
 }
 
 /// Whether none of these files has changed since `time`.
-fn are_older(files: &[PathBuf], time: SystemTime) -> bool {
+fn are_unmodified_since(files: &[PathBuf], time: SystemTime) -> bool {
     files.iter().all(|file| {
         let modified = fs::metadata(file).and_then(|file| file.modified());
         modified.is_ok_and(|modified| modified <= time)
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_convene_added_is_no_setting_of_the_user() {
+    fn rendered_flag_is_excluded_from_user_settings() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let data_dir = format!("-data-dir={}", path.display());
@@ -170,10 +172,13 @@ mod tests {
         let started = started_at(Path::new("/proc/self")).unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         let files = [file.path().to_owned()];
-        assert!(!are_older(&files, started - READ_AFTER));
+        assert!(!are_unmodified_since(&files, started - CONFIG_READ_DELAY));
         // The test binary was built before it started.
         let program = [std::env::current_exe().unwrap()];
-        assert!(are_older(&program, started + READ_AFTER));
-        assert!(!are_older(&["/missing".into()], SystemTime::now()));
+        assert!(are_unmodified_since(&program, started + CONFIG_READ_DELAY));
+        assert!(!are_unmodified_since(
+            &["/missing".into()],
+            SystemTime::now()
+        ));
     }
 }

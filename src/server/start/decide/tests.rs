@@ -78,7 +78,7 @@ fn state() -> State {
 
 /// The situation of a starting server. By default, it is the last of three servers, is empty, and
 /// has the address 10.0.0.2.
-struct World {
+struct StartScenario {
     state: Option<State>,
     has_data: bool,
     node_id: Option<&'static str>,
@@ -97,7 +97,7 @@ struct World {
     waited: u64,
 }
 
-impl Default for World {
+impl Default for StartScenario {
     fn default() -> Self {
         Self {
             state: None,
@@ -132,7 +132,7 @@ impl Decision {
     }
 }
 
-impl World {
+impl StartScenario {
     fn decide(self) -> Decision {
         self.with_facts(decide)
     }
@@ -184,7 +184,7 @@ impl World {
 
     /// Asserts that the server archives its data and starts empty.
     #[track_caller]
-    fn starts_anew(self, rule: Rule) {
+    fn archives_and_starts(self, rule: Rule) {
         let started = Start {
             archive: true,
             ..rule.start()
@@ -221,53 +221,53 @@ fn two_with(listed: &[u8]) -> Vec<Peer> {
 }
 
 /// Returns the rule that applies if the operator forces the start.
-fn told_to_start(world: World) -> Option<Rule> {
+fn forced_start_rule(world: StartScenario) -> Option<Rule> {
     let told = world.with_facts(|facts| start_now(facts, &decide(facts).obstacle()));
     assert!(told.is_none_or(|start| start.bootstrap_expect.is_none() && !start.archive));
     told.map(|start| start.rule)
 }
 
 #[test]
-fn a_person_can_end_a_wait_but_starts_no_old_data() {
+fn start_now_overrides_waits_but_never_starts_stale_data() {
     let unreadable = || MarkerStatus::Unreadable("it does not answer".to_owned());
     for has_data in [false, true] {
-        let world = World {
+        let world = StartScenario {
             has_data,
             marker: unreadable(),
-            ..World::default()
+            ..StartScenario::default()
         };
-        assert_eq!(told_to_start(world), Some(Rule::StartNow));
+        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
     }
     for peers in [
         Vec::new(),
         two_with(&[0, 1, 2]),
         vec![in_cluster(0, None, &[0, 1, 2])],
     ] {
-        let world = World {
+        let world = StartScenario {
             marker: marker(true),
             peers,
-            ..World::default()
+            ..StartScenario::default()
         };
-        assert_eq!(told_to_start(world), Some(Rule::StartNow));
+        assert_eq!(forced_start_rule(world), Some(Rule::StartNow));
     }
-    let old = |peers| World {
+    let old = |peers| StartScenario {
         has_data: true,
         peer_on_old_claim: Some("consul-server-0"),
         marker: marker(true),
         peers,
-        ..World::default()
+        ..StartScenario::default()
     };
-    assert_eq!(told_to_start(old(Vec::new())), None);
-    assert_eq!(told_to_start(old(two_with(&[0, 1, 2]))), None);
-    let of_another_server = World {
+    assert_eq!(forced_start_rule(old(Vec::new())), None);
+    assert_eq!(forced_start_rule(old(two_with(&[0, 1, 2]))), None);
+    let of_another_server = StartScenario {
         state: Some(State {
             node_name: Some("consul-server-1".to_owned()),
             ..state()
         }),
         has_data: true,
-        ..World::default()
+        ..StartScenario::default()
     };
-    assert_eq!(told_to_start(of_another_server), None);
+    assert_eq!(forced_start_rule(of_another_server), None);
 }
 
 #[test]
@@ -276,10 +276,10 @@ fn another_servers_volume_is_refused_or_archived() {
         node_name: Some("consul-server-1".to_owned()),
         ..state()
     };
-    let of_other = || World {
+    let of_other = || StartScenario {
         state: Some(other()),
         has_data: true,
-        ..World::default()
+        ..StartScenario::default()
     };
     of_other().refuses(Reason::VolumeOfAnotherServer);
     // The node's name changes with each Pod, or this server was in a Deployment before.
@@ -288,10 +288,10 @@ fn another_servers_volume_is_refused_or_archived() {
             node_name: Some(name.to_owned()),
             ..state()
         };
-        World {
+        StartScenario {
             state: Some(renamed),
             has_data: true,
-            ..World::default()
+            ..StartScenario::default()
         }
         .starts(Rule::Data, None);
     }
@@ -299,40 +299,40 @@ fn another_servers_volume_is_refused_or_archived() {
         namespace: Some("staging".to_owned()),
         ..state()
     };
-    World {
+    StartScenario {
         state: Some(namespace),
-        ..World::default()
+        ..StartScenario::default()
     }
     .refuses(Reason::VolumeOfAnotherServer);
-    let fresh = || World {
+    let fresh = || StartScenario {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..of_other()
     };
     fresh().waits(Reason::NoLeader);
-    World {
+    StartScenario {
         peers: two_with(&[0, 1]),
         ..fresh()
     }
-    .starts_anew(Rule::Join);
+    .archives_and_starts(Rule::Join);
 }
 
 #[test]
 fn an_adopted_copy_starts_with_its_recovery_or_not_at_all() {
-    let adopted = |recovers| World {
+    let adopted = |recovers| StartScenario {
         state: Some(State {
             adopted: true,
             ..state()
         }),
         has_data: true,
         recovers,
-        ..World::default()
+        ..StartScenario::default()
     };
     adopted(true).starts(Rule::OtherVolume, None);
     adopted(false).refuses(Reason::VolumeOfAnotherServer);
 }
 
 #[test]
-fn data_is_old_if_the_cluster_went_on_without_it() {
+fn data_is_stale_if_the_cluster_continued_without_it() {
     let present = |change: fn(&mut Marker)| {
         let mut marker = Marker {
             formed: true,
@@ -349,12 +349,12 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
             ..state()
         };
         change(&mut state);
-        World {
+        StartScenario {
             state: Some(state),
             has_data: true,
             node_id: Some("id"),
             marker,
-            ..World::default()
+            ..StartScenario::default()
         }
     };
     let keeps = |_: &mut Marker| ();
@@ -387,24 +387,24 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
     for (state, marker) in olds {
         let world = || with(state, present(marker));
         world().waits(Reason::VolumeOutdated);
-        World {
+        StartScenario {
             peers: two_with(&[0, 1, 2]),
             ..world()
         }
         .waits(Reason::PredecessorListed);
-        World {
+        StartScenario {
             peers: two_with(&[0, 1]),
             ..world()
         }
-        .starts_anew(Rule::OldData);
+        .archives_and_starts(Rule::OldData);
         // After `convene recover` on this volume, its data is the latest.
-        World {
+        StartScenario {
             recovers: true,
             ..world()
         }
         .starts(Rule::Data, None);
     }
-    World {
+    StartScenario {
         peer_on_old_claim: Some("consul-server-0"),
         ..with(|_| (), present(keeps))
     }
@@ -431,14 +431,14 @@ fn data_is_old_if_the_cluster_went_on_without_it() {
 
 #[test]
 fn a_server_with_data_starts_whatever_else_fails() {
-    let with_data = || World {
+    let with_data = || StartScenario {
         state: Some(state()),
         has_data: true,
-        ..World::default()
+        ..StartScenario::default()
     };
     with_data().starts(Rule::Data, None);
     let silent = vec![peer(0, Status::Unknown("silent".to_owned()))];
-    World {
+    StartScenario {
         peers: silent,
         failures: vec!["DNS".to_owned()],
         ..with_data()
@@ -446,7 +446,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
     .starts(Rule::Data, None);
     // The marker might flag the data as stale, so the server waits, but not forever.
     for (leader, limit) in [(Some(0), 30), (None, 5)] {
-        let without_marker = |waited| World {
+        let without_marker = |waited| StartScenario {
             marker: MarkerStatus::Unreadable(String::new()),
             peers: vec![in_cluster(0, leader, &[0, 1, 2]), gone(1)],
             waited,
@@ -455,7 +455,7 @@ fn a_server_with_data_starts_whatever_else_fails() {
         without_marker(limit - 1).waits(Reason::ClusterMarkerUnreadable);
         without_marker(limit).starts(Rule::Data, None);
     }
-    World {
+    StartScenario {
         state: None,
         marker: marker(true),
         ..with_data()
@@ -470,20 +470,20 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
         bootstrap_expect: Some(3),
         ..state()
     };
-    let ran = |state| World {
+    let ran = |state| StartScenario {
         state,
         has_data: true,
-        ..World::default()
+        ..StartScenario::default()
     };
     ran(Some(never_formed())).starts(Rule::Data, Some(3));
     // Consul ran without convene, so there is no state file.
     ran(None).starts(Rule::Data, Some(3));
-    World {
+    StartScenario {
         marker: marker(true),
         ..ran(Some(never_formed()))
     }
     .starts(Rule::Data, None);
-    World {
+    StartScenario {
         expect: Expect::Servers(5),
         marker: marker(false),
         ..ran(Some(never_formed()))
@@ -492,11 +492,11 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
 }
 
 #[test]
-fn an_empty_server_joins_when_no_majority_can_ask_for_its_vote() {
-    let join = |peers: Vec<Peer>| World {
+fn empty_server_joins_once_no_majority_can_request_its_vote() {
+    let join = |peers: Vec<Peer>| StartScenario {
         peers,
         marker: marker(true),
-        ..World::default()
+        ..StartScenario::default()
     };
     join(two_with(&[0, 1])).starts(Rule::Join, None);
     let listed = join(two_with(&[0, 1, 2])).waits(Reason::PredecessorListed);
@@ -546,10 +546,10 @@ fn a_majority_of_the_voters_is_enough() {
                 view.servers = voters.map(|voters| voters.iter().copied().map(nameless).collect());
             }
         }
-        World {
+        StartScenario {
             marker: marker(true),
             peers: [peers, others].concat(),
-            ..World::default()
+            ..StartScenario::default()
         }
     };
     // One voter is gone, and two servers are not voters yet.
@@ -563,55 +563,55 @@ fn a_majority_of_the_voters_is_enough() {
 
 /// Server 1 was running while `convene recover` rebuilt the cluster from server 0.
 #[test]
-fn a_server_that_does_not_know_of_a_recovery_could_ask_for_a_vote() {
-    let with_peers = |peers: &[u8]| World {
+fn peer_unaware_of_a_recovery_blocks_the_join() {
+    let with_peers = |peers: &[u8]| StartScenario {
         marker: marker(true),
         peers: vec![in_cluster(0, Some(0), &[0]), in_cluster(1, None, peers)],
-        ..World::default()
+        ..StartScenario::default()
     };
     with_peers(&[0, 1, 2, 3]).waits(Reason::PredecessorListed);
     with_peers(&[0, 1]).starts(Rule::Join, None);
 }
 
 #[test]
-fn the_leader_must_answer_at_its_own_address() {
+fn leader_must_respond_at_its_own_address() {
     // The leader's address belongs to a Service with several backends, so the responding server is
     // unknown.
     let behind_a_name = in_cluster(0, Some(100), &[100]);
-    World {
+    StartScenario {
         peers: vec![behind_a_name.clone()],
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::NoLeader);
-    World {
+    StartScenario {
         peers: vec![behind_a_name, in_cluster(100, Some(100), &[100])],
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Join, None);
 }
 
 #[test]
 fn an_empty_server_waits_while_a_cluster_may_exist() {
-    World {
+    StartScenario {
         marker: marker(true),
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::ClusterMarkerExists);
-    World {
+    StartScenario {
         marker: MarkerStatus::Unreadable("timeout".to_owned()),
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::ClusterMarkerUnreadable);
 }
 
 #[test]
-fn a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
-    let silent = |waited, user_expect, peers| World {
+fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
+    let silent = |waited, user_expect, peers| StartScenario {
         marker: MarkerStatus::Unreadable("timeout".to_owned()),
         user_expect,
         peers,
         waited,
-        ..World::default()
+        ..StartScenario::default()
     };
     let empty = || vec![peer(0, Status::Empty), peer(1, Status::Uninitialized)];
     // `bootstrap_expect` may be left over from when the cluster was smaller.
@@ -630,44 +630,44 @@ fn a_silent_api_delays_a_new_cluster_if_all_its_servers_are_there() {
 
 #[test]
 fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
-    World::default().starts(Rule::Bootstrap, Some(3));
-    World {
+    StartScenario::default().starts(Rule::Bootstrap, Some(3));
+    StartScenario {
         marker: MarkerStatus::Unused,
         peers: vec![peer(0, Status::Empty), gone(1)],
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
-    World {
+    StartScenario {
         peers: vec![peer(0, Status::Uninitialized), gone(1)],
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, Some(3));
-    World {
+    StartScenario {
         peers: vec![peer(0, Status::Unknown("silent".to_owned()))],
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::PeerUnknown);
-    World {
+    StartScenario {
         peers: vec![peer(0, Status::Foreign("dc2".to_owned()))],
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::PeerUnknown);
-    World {
+    StartScenario {
         failures: vec!["dns".to_owned()],
-        ..World::default()
+        ..StartScenario::default()
     }
     .waits(Reason::DiscoveryFailed);
 }
 
 #[test]
-fn silent_servers_delay_a_new_cluster_only_for_a_while() {
-    let silent = |namespace, waited, expect| World {
+fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
+    let silent = |namespace, waited, expect| StartScenario {
         expect,
         peers: vec![gone(0), peer(1, Status::Unknown("silent".to_owned()))],
         failures: vec!["dns".to_owned()],
         namespace,
         waited,
-        ..World::default()
+        ..StartScenario::default()
     };
     silent(Some("default"), 59, Expect::Servers(3)).waits(Reason::PeerUnknown);
     silent(Some("default"), 60, Expect::Servers(3)).starts(Rule::Bootstrap, Some(3));
@@ -688,10 +688,10 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         marker.record_loss(THIS);
         marker.record_loss("consul-server-1");
         change(&mut marker);
-        World {
+        StartScenario {
             marker: MarkerStatus::Present(marker),
             peers,
-            ..World::default()
+            ..StartScenario::default()
         }
     };
     let claim = OwnerReference {
@@ -710,10 +710,10 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         marker.record_vote("consul-server-1", Some(&claim));
         marker
     });
-    let voted = |status| World {
+    let voted = |status| StartScenario {
         marker: marker.clone(),
         peers: last(status),
-        ..World::default()
+        ..StartScenario::default()
     };
     voted(view()).starts(Rule::Vote, None);
     voted(Status::Uninitialized).starts(Rule::Vote, None);
@@ -723,16 +723,16 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     next.record_loss("consul-server-0");
     next.node_ids
         .insert("consul-server-1".to_owned(), "new".to_owned());
-    World {
+    StartScenario {
         marker: MarkerStatus::Present(next),
         peers: vec![peer(0, Status::Empty), peer(1, view())],
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Vote, None);
     // It is interrupted before its agent starts, and detects its data loss again.
     voted(Status::Empty).waits(Reason::NoLeader);
     // An unrecorded loss is proven only by the deletion of the PVC with its latest data.
-    let deleted = |uid: &str| World {
+    let deleted = |uid: &str| StartScenario {
         deleted_claims: [uid.to_owned()].into(),
         ..voted(Status::Empty)
     };
@@ -768,12 +768,12 @@ fn outside_of_kubernetes_a_server_may_get_a_new_name() {
         in_cluster: true,
         ..State::default()
     };
-    World {
+    StartScenario {
         state: Some(renamed),
         has_data: true,
         namespace: None,
         marker: MarkerStatus::Unused,
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Data, None);
 }
@@ -805,33 +805,33 @@ fn the_number_of_servers_makes_two_clusters_impossible() {
     // Without `bootstrap_expect`, this server only joins. It is enough if another server has the
     // setting, as in Consul itself.
     let silent = vec![peer(0, Status::Unknown("silent".to_owned()))];
-    World {
+    StartScenario {
         expect: Expect::ToJoin,
         peers: silent,
-        ..World::default()
+        ..StartScenario::default()
     }
     .starts(Rule::Bootstrap, None);
 }
 
 #[test]
-fn a_flag_of_the_agent_forms_no_second_cluster() {
-    let forced = || World {
+fn bootstrap_flag_never_forms_a_second_cluster() {
+    let forced = || StartScenario {
         forces_bootstrap: true,
         user_expect: Some(1),
         expect: Expect::Servers(1),
-        ..World::default()
+        ..StartScenario::default()
     };
     let led = || vec![in_cluster(0, Some(0), &[0])];
-    let joins = World {
+    let joins = StartScenario {
         peers: led(),
         ..forced()
     };
-    let has_more_replicas = World {
+    let has_more_replicas = StartScenario {
         expect: Expect::Servers(2),
         ..forced()
     };
     let is_not_the_first = forced();
-    let archives = World {
+    let archives = StartScenario {
         has_data: true,
         state: Some(State {
             adopted: true,
@@ -845,7 +845,7 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
         world.waits(Reason::BootstrapForced);
     }
     // Not even the operator can force the start.
-    let waits = World {
+    let waits = StartScenario {
         marker: marker(true),
         ..forced()
     };
@@ -854,14 +854,14 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
         None
     );
     // With data, Consul ignores the flag.
-    World {
+    StartScenario {
         has_data: true,
         state: Some(state()),
         peers: led(),
         ..forced()
     }
     .starts(Rule::Data, None);
-    World {
+    StartScenario {
         namespace: None,
         peers: Vec::new(),
         ..forced()
@@ -871,15 +871,15 @@ fn a_flag_of_the_agent_forms_no_second_cluster() {
 
 #[test]
 fn only_the_first_pod_forms_a_cluster_of_one() {
-    let third = |peers, waited| World {
+    let third = |peers, waited| StartScenario {
         expect: Expect::Servers(1),
         user_expect: Some(1),
         peers,
         waited,
-        ..World::default()
+        ..StartScenario::default()
     };
     third(vec![peer(0, Status::Empty)], 0).starts(Rule::Bootstrap, None);
-    World {
+    StartScenario {
         marker: MarkerStatus::Unreadable("silent".to_owned()),
         ..third(Vec::new(), 60)
     }
@@ -890,29 +890,29 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
 }
 
 #[test]
-fn a_volume_with_a_damaged_state_file_starts_only_anew() {
-    let damaged = || World {
+fn damaged_state_file_only_allows_a_fresh_start() {
+    let damaged = || StartScenario {
         has_data: true,
         damage: Some("empty"),
         peers: two_with(&[0, 1]),
-        ..World::default()
+        ..StartScenario::default()
     };
     damaged().refuses(Reason::StateFileDamaged);
-    let silent = World {
+    let silent = StartScenario {
         marker: MarkerStatus::Unreadable("silent".to_owned()),
         waited: 3600,
         ..damaged()
     };
     silent.waits(Reason::StateFileDamaged);
-    World {
+    StartScenario {
         adopt_volume: Some(AdoptVolume::Fresh),
         ..damaged()
     }
-    .starts_anew(Rule::Join);
+    .archives_and_starts(Rule::Join);
 }
 
 #[test]
-fn start_now_is_offered_only_where_it_brings_a_leader_that_stays() {
+fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
     for (is_lost, peers, expected) in [
         (true, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], true),
         (false, vec![in_cluster(0, None, &[0, 1, 2]), gone(1)], false),
@@ -927,19 +927,20 @@ fn start_now_is_offered_only_where_it_brings_a_leader_that_stays() {
         if is_lost {
             marker.record_loss(THIS);
         }
-        let world = World {
+        let world = StartScenario {
             marker: MarkerStatus::Present(marker),
             peers,
-            ..World::default()
+            ..StartScenario::default()
         };
-        let helps = world.with_facts(|facts| helps_to_start_now(facts, &decide(facts).obstacle()));
+        let helps =
+            world.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).obstacle()));
         assert_eq!(helps, expected);
     }
 }
 
 #[test]
-fn only_a_member_with_current_data_starts_without_the_answers_of_silent_servers() {
-    type Change = fn(&mut World);
+fn only_a_member_with_current_data_skips_unresponsive_peers() {
+    type Change = fn(&mut StartScenario);
     let cases: [(&str, Change, bool); 10] = [
         ("with a marker", |_| (), true),
         (
@@ -977,7 +978,7 @@ fn only_a_member_with_current_data_starts_without_the_answers_of_silent_servers(
         ("a recovery", |it| it.recovers = true, false),
     ];
     for (case, change, expected) in cases {
-        let mut world = World {
+        let mut world = StartScenario {
             has_data: true,
             state: Some(State {
                 in_cluster: true,
@@ -985,9 +986,30 @@ fn only_a_member_with_current_data_starts_without_the_answers_of_silent_servers(
             }),
             marker: marker(true),
             peers: Vec::new(),
-            ..World::default()
+            ..StartScenario::default()
         };
         change(&mut world);
-        assert_eq!(world.with_facts(needs_no_answer), expected, "{case}");
+        assert_eq!(
+            world.with_facts(starts_regardless_of_peers),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+/// The `rule` log field is formatted with `Debug`, and users match on its values.
+#[test]
+fn logged_rule_names_are_stable() {
+    for (rule, name) in [
+        (Rule::Client, "Client"),
+        (Rule::OtherVolume, "OtherVolume"),
+        (Rule::OldData, "OldData"),
+        (Rule::Data, "Data"),
+        (Rule::Join, "Join"),
+        (Rule::Vote, "Vote"),
+        (Rule::Bootstrap, "Bootstrap"),
+        (Rule::StartNow, "StartNow"),
+    ] {
+        assert_eq!(format!("{rule:?}"), name);
     }
 }

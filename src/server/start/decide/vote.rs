@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
     let allowed = match &facts.marker {
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
-        MarkerStatus::Unused => check_by_answers(facts),
+        MarkerStatus::Unused => check_by_responses(facts),
         MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
     };
     let Err(why) = allowed else {
@@ -146,7 +146,7 @@ fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(
 /// 2. This server is a voter, and every other voter responds.
 /// 3. Some voters have data, but too few to elect a leader.
 /// 4. Their logs end at the same position, or the empty servers could elect the older one.
-fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
+fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
     let views = || facts.discovery.in_cluster().map(|(_, view)| view);
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
         return Err("no server has data".to_owned());
@@ -155,7 +155,7 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         return Err("the servers with data have different Raft peers".to_owned());
     }
     let mut voters = voters(view);
-    forget_old_names(&mut voters, facts);
+    clear_obsolete_names(&mut voters, facts);
     let this = voters
         .iter()
         .position(|voter| voter.name == Some(facts.node_name))
@@ -165,8 +165,8 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(this);
-    let answering = find_each(&voters, &facts.discovery)?;
-    let with_data: Vec<&View> = answering.into_iter().filter_map(Peer::view).collect();
+    let responding = match_voters_to_peers(&voters, &facts.discovery)?;
+    let with_data: Vec<&View> = responding.into_iter().filter_map(Peer::view).collect();
     match with_data[..] {
         [] => Err("no voter has data".to_owned()),
         _ if view.can_be_led_by(&with_data) && view.servers.is_none() => Err(
@@ -177,23 +177,29 @@ fn check_by_answers(facts: &StartFacts<'_>) -> Result<(), String> {
         _ if view.can_be_led_by(&with_data) => {
             Err("enough voters have data to elect one".to_owned())
         }
-        [first, ref others @ ..] if others.iter().all(|other| end_alike(first, other)) => Ok(()),
+        [first, ref others @ ..]
+            if others
+                .iter()
+                .all(|other| have_same_last_entry(first, other)) =>
+        {
+            Ok(())
+        }
         _ => Err("the voters with data are not known to have the same last log entry".to_owned()),
     }
 }
 
-fn end_alike(one: &View, other: &View) -> bool {
+fn have_same_last_entry(one: &View, other: &View) -> bool {
     one.log_end.is_some() && one.log_end == other.log_end
 }
 
 /// A Raft peer that is, or may be, a voter.
-struct Voter<'a> {
+struct PossibleVoter<'a> {
     /// `None` if the name cannot be read.
     name: Option<&'a str>,
     address: SocketAddr,
 }
 
-fn voters(view: &View) -> Vec<Voter<'_>> {
+fn voters(view: &View) -> Vec<PossibleVoter<'_>> {
     let name_at = |address| {
         let mut servers = view.servers().iter();
         let server = servers.find(|server| server.socket() == Some(address))?;
@@ -201,7 +207,7 @@ fn voters(view: &View) -> Vec<Voter<'_>> {
     };
     view.possible_voters()
         .into_iter()
-        .map(|address| Voter {
+        .map(|address| PossibleVoter {
             name: name_at(address),
             address,
         })
@@ -211,7 +217,7 @@ fn voters(view: &View) -> Vec<Voter<'_>> {
 /// Clears voter names that no current server has, so that those voters are matched by address.
 /// Outside a StatefulSet a replacement Pod gets a new name; inside one, the named server may still
 /// return with its data.
-fn forget_old_names(voters: &mut [Voter<'_>], facts: &StartFacts<'_>) {
+fn clear_obsolete_names(voters: &mut [PossibleVoter<'_>], facts: &StartFacts<'_>) {
     if facts.identity.stateful_set.is_some() {
         return;
     }
@@ -224,28 +230,31 @@ fn forget_old_names(voters: &mut [Voter<'_>], facts: &StartFacts<'_>) {
 }
 
 /// Matches each voter to a distinct responding peer.
-fn find_each<'a>(voters: &[Voter<'_>], discovery: &'a Discovery) -> Result<Vec<&'a Peer>, String> {
-    let mut answering: Vec<&Peer> = discovery
+fn match_voters_to_peers<'a>(
+    voters: &[PossibleVoter<'_>],
+    discovery: &'a Discovery,
+) -> Result<Vec<&'a Peer>, String> {
+    let mut responding: Vec<&Peer> = discovery
         .peers
         .iter()
         .filter(|peer| peer.runs() || peer.status == Status::Empty)
         .collect();
     let mut found = Vec::new();
     for voter in voters {
-        let Some(at) = answering.iter().position(|peer| voter.is(peer)) else {
+        let Some(at) = responding.iter().position(|peer| voter.is(peer)) else {
             let address = voter.address.to_string();
             return Err(format!("{} may have data", voter.name.unwrap_or(&address)));
         };
-        found.push(answering.remove(at));
+        found.push(responding.remove(at));
     }
     Ok(found)
 }
 
-impl Voter<'_> {
+impl PossibleVoter<'_> {
     /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
     fn is(&self, peer: &Peer) -> bool {
         match (self.name, &peer.node_name) {
-            (Some(name), Some(told)) => name == told,
+            (Some(name), Some(reported)) => name == reported,
             _ => peer.is_at(self.address.ip()),
         }
     }

@@ -5,12 +5,12 @@ use super::*;
 /// The offset between a server's old and new address.
 const MOVED: u8 = 100;
 
-fn with_peers(peers: Vec<Peer>) -> World {
-    World {
+fn with_peers(peers: Vec<Peer>) -> StartScenario {
+    StartScenario {
         marker: MarkerStatus::Unused,
         peers,
         waited: 3600,
-        ..World::default()
+        ..StartScenario::default()
     }
 }
 
@@ -46,7 +46,7 @@ fn empty(number: u8, address: u8) -> Peer {
 }
 
 #[test]
-fn time_never_grants_a_vote() {
+fn no_timeout_grants_a_vote() {
     for listed in [&[0, 1, 2], &[0, 1, 2 + MOVED]] {
         with_peers(vec![naming(0, None, listed), gone(1)]).waits(Reason::NoLeader);
         let led = [0, 1].map(|number| naming(number, Some(0), listed));
@@ -56,7 +56,7 @@ fn time_never_grants_a_vote() {
 
 #[test]
 fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
-    let keeping = |node_id| World {
+    let keeping = |node_id| StartScenario {
         node_id: Some(node_id),
         ..with_peers(two_with(&[0, 1, 2 + MOVED]))
     };
@@ -65,7 +65,7 @@ fn a_node_id_that_stays_on_the_volume_must_be_removed_first() {
 }
 
 #[test]
-fn with_acls_a_server_at_a_new_address_joins_beside_a_dead_peer() {
+fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
     let led = |listed| [0, 1].map(|number| with_acls(number, Some(0), listed));
     with_peers(led(&[0, 1, 2 + MOVED]).to_vec()).starts(Rule::Join, None);
     with_peers(led(&[0, 1, 2]).to_vec()).waits(Reason::PredecessorListed);
@@ -80,7 +80,7 @@ fn at_its_old_address_a_server_votes_if_all_servers_with_data_are_there() {
     last(Status::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
     // Two of three servers have data, so they elect a leader without this server.
     last(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
-    World {
+    StartScenario {
         marker: marker(true),
         ..last(Status::Empty)
     }
@@ -100,7 +100,7 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
 }
 
 #[test]
-fn outside_of_a_stateful_set_the_address_stands_for_a_name_that_nobody_has() {
+fn outside_a_stateful_set_obsolete_names_are_matched_by_address() {
     let with_old_names = |listed| {
         with_view(naming(0, None, listed), |view| {
             for server in view.servers.iter_mut().flatten() {
@@ -108,7 +108,7 @@ fn outside_of_a_stateful_set_the_address_stands_for_a_name_that_nobody_has() {
             }
         })
     };
-    let outside = |peers| World {
+    let outside = |peers| StartScenario {
         namespace: None,
         ..with_peers(peers)
     };
@@ -153,7 +153,7 @@ fn of_five_servers_three_vote_only_if_the_other_two_have_the_same_log() {
 
 /// Server 1 is no longer a voter, and its log is older.
 #[test]
-fn a_server_that_has_left_does_not_count_if_it_knows_that() {
+fn removed_server_is_ignored_if_aware_of_its_removal() {
     let former = |listed| {
         let former = with_view(naming(1, None, listed), |view| view.log_end = Some((1, 5)));
         with_peers(vec![naming(0, None, &[0, 2]), former])
@@ -166,7 +166,7 @@ fn a_server_that_has_left_does_not_count_if_it_knows_that() {
 
 #[test]
 fn servers_that_start_at_the_same_time_can_show_their_cluster_first() {
-    let after = |waited, status| World {
+    let after = |waited, status| StartScenario {
         waited,
         ..with_peers(vec![peer(0, status), gone(1)])
     };
