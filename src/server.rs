@@ -1,25 +1,25 @@
-//! What runs beside the agent, from its start to its stop. A client takes the same way, with fewer
-//! steps.
+//! Manages the agent's lifecycle, from startup to shutdown. Client agents go through the same
+//! modules, with fewer steps.
 //!
 //! | step | module |
 //! |---|---|
-//! | decide whether to bootstrap a cluster, to join one or to wait, and write the agent's settings | [`start`] |
-//! | start the agent as a child process, and answer probes | [`run`] |
-//! | watch the agent, and help it if nothing else can | [`monitor`] |
-//! | stop the agent without costing the cluster its quorum | [`stop`] |
+//! | decide whether to bootstrap, join or wait, and render the agent's config | [`start`] |
+//! | run the agent as a child process, and serve probes | [`run`] |
+//! | monitor the agent's health, and auto-repair it as a last resort | [`monitor`] |
+//! | shut the agent down without losing quorum | [`stop`] |
 //!
-//! The monitor and the stop decide from one [`view`]. [`observe`] fills it, and [`quorum`] counts
-//! all majorities, also those of a start.
+//! Monitoring and shutdown base their decisions on a shared [`view`], which [`observe`] populates.
+//! All majority calculations, including those of startup, are in [`quorum`].
 //!
-//! [`peers`] finds the other servers and asks them about their cluster. [`cluster`] has what the
-//! servers share: the cluster marker, and who is removed from the Raft peers. Without [`run`],
-//! [`rejoin`] brings servers together that have missed each other.
+//! [`peers`] discovers and queries the other servers. [`cluster`] manages the state that servers
+//! share: the cluster marker, and the removal of Raft peers. Without [`run`], [`rejoin`] connects
+//! servers that failed to discover each other.
 //!
 //! | question | answer |
 //! |---|---|
-//! | What makes a server's data old? | [`cluster::marker::Marker::went_on_without`] |
-//! | Who may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
-//! | When does a server leave? | [`stop::cause`] plans it, and [`stop::rules`] can still keep the server |
+//! | What makes a server's data stale? | [`cluster::marker::Marker::went_on_without`] |
+//! | Which servers may vote without data? | the rules `Vote`, `Bootstrap` and `StartNow` in [`start::decide`] |
+//! | When does a server leave? | [`stop::cause`] plans the leave, and [`stop::rules`] can still veto it |
 //! | When does convene restart an agent? | [`monitor::rules`] |
 //! | What is on the volume? | [`crate::volume`] |
 //! | What happens if a server is killed between two writes? | [`cluster::ledger`] |
