@@ -203,8 +203,8 @@ fn reasons() -> String {
         .into_iter()
         .map(|(_, code, meaning)| vec![code.to_owned(), meaning.to_owned()]);
     format!(
-        "They stand in Events (`kubectl describe pod`), in the log and in a container's last message.\n\n{}\n## Exit codes\n\n\
-         If convene exits for a reason, it exits with the code in the table. For most reasons, a server only waits. The code 128 + n means that signal n ended the process. Every other code is the agent's own.\n\n{}",
+        "Reasons appear in Events (`kubectl describe pod`), in the log and in a container's termination message.\n\n{}\n## Exit codes\n\n\
+         When convene exits because of a reason, it uses the code in the table. For most reasons, a server waits instead of exiting. Code 128 + n means that the process was terminated by signal n. Any other code comes from the agent.\n\n{}",
         table(&["reason", "meaning", "what to do", "exit code"], reasons),
         table(&["exit code", "meaning"], codes)
     )
