@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the first request and for the test write.
 const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Deleting this nonexistent KV entry changes nothing, but requires a leader with a quorum.
-const NO_KEY: &str = "/v1/kv/convene/no-such-key-2f1c0a";
+const NONEXISTENT_KEY_PATH: &str = "/v1/kv/convene/no-such-key-2f1c0a";
 
 /// The state that an agent reports. `None` means unknown, except for `leader`.
 #[derive(Debug, Clone, Default)]
@@ -46,7 +46,7 @@ pub struct Agent {
     pub health: Option<Vec<ServerHealth>>,
     pub keys: Option<usize>,
     pub node_id: Option<String>,
-    pub tuning: Option<Tuning>,
+    pub runtime_config: Option<RuntimeConfig>,
     /// Whether autopilot removes a failed server from the Raft peers.
     pub cleans_up: Option<bool>,
     /// Why some of these fields could not be read.
@@ -55,7 +55,7 @@ pub struct Agent {
 
 /// The runtime configuration of an agent, from `/v1/agent/self`.
 #[derive(Debug, Clone, Default)]
-pub struct Tuning {
+pub struct RuntimeConfig {
     pub version: String,
     /// Whether requests without a token have full access.
     pub is_open: bool,
@@ -63,7 +63,7 @@ pub struct Tuning {
     pub ports_without_certificate: Vec<u16>,
     /// Whether convene can remove a server from the Raft peers itself: either ACLs are off, or
     /// convene can send its token to the leader over verified TLS. Elsewhere, autopilot must do it.
-    pub lets_convene_remove: bool,
+    pub convene_can_remove_peers: bool,
     /// `limits.rpc_handshake_timeout` in Consul's format, such as `5s`.
     pub handshake_timeout: String,
     /// `gossip_lan.suspicion_mult`, which determines how long an unresponsive member is considered
@@ -105,7 +105,7 @@ struct Autopilot {
 impl Agent {
     /// Queries the server RPC port, which needs no token. Only the leader, the peers and the last
     /// log index are available there.
-    pub async fn ask_by_rpc(mut server: Connection) -> Result<Self, Error> {
+    pub async fn query_rpc(mut server: Connection) -> Result<Self, Error> {
         let leader = server.leader().await?;
         Ok(Self {
             leader,
@@ -118,12 +118,12 @@ impl Agent {
     }
 
     /// Queries the HTTP API. Fails only if the leader or the peers cannot be read.
-    pub async fn ask(api: &Remote) -> Result<Self, Error> {
+    pub async fn query(api: &Remote) -> Result<Self, Error> {
         let leader: String = api.get("/v1/status/leader", LONG_TIMEOUT).await?;
         let peers: Vec<SocketAddr> = api.get("/v1/status/peers", TIMEOUT).await?;
         let leader = leader.parse().ok();
         let (has_data, has_leader) = (!peers.is_empty(), leader.is_some());
-        let (itself, members, written, raft, roots, keys, catalog, state, autopilot) = tokio::join!(
+        let (agent_self, members, written, raft, roots, keys, catalog, state, autopilot) = tokio::join!(
             api.get::<Value>("/v1/agent/self", TIMEOUT),
             api.get::<Vec<Member>>("/v1/agent/members?filter=Tags.role==consul", TIMEOUT),
             write(api, has_leader),
@@ -134,13 +134,13 @@ impl Agent {
             get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
             get_if::<Autopilot>(has_leader, api, "/v1/operator/autopilot/configuration"),
         );
-        let described = itself
+        let described = agent_self
             .as_ref()
             .ok()
-            .and_then(|itself| AgentSelf::deserialize(itself).ok());
+            .and_then(|agent_self| AgentSelf::deserialize(agent_self).ok());
         let raft = raft
             .map(|raft| raft.servers)
-            .or_else(|| own_raft(described.as_ref()?));
+            .or_else(|| local_raft_config(described.as_ref()?));
         // After a restart, a server does not apply its log until a leader has contacted it.
         let committed = described.as_ref().and_then(|it| it.raft("commit_index"));
         let has_applied = has_leader || committed > Some(0);
@@ -169,9 +169,11 @@ impl Agent {
             raft,
             health: state.map(|state| state.servers.into_values().collect()),
             node_id: described.map(|agent| agent.config.node_id),
-            tuning: itself.as_ref().ok().map(Tuning::of),
+            runtime_config: agent_self.as_ref().ok().map(RuntimeConfig::of),
             cleans_up: autopilot.map(|autopilot| autopilot.cleanup_dead_servers),
-            withheld: itself.err().map(|error| why_withheld(&error, has_leader)),
+            withheld: agent_self
+                .err()
+                .map(|error| explain_unavailable(&error, has_leader)),
         })
     }
 
@@ -192,13 +194,13 @@ impl Agent {
     }
 }
 
-impl Tuning {
-    fn of(itself: &Value) -> Self {
-        let setting = |path: &str| itself.pointer(&format!("/DebugConfig/{path}"));
+impl RuntimeConfig {
+    fn of(agent_self: &Value) -> Self {
+        let setting = |path: &str| agent_self.pointer(&format!("/DebugConfig/{path}"));
         let text = |path: &str| setting(path).and_then(Value::as_str).unwrap_or_default();
         let is = |path: &str, value: bool| setting(path) == Some(&Value::Bool(value));
         let count = |key: &str| -> Option<usize> {
-            let count = itself.pointer(&format!("/Stats/serf_lan/{key}"))?;
+            let count = agent_self.pointer(&format!("/Stats/serf_lan/{key}"))?;
             count.as_str()?.parse().ok()
         };
         let policies = ["ACLResolverSettings/ACLDefaultPolicy", "ACLDefaultPolicy"];
@@ -223,10 +225,10 @@ impl Tuning {
             listeners.extend(setting("RPCBindAddr"));
         }
         Self {
-            ports_without_certificate: listeners.into_iter().filter_map(port_for_others).collect(),
+            ports_without_certificate: listeners.into_iter().filter_map(exposed_port).collect(),
             version: text("Version").to_owned(),
             is_open: is("ACLsEnabled", false) || policies.map(text).contains(&"allow"),
-            lets_convene_remove: is("ACLsEnabled", false)
+            convene_can_remove_peers: is("ACLsEnabled", false)
                 || is("TLS/InternalRPC/VerifyServerHostname", true),
             handshake_timeout: text("RPCHandshakeTimeout").to_owned(),
             suspicion_mult: setting("GossipLANSuspicionMult").and_then(Value::as_u64),
@@ -237,7 +239,7 @@ impl Tuning {
 }
 
 /// Returns the port of a listener such as `tcp://0.0.0.0:8500`, unless it is bound to loopback.
-fn port_for_others(listener: &Value) -> Option<u16> {
+fn exposed_port(listener: &Value) -> Option<u16> {
     let address: SocketAddr = listener.as_str()?.strip_prefix("tcp://")?.parse().ok()?;
     (!address.ip().is_loopback()).then_some(address.port())
 }
@@ -253,8 +255,13 @@ async fn get_if<T: DeserializeOwned>(can_answer: bool, api: &Remote, path: &str)
 /// so there a reported leader counts as success.
 async fn write(api: &Remote, has_leader: bool) -> Result<bool, Error> {
     if has_leader && matches!(api, Remote::Tunnel(_)) {
-        api.send(Method::DELETE, NO_KEY, Vec::new(), LONG_TIMEOUT)
-            .await?;
+        api.send(
+            Method::DELETE,
+            NONEXISTENT_KEY_PATH,
+            Vec::new(),
+            LONG_TIMEOUT,
+        )
+        .await?;
     }
     Ok(has_leader)
 }
@@ -294,7 +301,7 @@ fn only_servers(mut members: Vec<Member>) -> Vec<Member> {
 }
 
 /// Returns the agent's local copy of the Raft configuration, which is available without a leader.
-fn own_raft(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
+fn local_raft_config(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
     let servers: Vec<_> = agent
         .raft_peers()
         .into_iter()
@@ -309,7 +316,7 @@ fn own_raft(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
     (!servers.is_empty()).then_some(servers)
 }
 
-fn why_withheld(error: &Error, has_leader: bool) -> String {
+fn explain_unavailable(error: &Error, has_leader: bool) -> String {
     let why = match error {
         _ if error.is_unknown_token() && has_leader => "your ACL token was not found in Consul",
         _ if error.is_unknown_token() => {
@@ -331,7 +338,7 @@ mod tests {
     const UNTRACKED: &str = "Raft leader not found in server lookup mapping";
 
     #[test]
-    fn only_an_answer_of_the_leader_says_that_writes_are_committed() {
+    fn only_a_leader_response_proves_that_writes_commit() {
         for (status, message, expected) in [
             (403, "Permission denied", Some(true)),
             (500, "No cluster leader", Some(false)),
@@ -351,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_open_unless_it_is_local_or_demands_a_certificate() {
+    fn port_is_exposed_unless_loopback_or_mutual_tls() {
         let verified = serde_json::json!({"VerifyIncoming": true});
         let both = serde_json::json!({"HTTPS": verified, "InternalRPC": verified});
         for (http, tls, signs, expected) in [
@@ -360,19 +367,19 @@ mod tests {
             ("[::]:80", &both, false, &[80]),
             ("[::1]:80", &both, true, &[8300]),
         ] {
-            let tuning = Tuning::of(&serde_json::json!({"DebugConfig": {
+            let runtime_config = RuntimeConfig::of(&serde_json::json!({"DebugConfig": {
                 "HTTPAddrs": [format!("tcp://{http}"), "unix:///http"],
                 "HTTPSAddrs": ["tcp://0.0.0.0:8501"],
                 "RPCBindAddr": "tcp://0.0.0.0:8300",
                 "TLS": tls,
                 "AutoEncryptAllowTLS": signs,
             }}));
-            assert_eq!(tuning.ports_without_certificate, expected, "{http}");
+            assert_eq!(runtime_config.ports_without_certificate, expected, "{http}");
         }
     }
 
     #[test]
-    fn the_log_of_a_recovered_server_is_unknown_and_not_the_oldest() {
+    fn zero_log_position_is_unknown() {
         assert_eq!(known_end((0, 0)), None);
         assert_eq!(known_end((2, 7)), Some((2, 7)));
     }

@@ -17,7 +17,7 @@ use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
 use files::Shell;
 use futures_util::future::join_all;
-use inside::{Asker, Link};
+use inside::{Inspector, PodSession};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -31,7 +31,7 @@ pub use kubernetes::view_of;
 
 /// The delays before each re-query of a lagging server. Under write load, most followers lag
 /// briefly.
-const STALL_PAUSES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(5)];
+const STALL_RECHECK_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_secs(5)];
 
 /// Identifies the servers' StatefulSet. Kubeconfig, context and namespace default as in `kubectl`.
 #[derive(Debug, Clone, Copy)]
@@ -44,9 +44,9 @@ pub struct Target<'a> {
 
 /// Collects views of one StatefulSet, reusing the connections to its Pods between views.
 pub struct Collector {
-    asker: Asker,
+    inspector: Inspector,
     name: String,
-    links: BTreeMap<String, Link>,
+    sessions: BTreeMap<String, PodSession>,
 }
 
 impl Collector {
@@ -71,7 +71,7 @@ impl Collector {
                 Some(name) => name.to_owned(),
                 None => find(&kube).await?,
             },
-            asker: Asker {
+            inspector: Inspector {
                 kubectl: Kubectl {
                     kubeconfig: target.kubeconfig.map(Path::to_owned),
                     context: kube.context.clone(),
@@ -84,29 +84,29 @@ impl Collector {
                     .filter(|token| !token.0.is_empty()),
                 kube,
             },
-            links: BTreeMap::new(),
+            sessions: BTreeMap::new(),
         })
     }
 
     /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
     /// the StatefulSet or its Pods cannot be read.
     pub async fn collect(&mut self) -> Result<ClusterView, Failure> {
-        let kube = &self.asker.kube;
+        let kube = &self.inspector.kube;
         let Some(stateful_set) = kube.get(&self.name).await? else {
             return Err(not_found(kube, &self.name).await);
         };
         let mut view = kubernetes::read(kube, stateful_set).await?;
-        view.kubectl = self.asker.kubectl.clone();
-        self.ask(&mut view, |_| true).await;
+        view.kubectl = self.inspector.kubectl.clone();
+        self.query(&mut view, |_| true).await;
         // The responses are not simultaneous, so a leadership transfer can look like two leaders.
         if view.writes() == Writes::SeveralLeaders {
-            self.ask(&mut view, |_| true).await;
+            self.query(&mut view, |_| true).await;
         }
         // Under write load, a follower's response can be newer than the leader's, so query the
         // leader again.
         if view.all().any(|server| view.has_diverged(server)) {
             let leader = view.leader().map(|leader| leader.name.clone());
-            self.ask(&mut view, |server| Some(&server.name) == leader.as_ref())
+            self.query(&mut view, |server| Some(&server.name) == leader.as_ref())
                 .await;
         }
         if view.clusters().is_ok_and(|clusters| clusters.len() > 1) {
@@ -116,7 +116,7 @@ impl Collector {
             .agents()
             .find(|(server, _)| server.disk.get().is_some());
         view.objects.data_dir = running.map(|(server, _)| server.settings.data_dir.clone());
-        kubernetes::read_storage(&self.asker.kube, &mut view).await;
+        kubernetes::read_storage(&self.inspector.kube, &mut view).await;
         view.now = Timestamp::now();
         Ok(view)
     }
@@ -124,8 +124,8 @@ impl Collector {
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive
     /// in a large Kubernetes cluster.
     pub async fn collect_all(&mut self) -> Result<ClusterView, Failure> {
-        let kube = self.asker.kube.clone();
-        let (view, more) = tokio::join!(self.collect(), kubernetes::read_more(&kube));
+        let kube = self.inspector.kube.clone();
+        let (view, more) = tokio::join!(self.collect(), kubernetes::read_doctor_objects(&kube));
         let mut view = view?;
         self.find_stalled(&mut view).await;
         self.read_diagnoses(&mut view).await;
@@ -148,7 +148,7 @@ impl Collector {
         });
         join_all(running.map(async |server| {
             let shell = Shell {
-                kubectl: &self.asker.kubectl,
+                kubectl: &self.inspector.kubectl,
                 pod: &server.name,
                 container: &container.name,
             };
@@ -169,12 +169,12 @@ impl Collector {
             .collect();
         // Use a copy: compared with the leader's earlier response, a newer log would look diverged.
         let mut later = view.clone();
-        for pause in STALL_PAUSES {
+        for pause in STALL_RECHECK_DELAYS {
             if stalled.is_empty() {
                 return;
             }
             sleep(pause).await;
-            self.ask(&mut later, |server| stalled.contains_key(&server.name))
+            self.query(&mut later, |server| stalled.contains_key(&server.name))
                 .await;
             stalled.retain(|name, end| later.server(name).and_then(Server::log_end) == Some(*end));
         }
@@ -183,15 +183,20 @@ impl Collector {
         }
     }
 
-    async fn ask(&mut self, view: &mut ClusterView, is_asked: impl Fn(&Server) -> bool) {
-        let (asker, objects) = (&self.asker, &view.objects);
+    async fn query(&mut self, view: &mut ClusterView, should_query: impl Fn(&Server) -> bool) {
+        let (inspector, objects) = (&self.inspector, &view.objects);
         let servers = view.servers.iter_mut().chain(&mut view.extra);
-        let asked = servers.filter(|server| is_asked(server)).map(|server| {
-            let link = self.links.remove(&server.name).unwrap_or_default();
-            async move { (server.name.clone(), asker.ask(server, objects, link).await) }
+        let queries = servers.filter(|server| should_query(server)).map(|server| {
+            let session = self.sessions.remove(&server.name).unwrap_or_default();
+            async move {
+                (
+                    server.name.clone(),
+                    inspector.query(server, objects, session).await,
+                )
+            }
         });
-        let links = join_all(asked).await;
-        self.links.extend(links);
+        let sessions = join_all(queries).await;
+        self.sessions.extend(sessions);
     }
 
     /// Counts user data on leaders only, because other servers may not have applied their whole
@@ -206,26 +211,28 @@ impl Collector {
             if leaders.contains(&server.name)
                 && let Some(api) = self.api(&server.name)
             {
-                server.stored = Stored::ask(&api).await;
+                server.stored = Stored::query(&api).await;
             }
         }
     }
 
     pub fn kube(&self) -> &Kube {
-        &self.asker.kube
+        &self.inspector.kube
     }
 
     /// Returns the transport to a server's HTTP API that worked for the last view.
     pub fn api(&self, server: &str) -> Option<Remote> {
-        self.links.get(server)?.api(self.asker.token.as_ref())
+        self.sessions
+            .get(server)?
+            .api(self.inspector.token.as_ref())
     }
 
     pub fn has_token(&self) -> bool {
-        self.asker.token.is_some()
+        self.inspector.token.is_some()
     }
 
     pub fn set_token(&mut self, token: Secret) {
-        self.asker.token = Some(token);
+        self.inspector.token = Some(token);
     }
 }
 
@@ -238,8 +245,8 @@ async fn find(kube: &Kube) -> Result<String, Failure> {
         (listed, _) => listed?,
     };
     all.retain(|one| runs_consul(&Objects::of(one.clone()).container));
-    if all.iter().any(is_named_server) {
-        all.retain(is_named_server);
+    if all.iter().any(looks_like_servers) {
+        all.retain(looks_like_servers);
     }
     match all
         .iter()
@@ -260,7 +267,7 @@ async fn find(kube: &Kube) -> Result<String, Failure> {
 }
 
 /// Whether the StatefulSet's name or command indicates servers rather than clients.
-fn is_named_server(stateful_set: &StatefulSet) -> bool {
+fn looks_like_servers(stateful_set: &StatefulSet) -> bool {
     let words = words(&Objects::of(stateful_set.clone()).container);
     stateful_set.name_any().contains("server")
         || words
@@ -272,7 +279,7 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
     let deployments: Vec<Deployment> = kube.list("", "").await.unwrap_or_default();
     let place = deployments
         .iter()
-        .find(|deployment| begins_with_agent(deployment) == Some(true))
+        .find(|deployment| first_container_runs_agent(deployment) == Some(true))
         .map_or("a Deployment".to_owned(), |found| {
             format!("deployment/{}", found.name_any())
         });
@@ -288,7 +295,7 @@ async fn not_found(kube: &Kube, name: &str) -> Failure {
 
 /// Whether a Deployment's first container runs an agent. An agent in a later container is usually a
 /// client sidecar.
-fn begins_with_agent(deployment: &Deployment) -> Option<bool> {
+fn first_container_runs_agent(deployment: &Deployment) -> Option<bool> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     let container = pod.containers.first()?;
     // `consul-secure` has Consul's image too.

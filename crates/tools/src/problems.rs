@@ -1,7 +1,8 @@
-//! Why a Consul cluster does not form, is not ready, or may lose its quorum or its data.
+//! Checks that explain why a Consul cluster does not form, is not ready, or risks losing quorum or
+//! data.
 //!
-//! `table.rs` lists all checks. `doctor` prints what they find, and `rescue` prints the causes
-//! among that. A check reads only the view, and changes nothing.
+//! `table.rs` lists all checks. `doctor` prints every finding, and `rescue` prints only root
+//! causes. A check is a pure function of the view.
 
 mod agents;
 mod applications;

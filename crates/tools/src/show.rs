@@ -36,9 +36,9 @@ pub fn placed_picture(view: &ClusterView) -> String {
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
 pub fn picture(view: &ClusterView) -> String {
-    let (colour, headline) = headline(view);
+    let (color, headline) = headline(view);
     let rows: Vec<_> = view.all().map(|server| row(view, server)).collect();
-    let mut text = format!("{colour}● {headline}{colour:#}");
+    let mut text = format!("{color}● {headline}{color:#}");
     for cells in &rows {
         let mut line = "  ".to_owned();
         for (column, cell) in cells.iter().enumerate() {
@@ -114,7 +114,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
     if !view.accepts_writes() {
         details.extend(keys(server).map(|keys| format!("{keys} keys")));
     }
-    if let Some((term, index)) = server.log_end().filter(|_| shows_log_ends(view)) {
+    if let Some((term, index)) = server.log_end().filter(|_| should_show_last_index(view)) {
         details.push(format!("log ends at index {index} of term {term}"));
     }
     if view.extra.iter().any(|extra| extra.name == server.name) {
@@ -134,7 +134,7 @@ fn row(view: &ClusterView, server: &Server) -> [String; 5] {
 }
 
 /// Whether the last log indexes differ, and some server has no leader to catch up from.
-fn shows_log_ends(view: &ClusterView) -> bool {
+fn should_show_last_index(view: &ClusterView) -> bool {
     let ends: BTreeSet<_> = view.all().filter_map(Server::log_end).collect();
     ends.len() > 1 && view.with_data().any(|server| !server.sees_leader())
 }
@@ -163,13 +163,13 @@ fn lag(view: &ClusterView, server: &Server) -> Option<u64> {
 
 /// Formats a finding as a block of lines, because commands are too long for a table.
 pub fn finding((check, finding): &(&Check, Finding)) -> String {
-    let (severity, colour) = match check.severity {
+    let (severity, color) = match check.severity {
         Severity::Error => ("ERROR", RED),
         Severity::Warning => ("WARNING", YELLOW),
     };
     let message = finding.message.replace('\n', "\n    ");
     format!(
-        "{colour}{severity}{colour:#} {} {}\n{}\n    fix: {}\n",
+        "{color}{severity}{color:#} {} {}\n{}\n    fix: {}\n",
         check.reason,
         finding.object,
         wrapped(&format!("    {message}"), "    "),

@@ -38,26 +38,26 @@ impl Remote {
         method: Method,
         path: &str,
         body: Vec<u8>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, Error> {
         match self {
-            Self::Tunnel(api) => api.send(method, path, body, within).await,
+            Self::Tunnel(api) => api.send(method, path, body, timeout).await,
             Self::Proxy { kube, pod } if method == Method::GET => {
                 let answer = kube.get_from_pod(pod, path).await;
                 answer
                     .map(String::into_bytes)
-                    .map_err(|error| through_proxy(path, &error.to_string()))
+                    .map_err(|error| proxy_error(path, &error.to_string()))
             }
-            Self::Proxy { .. } => Err(through_proxy(path, "kubectl cannot connect to the Pod")),
+            Self::Proxy { .. } => Err(proxy_error(path, "kubectl cannot connect to the Pod")),
         }
     }
 
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<T, Error> {
-        let body = self.send(Method::GET, path, Vec::new(), within).await?;
+        let body = self.send(Method::GET, path, Vec::new(), timeout).await?;
         parse(path, &body)
     }
 
@@ -69,13 +69,13 @@ impl Remote {
 
     /// Downloads a snapshot. The query in `path` determines whether the leader or this server takes
     /// it.
-    pub async fn snapshot(&self, path: &str, within: Duration) -> Result<Vec<u8>, Error> {
-        self.send(Method::GET, path, Vec::new(), within).await
+    pub async fn snapshot(&self, path: &str, timeout: Duration) -> Result<Vec<u8>, Error> {
+        self.send(Method::GET, path, Vec::new(), timeout).await
     }
 
     /// Restores a snapshot, replacing all data.
-    pub async fn restore(&self, snapshot: Vec<u8>, within: Duration) -> Result<(), Error> {
-        self.send(Method::PUT, "/v1/snapshot", snapshot, within)
+    pub async fn restore(&self, snapshot: Vec<u8>, timeout: Duration) -> Result<(), Error> {
+        self.send(Method::PUT, "/v1/snapshot", snapshot, timeout)
             .await
             .map(drop)
     }
@@ -123,14 +123,14 @@ impl Remote {
     }
 }
 
-fn reset_index(refusal: &str) -> Option<u64> {
-    let (_, index) = refusal.split_once("reset index: ")?;
+fn reset_index(error_message: &str) -> Option<u64> {
+    let (_, index) = error_message.split_once("reset index: ")?;
     index.split(')').next()?.parse().ok()
 }
 
 /// Converts a proxy error. The proxy reports Consul's ACL denials as its own errors, so only the
 /// message identifies them.
-fn through_proxy(path: &str, message: &str) -> Error {
+fn proxy_error(path: &str, message: &str) -> Error {
     let (url, message) = (path.to_owned(), message.to_owned());
     if message.contains("Permission denied") {
         Error::Status {

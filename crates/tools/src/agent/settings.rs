@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
 
-const USUAL_PORTS: [(&str, u16); 5] = [
+const DEFAULT_PORTS: [(&str, u16); 5] = [
     ("ports.server", SERVER_PORT),
     ("ports.serf_lan", SERF_PORT),
     ("ports.http", HTTP_PORT),
@@ -41,7 +41,7 @@ pub struct Settings {
     /// The key in the `encrypt` setting.
     pub gossip_key: Option<KeyId>,
     /// Maps the default number of each overridden port to its configured number.
-    pub moved_ports: BTreeMap<u16, u16>,
+    pub overridden_ports: BTreeMap<u16, u16>,
     pub api_port: u16,
     /// The TLS files of the HTTP API. `None` if plain HTTP is enabled.
     pub api_tls: Option<Tls>,
@@ -79,7 +79,7 @@ impl Settings {
             bootstraps_alone: agent.bootstraps_alone(),
             has_default_token: agent.text("acl.tokens.default").is_some(),
             gossip_key: agent.text("encrypt").map(KeyId::of),
-            moved_ports: USUAL_PORTS
+            overridden_ports: DEFAULT_PORTS
                 .into_iter()
                 .filter_map(|(setting, usual)| Some((usual, agent.port(setting)?)))
                 .filter(|(usual, port)| usual != port)
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!((settings.server_port, settings.api_port), (8400, 3));
         assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
         assert_eq!(settings.data_dir, "/bitnami/consul");
-        assert_eq!(settings.moved_ports, [(8300, 8400), (8501, 3)].into());
+        assert_eq!(settings.overridden_ports, [(8300, 8400), (8501, 3)].into());
         assert_eq!(settings.gossip_key, None);
         let with_key = Settings::read(["agent", "-encrypt", "a2V5"], []);
         assert_eq!(with_key.gossip_key, Some(KeyId::of("a2V5")));

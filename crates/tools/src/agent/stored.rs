@@ -27,15 +27,15 @@ pub struct Stored {
 }
 
 #[derive(Deserialize)]
-struct Token {
+struct TokenSummary {
     #[serde(rename = "AccessorID")]
     id: String,
     #[serde(rename = "Policies")]
-    policies: Option<Vec<Policy>>,
+    policies: Option<Vec<PolicyRef>>,
 }
 
 #[derive(Deserialize)]
-struct Policy {
+struct PolicyRef {
     #[serde(rename = "ID")]
     id: String,
 }
@@ -43,7 +43,7 @@ struct Policy {
 impl Stored {
     /// Queries a leader. `None` if any count is unknown. ACLs filter lists silently, so with ACLs
     /// enabled this requires a management token.
-    pub async fn ask(api: &Remote) -> Option<Self> {
+    pub async fn query(api: &Remote) -> Option<Self> {
         let (tokens, policies) = count_acls(api).await?;
         let services: BTreeMap<String, IgnoredAny> =
             api.get("/v1/catalog/services", TIMEOUT).await.ok()?;
@@ -105,7 +105,7 @@ async fn count(api: &Remote, path: &str) -> Option<usize> {
 /// Returns the token and policy counts. `None` unless ACLs are disabled or the caller has a
 /// management token.
 async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
-    let own: Token = match api.get("/v1/acl/token/self", TIMEOUT).await {
+    let own: TokenSummary = match api.get("/v1/acl/token/self", TIMEOUT).await {
         Ok(own) => own,
         Err(Error::Status { message, .. }) if message.contains("ACL support disabled") => {
             return Some((0, 0));
@@ -113,8 +113,8 @@ async fn count_acls(api: &Remote) -> Option<(usize, usize)> {
         Err(_) => return None,
     };
     own.policies?.iter().find(|one| one.id == MANAGEMENT)?;
-    let tokens: Vec<Token> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
-    let policies: Vec<Policy> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
+    let tokens: Vec<TokenSummary> = api.get("/v1/acl/tokens", TIMEOUT).await.ok()?;
+    let policies: Vec<PolicyRef> = api.get("/v1/acl/policies", TIMEOUT).await.ok()?;
     let tokens = tokens
         .iter()
         .filter(|token| token.id != own.id && !token.id.starts_with(BUILT_IN));

@@ -40,7 +40,7 @@ impl<T> Default for Known<T> {
 }
 
 impl<T, E: Display> From<Result<T, E>> for Known<T> {
-    fn from(answer: Result<T, E>) -> Self {
-        answer.map_or_else(|error| Self::Unknown(error.to_string()), Self::Is)
+    fn from(result: Result<T, E>) -> Self {
+        result.map_or_else(|error| Self::Unknown(error.to_string()), Self::Is)
     }
 }

@@ -11,9 +11,9 @@ use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
 /// The maximum time between the creation of a PVC and of the Pod that it was created for.
-const CLAIM_BEFORE_POD: SignedDuration = SignedDuration::from_secs(5);
+const MAX_CLAIM_TO_POD_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// The maximum time between the creation of a PVC and the first write of its `node-id` file.
-const FIRST_START: SignedDuration = SignedDuration::from_secs(60);
+const MAX_FIRST_START_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The status of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl ClusterView {
     fn old_volume_on(&self, claim: &Claim, server: &Server) -> OldVolume {
         let is_first_pod = server
             .created
-            .is_some_and(|pod| pod.duration_since(claim.created) <= CLAIM_BEFORE_POD);
+            .is_some_and(|pod| pod.duration_since(claim.created) <= MAX_CLAIM_TO_POD_DELAY);
         match server.starts {
             0 if is_first_pod && !claim.has_source => OldVolume::Deleted,
             1 if is_first_pod => OldVolume::Mounted,
@@ -96,7 +96,7 @@ impl ClusterView {
         let first_start = |server: &Server| server.disk.get()?.first_start;
         let cluster = self.with_data().filter_map(first_start).min()?;
         let delay = first_start(server)?.duration_since(claim.created);
-        Some(delay < FIRST_START.min(claim.created.duration_since(cluster)))
+        Some(delay < MAX_FIRST_START_DELAY.min(claim.created.duration_since(cluster)))
     }
 }
 

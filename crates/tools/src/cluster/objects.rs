@@ -73,7 +73,7 @@ impl Objects {
         let templates = stateful_set.volume_claim_templates.iter().flatten();
         let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
         let mut container = consul_container(&pod_spec, &claims);
-        if words(&container).is_empty() && has_consuls_image(&container) {
+        if words(&container).is_empty() && has_official_image(&container) {
             container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
         }
         Self {
@@ -129,7 +129,7 @@ impl Objects {
     pub fn data_directory(&self) -> Option<String> {
         // The entrypoint of Consul's image adds `-data-dir` with this directory.
         let is_default =
-            has_consuls_image(&self.container) && !words(&self.container).contains("consul agent");
+            has_official_image(&self.container) && !words(&self.container).contains("consul agent");
         let container = &self.container;
         let words = container.command.iter().chain(&container.args).flatten();
         // `-hcl` overrides the flag.
@@ -221,7 +221,7 @@ pub fn is_temporary(volume: &Volume) -> bool {
 }
 
 /// Returns the name of a volume's PVC, unless the PVC may be shared with other servers.
-pub fn own_claim(volume: &Volume, server: &str) -> Option<String> {
+pub fn dedicated_claim(volume: &Volume, server: &str) -> Option<String> {
     let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
     name.ends_with(server).then(|| name.clone())
 }
@@ -237,11 +237,11 @@ pub fn words(container: &Container) -> String {
 pub fn consul_container(pod: &PodSpec, claims: &[String]) -> Container {
     let best = (pod.containers.iter())
         .filter(|container| runs_consul(container))
-        .min_by_key(|container| Reverse(signs_of_agent(container, claims)));
+        .min_by_key(|container| Reverse(agent_score(container, claims)));
     best.or(pod.containers.first()).cloned().unwrap_or_default()
 }
 
-fn signs_of_agent(container: &Container, claims: &[String]) -> usize {
+fn agent_score(container: &Container, claims: &[String]) -> usize {
     let words = words(container);
     let starts_agent =
         words.split_whitespace().any(|word| word == "agent") && !words.contains("snapshot agent");
@@ -260,17 +260,17 @@ fn signs_of_agent(container: &Container, claims: &[String]) -> usize {
 pub fn runs_consul(container: &Container) -> bool {
     let words = words(container);
     let image = container.image.as_deref().unwrap_or_default();
-    is_named_consul(container)
+    has_consul_image_name(container)
         || words.contains("agent") && (words.contains("consul") || image.contains("consul"))
 }
 
 /// Whether the container uses the official Consul image or a mirror of it. Bitnami's image has the
 /// same name but different defaults.
-fn has_consuls_image(container: &Container) -> bool {
-    is_named_consul(container) && !json!(container).to_string().contains("bitnami")
+fn has_official_image(container: &Container) -> bool {
+    has_consul_image_name(container) && !json!(container).to_string().contains("bitnami")
 }
 
-fn is_named_consul(container: &Container) -> bool {
+fn has_consul_image_name(container: &Container) -> bool {
     CONSUL_IMAGES.contains(&image(container).0)
 }
 

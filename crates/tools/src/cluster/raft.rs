@@ -138,7 +138,7 @@ impl ClusterView {
 
     /// Returns the addresses of Raft peers outside this StatefulSet. Node names are ignored,
     /// because two clusters often use the same ones.
-    pub fn outside_peers(&self) -> BTreeSet<IpAddr> {
+    pub fn external_peers(&self) -> BTreeSet<IpAddr> {
         let Some((_, agent)) = self.best() else {
             return BTreeSet::new();
         };
@@ -225,9 +225,9 @@ impl ClusterView {
     pub fn role_text(&self, server: &Server) -> String {
         let text = match self.role(server) {
             RaftRole::Down if self.is_slow(server) => return server.progress(),
-            RaftRole::Leader if server.stores_nothing() => "leads, but is not persisting writes",
+            RaftRole::Leader if server.is_not_persisting() => "leads, but is not persisting writes",
             RaftRole::Leader => "leads",
-            RaftRole::Voter if server.stores_nothing() => "votes, but is not persisting writes",
+            RaftRole::Voter if server.is_not_persisting() => "votes, but is not persisting writes",
             RaftRole::Voter if server.is_leader_untracked() => {
                 "votes, but fails requests with HTTP 500"
             }
@@ -253,7 +253,7 @@ impl ClusterView {
     pub fn may_fail(&self) -> Option<usize> {
         let healthy = self
             .all()
-            .filter(|server| self.votes(server) && !server.stores_nothing())
+            .filter(|server| self.votes(server) && !server.is_not_persisting())
             .count();
         healthy.checked_sub(needed(self.voters().len()))
     }

@@ -14,7 +14,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 
 /// A disk is considered hung once a write has been pending for this many seconds.
-const DISK_HANGS_AFTER: u64 = 10;
+const HUNG_DISK_SECONDS: u64 = 10;
 
 #[derive(Debug, Clone, Default)]
 pub struct Server {
@@ -153,9 +153,9 @@ pub struct Disk {
     pub used: Option<u8>,
     /// Free space in bytes.
     pub free: Option<u64>,
-    /// The expiry of the server's RPC certificate. `authority_end` is that of the longest-lived CA.
-    pub certificate_end: Option<Timestamp>,
-    pub authority_end: Option<Timestamp>,
+    /// The expiry of the server's RPC certificate. `ca_expiry` is that of the longest-lived CA.
+    pub certificate_expiry: Option<Timestamp>,
+    pub ca_expiry: Option<Timestamp>,
     /// The total validity period of the RPC certificate.
     pub certificate_lifetime: Option<SignedDuration>,
     /// The names of the container's environment variables that start with `CONSUL_`.
@@ -234,13 +234,13 @@ impl Server {
         (self.agent.get()).is_some_and(|agent| agent.is_leader_untracked)
     }
 
-    pub fn disk_hangs(&self) -> bool {
-        self.disk_wait >= Some(DISK_HANGS_AFTER)
+    pub fn is_disk_hung(&self) -> bool {
+        self.disk_wait >= Some(HUNG_DISK_SECONDS)
     }
 
     /// Whether the server is known not to persist writes, even if it reports a leader.
-    pub fn stores_nothing(&self) -> bool {
-        self.is_stalled || self.disk_hangs()
+    pub fn is_not_persisting(&self) -> bool {
+        self.is_stalled || self.is_disk_hung()
     }
 
     pub fn log_end(&self) -> Option<LogEnd> {
@@ -269,7 +269,7 @@ impl Server {
     }
 
     /// Returns the log lines since the agent last synced successfully.
-    pub fn unsolved(&self) -> &[LogLine] {
+    pub fn unresolved_log(&self) -> &[LogLine] {
         let mut parts = self
             .log
             .seen()
@@ -278,7 +278,9 @@ impl Server {
     }
 
     pub fn has_logged(&self, kind: Logged) -> bool {
-        self.unsolved().iter().any(|line| kind.is_in(&line.text))
+        self.unresolved_log()
+            .iter()
+            .any(|line| kind.is_in(&line.text))
     }
 
     /// Whether this server lists `other` as alive in gossip, at its current address.

@@ -14,11 +14,11 @@ pub const SLOW_POD_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// Container waiting reasons that are normal during startup.
 pub const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 /// The Event reasons with which Cluster Autoscaler and Karpenter announce a new node.
-const NEW_NODE: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
+const SCALE_UP_REASONS: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
 /// Event reasons that only duplicate the Pod's status.
-const IN_STATUS: [&str; 2] = ["Scheduled", "FailedScheduling"];
+const REDUNDANT_REASONS: [&str; 2] = ["Scheduled", "FailedScheduling"];
 /// The objects that the servers mount, and that `consul-secure` creates.
-const OF_SECURE: [&str; 4] = [
+const CREATED_BY_SECURE: [&str; 4] = [
     "consul-ca",
     "consul-gossip",
     "consul-server-acl",
@@ -35,7 +35,7 @@ impl ClusterView {
         if !is_new || server.pod.as_ref().is_some_and(has_failed) {
             return false;
         }
-        if server.waits_because(Reason::LoadBalancerPending) {
+        if server.is_waiting_for(Reason::LoadBalancerPending) {
             return true;
         }
         match server.state {
@@ -60,7 +60,7 @@ impl ClusterView {
     }
 
     pub fn is_created_by_secure(&self, name: &str) -> bool {
-        self.objects.secure.is_some() && OF_SECURE.contains(&name)
+        self.objects.secure.is_some() && CREATED_BY_SECURE.contains(&name)
     }
 }
 
@@ -68,7 +68,7 @@ impl Server {
     /// Returns the Pod's latest Event that adds information to its status.
     pub fn last_event(&self) -> Option<&Event> {
         (self.notices.iter().chain(self.events.seen()))
-            .filter(|event| !has_reason(event, &IN_STATUS))
+            .filter(|event| !has_reason(event, &REDUNDANT_REASONS))
             .max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))
     }
 
@@ -86,11 +86,11 @@ impl Server {
     pub fn expects_node(&self) -> bool {
         self.notices
             .iter()
-            .any(|event| has_reason(event, &NEW_NODE))
+            .any(|event| has_reason(event, &SCALE_UP_REASONS))
     }
 
     /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
-    pub fn waits_because(&self, reason: Reason) -> bool {
+    pub fn is_waiting_for(&self, reason: Reason) -> bool {
         let last = self.events.seen().iter().rfind(|event| {
             event
                 .source

@@ -13,14 +13,14 @@ impl ClusterView {
         'servers: for server in self.with_data() {
             let mut is_unknown = false;
             for cluster in &mut clusters {
-                let answers: Vec<_> = cluster
+                let comparisons: Vec<_> = cluster
                     .iter()
-                    .map(|other| self.are_one(server, other))
+                    .map(|other| self.in_same_cluster(server, other))
                     .collect();
-                if answers.contains(&Some(false)) {
+                if comparisons.contains(&Some(false)) {
                     continue;
                 }
-                if answers.contains(&Some(true)) {
+                if comparisons.contains(&Some(true)) {
                     cluster.push(server);
                     continue 'servers;
                 }
@@ -34,7 +34,7 @@ impl ClusterView {
         Ok(clusters)
     }
 
-    fn are_one(&self, one: &Server, other: &Server) -> Option<bool> {
+    fn in_same_cluster(&self, one: &Server, other: &Server) -> Option<bool> {
         let (first, second) = one.agent.get().zip(other.agent.get())?;
         let [own, others] = [first, second].map(|agent| Membership {
             cluster_id: agent.cluster_id.as_deref(),

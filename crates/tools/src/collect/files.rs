@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts, because `kubectl exec` can silently truncate its output.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// `RECORD` terminates each command's output and exit code. `PAGE` terminates each file within an
 /// output.
 const RECORD: char = '\x1e';
@@ -45,7 +45,7 @@ impl Shell<'_> {
             .map(|command| format!("{{ {command}\n}} 2>/dev/null; printf '\\036%s\\036' $?\n"))
             .concat();
         let arguments = self.kubectl.shell(self.pod, self.container, &script);
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let output = kubectl::finish(&mut kubectl::command(&arguments), TIMEOUT).await?;
             if !output.status.success() {
                 // Keep stdout out of the error, because it can contain secrets.
@@ -54,11 +54,11 @@ impl Shell<'_> {
             }
             let text = String::from_utf8_lossy(&output.stdout);
             let parts: Vec<_> = text.split(RECORD).collect();
-            let answers = parts.as_chunks().0.iter();
-            let answers =
-                answers.map(|[text, code]| (*code == "0").then(|| text.trim().to_owned()));
-            if let Ok(answers) = answers.collect::<Vec<_>>().try_into() {
-                return Ok(answers);
+            let outputs = parts.as_chunks().0.iter();
+            let outputs =
+                outputs.map(|[text, code]| (*code == "0").then(|| text.trim().to_owned()));
+            if let Ok(outputs) = outputs.collect::<Vec<_>>().try_into() {
+                return Ok(outputs);
             }
         }
         Err(io::Error::other("kubectl exec returned truncated output"))
@@ -165,8 +165,8 @@ impl Shell<'_> {
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
-            certificate_end: certificate.and_then(|pem| certificate::ends(&pem).next()),
-            authority_end: authority.and_then(|pem| certificate::ends(&pem).max()),
+            certificate_expiry: certificate.and_then(|pem| certificate::ends(&pem).next()),
+            ca_expiry: authority.and_then(|pem| certificate::ends(&pem).max()),
             variables: variables
                 .iter()
                 .flat_map(|names| names.lines())

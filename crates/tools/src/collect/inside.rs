@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
 
-pub struct Asker {
+pub struct Inspector {
     pub kube: Kube,
     pub kubectl: Kubectl,
     pub token: Option<Secret>,
@@ -28,7 +28,7 @@ pub struct Asker {
 
 /// Config, credentials and tunnels that are cached for the lifetime of an agent process.
 #[derive(Default)]
-pub struct Link {
+pub struct PodSession {
     /// The start time of the container that this cache is valid for.
     started: Option<Timestamp>,
     settings: Settings,
@@ -40,13 +40,13 @@ pub struct Link {
 }
 
 /// A transport to a Pod's port.
-enum Way {
+enum Transport {
     Kept(Tunnel),
     Forward,
     Pipe(IpAddr),
 }
 
-impl Link {
+impl PodSession {
     pub fn api(&self, token: Option<&Secret>) -> Option<Remote> {
         let (address, is_tls) = (self.api.as_ref()?.address, self.settings.api_tls.is_some());
         Api::tunnel(address, is_tls, self.api_identity.as_ref(), token)
@@ -55,10 +55,15 @@ impl Link {
     }
 }
 
-impl Asker {
+impl Inspector {
     /// Fills in `server` from its Pod. Takes the cache from the previous view, and returns the
     /// updated one.
-    pub async fn ask(&self, server: &mut Server, objects: &Objects, mut link: Link) -> Link {
+    pub async fn query(
+        &self,
+        server: &mut Server,
+        objects: &Objects,
+        mut session: PodSession,
+    ) -> PodSession {
         let (pod, container) = (server.name.clone(), &objects.container);
         let runs = server.state == PodState::Running
             || server.started.is_some() && server.state != PodState::OutOfReach;
@@ -68,8 +73,10 @@ impl Asker {
                 pod: &pod,
                 container: &container.name,
             };
-            link = self.ask_container(&shell, server, container, link).await;
-            self.ask_convene(server, container).await;
+            session = self
+                .query_container(&shell, server, container, session)
+                .await;
+            self.query_convene(server, container).await;
             identify(server);
         }
         server.log = match server.state {
@@ -86,7 +93,7 @@ impl Asker {
                 log,
             });
         }
-        link
+        session
     }
 
     async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, kubernetes::Error> {
@@ -97,28 +104,30 @@ impl Asker {
         Ok(log)
     }
 
-    async fn ask_container(
+    async fn query_container(
         &self,
         shell: &Shell<'_>,
         server: &mut Server,
         container: &Container,
-        mut link: Link,
-    ) -> Link {
+        mut session: PodSession,
+    ) -> PodSession {
         let mut no_shell = None;
-        if link.started.is_none() || link.started != server.started {
-            link = Link::default();
+        if session.started.is_none() || session.started != server.started {
+            session = PodSession::default();
             match shell.settings().await {
                 Ok((settings, process)) => {
-                    link.settings = settings;
-                    link.is_first_process = process.as_deref() == Some("1");
+                    session.settings = settings;
+                    session.is_first_process = process.as_deref() == Some("1");
                     server.lacks_agent = process.is_none();
                 }
-                Err(error) => (link.settings, no_shell) = (of_manifest(container), Some(error)),
+                Err(error) => {
+                    (session.settings, no_shell) = (settings_from_manifest(container), Some(error))
+                }
             }
-            link.api_identity = shell.identity(link.settings.api_tls.as_ref()).await;
+            session.api_identity = shell.identity(session.settings.api_tls.as_ref()).await;
         }
-        server.settings = link.settings.clone();
-        server.is_first_process = link.is_first_process;
+        server.settings = session.settings.clone();
+        server.is_first_process = session.is_first_process;
         let has_shell = no_shell.is_none();
         let (disk, agent) = tokio::join!(
             async {
@@ -127,34 +136,34 @@ impl Asker {
                     None => shell.disk(&server.settings, container).await,
                 }
             },
-            self.ask_agent(shell, server, container, &mut link),
+            self.query_agent(shell, server, container, &mut session),
         );
-        link.started = server.started.filter(|_| agent.is_ok() && has_shell);
+        session.started = server.started.filter(|_| agent.is_ok() && has_shell);
         (server.disk, server.agent) = (disk.into(), agent.into());
-        link
+        session
     }
 
-    async fn ask_agent(
+    async fn query_agent(
         &self,
         shell: &Shell<'_>,
         server: &Server,
         container: &Container,
-        link: &mut Link,
+        session: &mut PodSession,
     ) -> Result<Agent, String> {
         if server.lacks_agent {
             return Err("no agent is running in its container".to_owned());
         }
-        let (settings, ip) = (&link.settings, server.addresses.first().copied());
+        let (settings, ip) = (&session.settings, server.addresses.first().copied());
         let is_tls = settings.api_tls.is_some();
-        let mut by_http = reach(
+        let mut by_http = query_through_tunnel(
             shell,
             ip,
             settings.api_port,
-            &mut link.api,
+            &mut session.api,
             async |address| {
-                let identity = link.api_identity.as_ref();
+                let identity = session.api_identity.as_ref();
                 let api = Api::tunnel(address, is_tls, identity, self.token.as_ref())?;
-                Agent::ask(&Remote::Tunnel(api)).await
+                Agent::query(&Remote::Tunnel(api)).await
             },
         )
         .await;
@@ -167,7 +176,7 @@ impl Asker {
         {
             let kube = self.kube.clone();
             if by_http.is_err()
-                && let Ok(agent) = Agent::ask(&Remote::Proxy { kube, pod }).await
+                && let Ok(agent) = Agent::query(&Remote::Proxy { kube, pod }).await
             {
                 by_http = Ok(agent);
             }
@@ -176,17 +185,18 @@ impl Asker {
             return by_http;
         }
         // The RPC port reports the last log index without a token.
-        if link.rpc_identity.is_none() {
-            link.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
+        if session.rpc_identity.is_none() {
+            session.rpc_identity = shell.identity(settings.servers_tls.as_ref()).await;
         }
-        let by_rpc = reach(
+        let by_rpc = query_through_tunnel(
             shell,
             ip,
             settings.server_port,
-            &mut link.rpc,
+            &mut session.rpc,
             async |address| {
-                let server = rpc::Connection::through_tunnel(address, link.rpc_identity.as_ref());
-                Agent::ask_by_rpc(server.await?).await
+                let server =
+                    rpc::Connection::through_tunnel(address, session.rpc_identity.as_ref());
+                Agent::query_rpc(server.await?).await
             },
         );
         match (by_http, by_rpc.await) {
@@ -196,7 +206,7 @@ impl Asker {
         }
     }
 
-    async fn ask_convene(&self, server: &mut Server, container: &Container) {
+    async fn query_convene(&self, server: &mut Server, container: &Container) {
         let Some(pod) = convene_port(server, container) else {
             return;
         };
@@ -226,12 +236,12 @@ impl Asker {
 /// Queries the agent through the cached tunnel, or else through a new tunnel of each kind, and
 /// caches the one that works. Gives up after a timeout, because a slow agent would be slow on any
 /// tunnel.
-async fn reach(
+async fn query_through_tunnel(
     shell: &Shell<'_>,
     ip: Option<IpAddr>,
     port: u16,
     kept: &mut Option<Tunnel>,
-    ask: impl AsyncFn(SocketAddr) -> Result<Agent, consul::Error>,
+    query: impl AsyncFn(SocketAddr) -> Result<Agent, consul::Error>,
 ) -> Result<Agent, String> {
     let Shell {
         kubectl,
@@ -239,22 +249,22 @@ async fn reach(
         container,
     } = *shell;
     let mut why = None;
-    for way in [
-        kept.take().map(Way::Kept),
-        Some(Way::Forward),
-        ip.map(Way::Pipe),
+    for transport in [
+        kept.take().map(Transport::Kept),
+        Some(Transport::Forward),
+        ip.map(Transport::Pipe),
     ]
     .into_iter()
     .flatten()
     {
-        let tunnel = match way {
-            Way::Kept(tunnel) => Ok(tunnel),
-            Way::Forward => kubectl.forward(pod, port).await,
-            Way::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
+        let tunnel = match transport {
+            Transport::Kept(tunnel) => Ok(tunnel),
+            Transport::Forward => kubectl.forward(pod, port).await,
+            Transport::Pipe(ip) => kubectl.pipe(pod, container, ip, port).await,
         };
         match tunnel {
             Err(error) => _ = why.insert(error.to_string()),
-            Ok(tunnel) => match ask(tunnel.address).await {
+            Ok(tunnel) => match query(tunnel.address).await {
                 Ok(agent) => {
                     *kept = Some(tunnel);
                     return Ok(agent);
@@ -290,7 +300,7 @@ fn identify(server: &mut Server) {
 }
 
 /// Infers the config from the container's flags and named ports, for when `kubectl exec` fails.
-fn of_manifest(container: &Container) -> Settings {
+fn settings_from_manifest(container: &Container) -> Settings {
     let words = words(container);
     let mut settings = Settings::read(words.split_whitespace(), []);
     // The manifest's value may be an unexpanded variable.

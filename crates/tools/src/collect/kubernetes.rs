@@ -3,7 +3,7 @@
 //! Objects whose absence can mark a disk as lost are read by name, because a list can be truncated.
 
 use super::pod;
-use crate::cluster::objects::{Objects, is_temporary, own_claim};
+use crate::cluster::objects::{Objects, dedicated_claim, is_temporary};
 use crate::cluster::{Claim, ClusterView, Known, RescueNote, Rollout, Server, Storage};
 use convene_kubernetes::stateful_set::{marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
@@ -249,7 +249,7 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
         Some((_, volume)) if is_temporary(&volume) => return Storage::Pod,
         Some((_, volume)) => volume,
     };
-    let Some(name) = own_claim(&volume, &server.name) else {
+    let Some(name) = dedicated_claim(&volume, &server.name) else {
         return Storage::Volume;
     };
     let claim: PersistentVolumeClaim = match kube.get(&name).await {
@@ -264,7 +264,7 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
         created: created.unwrap_or_default(),
         has_source: spec.data_source.is_some() || spec.data_source_ref.is_some(),
         nodes: match &spec.volume_name {
-            Some(volume) => kube.get_global(volume).await.map(nodes_of).into(),
+            Some(volume) => kube.get_global(volume).await.map(node_affinity).into(),
             None => Known::Is(None),
         },
         volume: spec.volume_name,
@@ -272,7 +272,7 @@ async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
     })
 }
 
-fn nodes_of(volume: PersistentVolume) -> Option<String> {
+fn node_affinity(volume: PersistentVolume) -> Option<String> {
     let rules: Vec<_> = (volume.spec?.node_affinity?.required?.node_selector_terms)
         .into_iter()
         .flat_map(|term| term.match_expressions.unwrap_or_default())
@@ -285,7 +285,7 @@ fn nodes_of(volume: PersistentVolume) -> Option<String> {
 }
 
 /// Reads the objects that only `doctor` examines.
-pub async fn read_more(kube: &Kube) -> Objects {
+pub async fn read_doctor_objects(kube: &Kube) -> Objects {
     let (ingresses, services, budgets, roles, backups, nodes, all_pods) = tokio::join!(
         kube.list("", ""),
         kube.list("", ""),

@@ -11,18 +11,18 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// How long a new Pod may normally remain unscheduled, for example while its volume is provisioned.
-const SCHEDULING: SignedDuration = SignedDuration::from_secs(15);
+const SCHEDULING_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// How long Kubernetes may need to start a Pod's container.
-const STARTING: SignedDuration = SignedDuration::from_secs(120);
+const STARTUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// How long after the grace period a working kubelet has certainly terminated a Pod.
-const STOPPING: SignedDuration = SignedDuration::from_secs(30);
+const TERMINATION_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 /// The exit codes of an agent that a rescue killed with SIGQUIT or SIGKILL.
-const ENDED_BY_RESCUE: [i32; 2] = [2, 137];
+const RESCUE_EXIT_CODES: [i32; 2] = [2, 137];
 /// An agent that fails at startup exits within this time.
-const CRASHING: SignedDuration = SignedDuration::from_secs(5);
+const STARTUP_CRASH_WINDOW: SignedDuration = SignedDuration::from_secs(5);
 /// The maximum time between an agent's exit and a rescue's last step for the exit to be attributed
 /// to that rescue.
-const SAME_RESCUE: SignedDuration = SignedDuration::from_secs(120);
+const RESCUE_WINDOW: SignedDuration = SignedDuration::from_secs(120);
 
 /// Fills in the fields that derive from `server.pod`. `container` is the name of the Consul
 /// container.
@@ -43,7 +43,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
         let has_started = status.container_id.is_some() || server.started.is_some();
         status.restart_count + i32::from(has_started)
     });
-    server.state = if node.is_some_and(|node| !responds(node)) || is_abandoned(pod, now) {
+    server.state = if node.is_some_and(|node| !is_reachable(node)) || is_abandoned(pod, now) {
         PodState::OutOfReach
     } else {
         state(
@@ -75,13 +75,16 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
 /// Marks a container as restarting instead of crashed if a rescue killed its agent. `noted` is the
 /// time of the rescue's last step.
 pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
-    let is_by_rescue = last_end(server, container).is_some_and(|ended| {
-        let times = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
-        ENDED_BY_RESCUE.contains(&ended.exit_code)
-            && !is_out_of_memory(ended)
+    let is_by_rescue = last_termination(server, container).is_some_and(|terminated| {
+        let times = terminated
+            .started_at
+            .as_ref()
+            .zip(terminated.finished_at.as_ref());
+        RESCUE_EXIT_CODES.contains(&terminated.exit_code)
+            && !is_out_of_memory(terminated)
             && times.is_some_and(|(started, finished)| {
-                finished.0.duration_since(started.0) > CRASHING
-                    && finished.0.duration_since(noted).abs() < SAME_RESCUE
+                finished.0.duration_since(started.0) > STARTUP_CRASH_WINDOW
+                    && finished.0.duration_since(noted).abs() < RESCUE_WINDOW
             })
     });
     if is_by_rescue && matches!(server.state, PodState::Down(_)) {
@@ -91,7 +94,10 @@ pub fn note_restart(server: &mut Server, container: &str, noted: Timestamp) {
 }
 
 /// Returns the most recent termination of a container in a server's Pod.
-pub fn last_end<'a>(server: &'a Server, container: &str) -> Option<&'a ContainerStateTerminated> {
+pub fn last_termination<'a>(
+    server: &'a Server,
+    container: &str,
+) -> Option<&'a ContainerStateTerminated> {
     let statuses = server.pod.as_ref()?.status.as_ref()?;
     let mut statuses = statuses.container_statuses.iter().flatten();
     let status = statuses.find(|one| one.name == container)?;
@@ -112,15 +118,15 @@ pub fn unfinished_init(server: &Server) -> Option<String> {
         .iter()
         .flatten();
     let last = statuses.rfind(|status| status.container_id.is_some())?;
-    let ended = (last.state.as_ref()).and_then(|state| state.terminated.as_ref());
-    (ended.is_none_or(|ended| ended.exit_code != 0)).then(|| last.name.clone())
+    let terminated = (last.state.as_ref()).and_then(|state| state.terminated.as_ref());
+    (terminated.is_none_or(|terminated| terminated.exit_code != 0)).then(|| last.name.clone())
 }
 
-pub fn is_out_of_memory(ended: &ContainerStateTerminated) -> bool {
-    ended.reason.as_deref() == Some("OOMKilled")
+pub fn is_out_of_memory(terminated: &ContainerStateTerminated) -> bool {
+    terminated.reason.as_deref() == Some("OOMKilled")
 }
 
-fn responds(node: &Node) -> bool {
+fn is_reachable(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| &status.conditions);
     !conditions
         .flatten()
@@ -138,7 +144,7 @@ fn is_abandoned(pod: &Pod, now: Timestamp) -> bool {
     let is_marked_by_leader = unmet(pod, "Ready")
         .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
     match &pod.metadata.deletion_timestamp {
-        Some(end) => now.duration_since(end.0) > STOPPING,
+        Some(end) => now.duration_since(end.0) > TERMINATION_MARGIN,
         None if has_gates || is_marked_by_leader => false,
         None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
     }
@@ -148,7 +154,7 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
     if pod.metadata.deletion_timestamp.is_some() {
         return PodState::Changing("is terminating".to_owned());
     }
-    if let Some(condition) = unmet(pod, "PodScheduled").filter(|_| age > SCHEDULING) {
+    if let Some(condition) = unmet(pod, "PodScheduled").filter(|_| age > SCHEDULING_TIMEOUT) {
         let why = condition.message.as_deref().unwrap_or_default();
         // The rest of the message is about preempting other Pods.
         let why = why.split(" preemption:").next().unwrap_or_default();
@@ -164,15 +170,15 @@ fn state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> Po
     if state.running.is_some() || status.is_none() && phase == Some("Running") {
         return PodState::Running;
     }
-    if let Some(ended) = state.terminated {
-        let why = format!("exited with code {}", ended.exit_code);
+    if let Some(terminated) = state.terminated {
+        let why = format!("exited with code {}", terminated.exit_code);
         return match status.map(|status| status.restart_count) {
             Some(0) if phase == Some("Running") => PodState::Changing(why),
             _ => PodState::Down(why),
         };
     }
     match state.waiting.and_then(|waiting| waiting.reason).as_deref() {
-        None | Some("ContainerCreating" | "PodInitializing") if age < STARTING => {
+        None | Some("ContainerCreating" | "PodInitializing") if age < STARTUP_TIMEOUT => {
             PodState::Changing("is starting".to_owned())
         }
         reason => PodState::Down(format!("is in {}", reason.unwrap_or("Pending"))),

@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::identity::waits_with_new_id;
 use super::logged::last_errors;
 use super::pods::{marker_refused, volumes_empty};
-use super::setup::{self, keep_addresses};
+use super::setup::{self, has_stable_addresses};
 use super::wiring::has_not_formed;
 use crate::cluster::{ClusterView, RaftRole, Server, Voter, Writes, names};
 use convene_consul::log::Logged;
@@ -13,9 +13,9 @@ use convene_consul::quorum::{is_majority, needed};
 /// Consul versions that close idle connections between agents after a few seconds, so that the next
 /// write on the connection fails. 2.1.0 is assumed to be affected, because its release notes
 /// mention no fix.
-const END_IDLE_CONNECTIONS: [&str; 2] = ["2.0.4", "2.1.0"];
+const IDLE_CONNECTION_BUG_VERSIONS: [&str; 2] = ["2.0.4", "2.1.0"];
 /// Consul's default for `suspicion_mult` (1.22.6).
-const SUSPICION_MULT: u64 = 4;
+const DEFAULT_SUSPICION_MULT: u64 = 4;
 
 pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
     let clusters = view.clusters().ok().filter(|all| all.len() > 1)?;
@@ -25,15 +25,15 @@ pub fn two_clusters(view: &ClusterView) -> Option<Finding> {
 
 pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
     view.best().filter(|(server, _)| !server.sees_leader())?;
-    let (answering, voters) = (view.with_data().count(), view.voters().len());
+    let (reachable, voters) = (view.with_data().count(), view.voters().len());
     // An unreachable server may still be running.
     let unknown = view.names(|server| server.agent.get().is_none() && !server.is_down());
-    if is_majority(answering + unknown.len(), voters) {
+    if is_majority(reachable + unknown.len(), voters) {
         return None;
     }
     let needed = needed(voters);
     let mut details =
-        format!("{answering} of {voters} voters are reachable, but an election needs {needed}");
+        format!("{reachable} of {voters} voters are reachable, but an election needs {needed}");
     let empty = view.names(Server::is_empty);
     if !empty.is_empty() {
         details += &format!(". These servers have no data: {}", empty.join(" and "));
@@ -42,7 +42,7 @@ pub fn quorum_lost(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn no_leader(view: &ClusterView) -> Option<Finding> {
-    let is_led = match view.writes() {
+    let may_have_leader = match view.writes() {
         Writes::Accepted => true,
         Writes::Refused | Writes::SeveralLeaders => false,
         // If no server is reachable, there may still be a leader.
@@ -57,11 +57,14 @@ pub fn no_leader(view: &ClusterView) -> Option<Finding> {
         marker_refused,
         waits_with_new_id,
     ];
-    if is_led || view.servers.is_empty() || others.iter().any(|other| other(view).is_some()) {
+    if may_have_leader
+        || view.servers.is_empty()
+        || others.iter().any(|other| other(view).is_some())
+    {
         return None;
     }
     // `NotStoring` is more specific if there is a leader whose disk is hung.
-    let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.disk_hangs();
+    let hangs = |server: &Server| view.role(server) == RaftRole::Leader && server.is_disk_hung();
     if view.servers.iter().any(hangs) {
         return None;
     }
@@ -149,7 +152,7 @@ pub fn not_bootstrapped(view: &ClusterView) -> Option<Finding> {
             view.chart_value_or(&format!("server.bootstrapExpect: {replicas}"), patch),
         ));
     }
-    let error = view.refused_server(|line| Logged::JoinFailed.is_in(line));
+    let error = view.server_join_error(|line| Logged::JoinFailed.is_in(line));
     let (count, error) = (view.agents().count(), error.unwrap_or_default());
     let hint = if count < replicas {
         "a new cluster forms only when all servers run"
@@ -254,23 +257,26 @@ pub fn voter_missing(view: &ClusterView) -> Option<Finding> {
 pub fn autopilot_cleanup(view: &ClusterView) -> Option<Finding> {
     view.agents().find(|(_, agent)| {
         agent.cleans_up == Some(true)
-            && agent.tuning.iter().any(|tuning| tuning.lets_convene_remove)
+            && agent
+                .runtime_config
+                .iter()
+                .any(|runtime_config| runtime_config.convene_can_remove_peers)
     })?;
     let fix = view.consul_cli("operator autopilot set-config -cleanup-dead-servers=false");
-    (keep_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
+    (has_stable_addresses(view) && view.servers.len() >= 3).then(|| view.finding("", fix))
 }
 
 pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
-    let tuning = view
+    let runtime_config = view
         .agents()
-        .flat_map(|(_, agent)| &agent.tuning)
-        .find(|tuning| {
-            END_IDLE_CONNECTIONS.contains(&tuning.version.as_str())
-                && tuning.handshake_timeout != "0s"
+        .flat_map(|(_, agent)| &agent.runtime_config)
+        .find(|runtime_config| {
+            IDLE_CONNECTION_BUG_VERSIONS.contains(&runtime_config.version.as_str())
+                && runtime_config.handshake_timeout != "0s"
         })?;
     let details = format!(
         "Consul {} closes idle connections between agents after {}",
-        tuning.version, tuning.handshake_timeout
+        runtime_config.version, runtime_config.handshake_timeout
     );
     let fix = "add this to the configuration of all servers, and restart them: \
                limits { rpc_handshake_timeout = \"0s\" }";
@@ -282,9 +288,9 @@ pub fn writes_fail(view: &ClusterView) -> Option<Finding> {
 pub fn locks_with_clients(view: &ClusterView) -> Option<Finding> {
     let clients = view
         .agents()
-        .flat_map(|(_, agent)| &agent.tuning)
-        .filter(|tuning| tuning.suspicion_mult > Some(SUSPICION_MULT))
-        .filter_map(|tuning| tuning.alive?.checked_sub(view.servers.len()))
+        .flat_map(|(_, agent)| &agent.runtime_config)
+        .filter(|runtime_config| runtime_config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))
+        .filter_map(|runtime_config| runtime_config.alive?.checked_sub(view.servers.len()))
         .find(|clients| *clients > 0)?;
     let fix = "create the sessions of these locks without a node check: \"NodeChecks\": []. Then \
                remove suspicion_mult, or components/locks";

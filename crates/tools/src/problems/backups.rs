@@ -98,7 +98,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn backups_that_kubectl_can_prune_need_a_volume_that_stays() {
+    fn prunable_backups_need_retain_policy() {
         for (policy, expected) in [("Delete", &["ClaimsDeleted"][..]), ("Retain", &[])] {
             let mut view = deploy_server(3);
             let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});

@@ -133,7 +133,7 @@ impl Need {
             Self::Budgets => objects.budgets.why_unknown(),
             Self::Roles => objects.roles.why_unknown(),
             Self::Claims => objects.claims.why_unknown(),
-            Self::Volumes => view.servers.iter().find_map(volume_of_waiting),
+            Self::Volumes => view.servers.iter().find_map(why_affinity_unknown),
             Self::Nodes => objects.nodes.why_unknown(),
             Self::AllPods => objects.all_pods.why_unknown(),
             Self::Backups => objects.backups.why_unknown(),
@@ -143,7 +143,7 @@ impl Need {
 }
 
 /// Returns why the node affinity of an unscheduled Pod's volume is unknown.
-fn volume_of_waiting(server: &Server) -> Option<&str> {
+fn why_affinity_unknown(server: &Server) -> Option<&str> {
     let claim = server.claim().filter(|_| server.node.is_none())?;
     claim.nodes.why_unknown()
 }

@@ -70,7 +70,10 @@ fn is_in_crash_loop(status: &ContainerStatus) -> bool {
     status.state.as_ref().is_some_and(|state| {
         let waits = (state.waiting.iter())
             .any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
-        let has_failed = state.terminated.iter().any(|ended| ended.exit_code != 0);
+        let has_failed = state
+            .terminated
+            .iter()
+            .any(|terminated| terminated.exit_code != 0);
         waits || has_failed && status.restart_count > 0
     })
 }

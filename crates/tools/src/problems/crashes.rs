@@ -5,7 +5,7 @@ use super::diagnosis::probe_kills_servers;
 use super::fixes::doubled;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{ClusterView, PodState, Server};
-use crate::collect::pod::{is_out_of_memory, last_end};
+use crate::collect::pod::{is_out_of_memory, last_termination};
 use convene_consul::log::Logged;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Event;
@@ -14,11 +14,11 @@ use serde_json::json;
 
 /// How long an OOM kill is still reported. The kubelet resets its crash backoff after the same
 /// time.
-const REMEMBERED: SignedDuration = SignedDuration::from_mins(10);
+const OOM_REPORT_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// The maximum number of log lines to quote.
-const LINES: usize = 4;
+const MAX_QUOTED_LINES: usize = 4;
 /// Startup errors that leave the data intact, each with its explanation.
-const HARMLESS: [(Logged, &str); 3] = [
+const NON_DATA_ERRORS: [(Logged, &str); 3] = [
     (Logged::NoSpace, "its disk is full"),
     (Logged::FileForbidden, "it lacks permission to open a file"),
     (Logged::BadSetting, "Consul rejects its configuration"),
@@ -42,15 +42,16 @@ pub fn out_of_memory(view: &ClusterView) -> Option<Finding> {
         ),
     };
     view.each("pod", |server| {
-        lacks_memory(view, server).then(|| (details.clone(), fix.clone()))
+        was_oom_killed(view, server).then(|| (details.clone(), fix.clone()))
     })
 }
 
 /// Whether the server was OOM-killed, either recently or without running again since.
-pub(super) fn lacks_memory(view: &ClusterView, server: &Server) -> bool {
-    last_end(server, &view.objects.container.name).is_some_and(|ended| {
-        let is_recent = (ended.finished_at.iter()).any(|end| view.is_within(REMEMBERED, end.0));
-        is_out_of_memory(ended) && (is_recent || server.state != PodState::Running)
+pub(super) fn was_oom_killed(view: &ClusterView, server: &Server) -> bool {
+    last_termination(server, &view.objects.container.name).is_some_and(|terminated| {
+        let is_recent =
+            (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
+        is_out_of_memory(terminated) && (is_recent || server.state != PodState::Running)
     })
 }
 
@@ -59,13 +60,13 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     if server.agent.get().is_some() {
         return None;
     }
-    if lacks_memory(view, server) {
+    if was_oom_killed(view, server) {
         return Some("it ran out of memory");
     }
-    if server.waits_because(Reason::NodeIdChanged) {
+    if server.is_waiting_for(Reason::NodeIdChanged) {
         return Some("its -node-id has changed");
     }
-    if server.waits_because(Reason::ClusterMarkerRefused) {
+    if server.is_waiting_for(Reason::ClusterMarkerRefused) {
         return Some("the Kubernetes API rejects the cluster marker");
     }
     if let Some(cause) = why_not_started(view, server) {
@@ -77,7 +78,7 @@ pub fn known_cause(view: &ClusterView, server: &Server) -> Option<&'static str> 
     if why.contains("Image") || why.contains("CreateContainer") {
         return Some("its container cannot be created");
     }
-    let mut harmless = HARMLESS.into_iter();
+    let mut harmless = NON_DATA_ERRORS.into_iter();
     if let Some((_, cause)) = harmless.find(|(logged, _)| server.has_logged(*logged)) {
         return Some(cause);
     }
@@ -119,7 +120,7 @@ fn why_not_set_up(event: &Event) -> Option<&'static str> {
 }
 
 /// Extracts the log lines that explain why a container exited, joined into one line.
-pub(super) fn last_words(log: &str) -> String {
+pub(super) fn exit_message(log: &str) -> String {
     let lines: Vec<_> = log
         .lines()
         .map(str::trim)
@@ -142,7 +143,7 @@ pub(super) fn last_words(log: &str) -> String {
     let quoted: Vec<_> = [first]
         .into_iter()
         .chain(rest)
-        .take(LINES)
+        .take(MAX_QUOTED_LINES)
         .copied()
         .collect();
     quoted.join(" ")

@@ -22,19 +22,19 @@ use std::path::Path;
 const MIN_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_mins(15);
 const MAX_CERTIFICATE_WARNING: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// The disk usage, in percent, at which a disk is reported as nearly full.
-const NEARLY_FULL: u8 = 90;
+const NEARLY_FULL_PERCENT: u8 = 90;
 /// How long after a container starts its RPC port is certainly open. Includes Raft's 10 s timeout,
 /// because a failed dial is logged that long after it began.
-const PORT_OPEN: SignedDuration = SignedDuration::from_secs(20);
+const PORT_OPEN_DELAY: SignedDuration = SignedDuration::from_secs(20);
 /// How long a failed liveness probe can explain a restart. The kubelet's backoff can be five
 /// minutes.
-const PROBE_FAILED: SignedDuration = SignedDuration::from_mins(6);
+const PROBE_FAILURE_WINDOW: SignedDuration = SignedDuration::from_mins(6);
 /// Kubernetes' default `failureThreshold` for probes.
-const FAILURE_THRESHOLD: i32 = 3;
+const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 
 pub fn disk_full(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
-        Some((why_full(view, server)?, more_space(view, server)))
+        Some((why_full(view, server)?, disk_space_fix(view, server)))
     })
 }
 
@@ -93,7 +93,7 @@ pub fn not_storing(view: &ClusterView) -> Option<Finding> {
         let has_just_started = server.started.is_some_and(|time| view.is_recent(time));
         let is_explained = why_full(view, server).is_some() || why_sealed(view, server).is_some();
         let details = match server.disk_wait {
-            Some(seconds) if server.disk_hangs() => {
+            Some(seconds) if server.is_disk_hung() => {
                 format!("a disk write has been pending for {seconds} s")
             }
             _ if server.is_stalled && !has_just_started && !is_explained => {
@@ -116,19 +116,19 @@ fn used(server: &Server) -> Option<u8> {
 
 pub fn disk_nearly_full(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
-        let used =
-            used(server).filter(|used| *used >= NEARLY_FULL && why_full(view, server).is_none())?;
+        let used = used(server)
+            .filter(|used| *used >= NEARLY_FULL_PERCENT && why_full(view, server).is_none())?;
         Some((
             format!("the disk is {used}% full"),
-            more_space(view, server),
+            disk_space_fix(view, server),
         ))
     })
 }
 
 /// Returns the fix for a full disk. It backs up with a KV export, because a snapshot would need
 /// space on the same disk.
-fn more_space(view: &ClusterView, server: &Server) -> String {
-    let (name, data) = (view.answering(), view.objects.data_path());
+fn disk_space_fix(view: &ClusterView, server: &Server) -> String {
+    let (name, data) = (view.reachable_server(), view.objects.data_path());
     let save = format!(
         "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \
@@ -184,18 +184,18 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
             )
         }),
     };
-    let ended = view.servers.iter().find_map(|server| {
+    let expired = view.servers.iter().find_map(|server| {
         let end = server
             .disk
             .get()?
-            .certificate_end
+            .certificate_expiry
             .filter(|end| *end < view.now)?;
         Some(format!(
             "the certificate of {} expired at {end}",
             server.name
         ))
     });
-    let details: Vec<_> = ended.as_deref().into_iter().chain(line).collect();
+    let details: Vec<_> = expired.as_deref().into_iter().chain(line).collect();
     details.first()?;
     let fix = if view.objects.secure.is_some() {
         let delete = view.kubectl(
@@ -217,7 +217,7 @@ pub fn certificate_rejected(view: &ClusterView) -> Option<Finding> {
             "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
              have the CA files, create one with: consul tls cert create -server\n\
              # then restart the servers that use it\n{}",
-            certificate_places(view, &suspects),
+            certificate_locations(view, &suspects),
             view.delete_pods_of(&suspects)
         )
     };
@@ -231,7 +231,7 @@ fn suspects(view: &ClusterView) -> Vec<&Server> {
         .servers
         .iter()
         .filter(|server| {
-            let end = server.disk.get().and_then(|disk| disk.certificate_end);
+            let end = server.disk.get().and_then(|disk| disk.certificate_expiry);
             !server.sees_leader() || end.is_some_and(|end| end < view.now)
         })
         .collect();
@@ -241,10 +241,10 @@ fn suspects(view: &ClusterView) -> Vec<&Server> {
     suspects
 }
 
-fn certificate_places(view: &ClusterView, servers: &[&Server]) -> String {
+fn certificate_locations(view: &ClusterView, servers: &[&Server]) -> String {
     let places: BTreeSet<_> = servers
         .iter()
-        .filter_map(|server| certificate_place(view, server))
+        .filter_map(|server| certificate_location(view, server))
         .collect();
     if places.is_empty() {
         return format!("the files of {}", names(servers.iter().copied()));
@@ -253,7 +253,7 @@ fn certificate_places(view: &ClusterView, servers: &[&Server]) -> String {
 }
 
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
-fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
+fn certificate_location(view: &ClusterView, server: &Server) -> Option<String> {
     let file = server.settings.servers_tls.as_ref()?.cert_file.as_deref()?;
     let secret = view
         .objects
@@ -280,25 +280,25 @@ fn certificate_place(view: &ClusterView, server: &Server) -> Option<String> {
 
 /// Finds a certificate in the last quarter of its lifetime. cert-manager renews when a third is
 /// left, so short-lived certificates alone do not trigger this.
-pub fn certificate_ends(view: &ClusterView) -> Option<Finding> {
+pub fn certificate_expiring(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
         let disk = server.disk.get()?;
-        let end = disk.certificate_end.filter(|end| *end >= view.now)?;
+        let end = disk.certificate_expiry.filter(|end| *end >= view.now)?;
         let quarter = disk.certificate_lifetime? / 4;
         let warning = quarter.clamp(MIN_CERTIFICATE_WARNING, MAX_CERTIFICATE_WARNING);
         let fix = format!(
             "renew {}: docs/security.md#a-new-certificate-or-agents-token",
-            certificate_places(view, &[server])
+            certificate_locations(view, &[server])
         );
         (end.duration_since(view.now) < warning).then(|| (format!("it expires at {end}"), fix))
     })
 }
 
-pub fn authority_ends(view: &ClusterView) -> Option<Finding> {
+pub fn ca_expiring(view: &ClusterView) -> Option<Finding> {
     let end = view
         .servers
         .iter()
-        .filter_map(|server| server.disk.get()?.authority_end)
+        .filter_map(|server| server.disk.get()?.ca_expiry)
         .min()
         .filter(|end| end.duration_since(view.now) < AUTHORITY_WARNING)?;
     Some(view.finding(
@@ -312,7 +312,7 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     // Consider only errors about the current address of a running server.
-    let (line, port) = (view.servers.iter().flat_map(Server::unsolved).rev())
+    let (line, port) = (view.servers.iter().flat_map(Server::unresolved_log).rev())
         .filter(|line| view.is_recent(line.time) && Logged::VoteNotDelivered.is_in(&line.text))
         .find_map(|line| {
             let (_, error) = line.text.split_once("error")?;
@@ -325,7 +325,7 @@ pub fn server_port_closed(view: &ClusterView) -> Option<Finding> {
                 address.is_some_and(|address| error.contains(&format!("{address}: ")))
                     && server
                         .started
-                        .is_some_and(|started| line.time.duration_since(started) > PORT_OPEN)
+                        .is_some_and(|started| line.time.duration_since(started) > PORT_OPEN_DELAY)
             })?;
             Some((&line.text, target.settings.server_port))
         })?;
@@ -379,9 +379,12 @@ fn allow_servers(view: &ClusterView, policy: &NetworkPolicy) -> String {
 }
 
 /// Returns the log line showing that an agent lacks permission to open its data.
-pub fn forbidden_data<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
+pub fn data_permission_error<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a str> {
     let data = view.objects.data_path();
-    let mut lines = server.unsolved().iter().map(|line| line.text.as_str());
+    let mut lines = server
+        .unresolved_log()
+        .iter()
+        .map(|line| line.text.as_str());
     let line = lines.rfind(|line| Logged::FileForbidden.is_in(line) && line.contains(&data));
     line.filter(|_| server.agent.get().is_none())
 }
@@ -415,7 +418,7 @@ pub fn data_not_readable(view: &ClusterView) -> Option<Finding> {
         view.patch_pods(&json!({"spec": {"initContainers": [chown]}}))
     );
     view.each("pod", |server| {
-        let line = forbidden_data(view, server)?;
+        let line = data_permission_error(view, server)?;
         Some((format!("runs as user {user}: {line}"), fix.clone()))
     })
 }
@@ -424,33 +427,35 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     // A probe that needs a leader fails during every outage, so it is a symptom and not the cause.
     let needs_leader = needs_leader(&view.objects.container.liveness_probe);
     let liveness = view.objects.container.liveness_probe.as_ref()?;
-    let threshold = liveness.failure_threshold.unwrap_or(FAILURE_THRESHOLD);
+    let threshold = liveness
+        .failure_threshold
+        .unwrap_or(DEFAULT_FAILURE_THRESHOLD);
     let none_is_ready = view.servers.iter().all(|server| !server.is_ready);
-    let said = view
+    let message = view
         .servers
         .iter()
         .filter(|server| server.starts > 1)
         .find_map(|server| {
             server.events.seen().iter().rev().find_map(|event| {
-                let (said, time) = (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
+                let (message, time) = (event.message.as_ref()?, event.last_timestamp.as_ref()?.0);
                 // Restarting a hung server is correct. The probe is at fault only if it fails while
                 // the agent responds.
                 let fails_again = server.agent.get().is_some()
                     && Some(time) > server.started
                     && view.is_recent(time);
                 // A probe can fail once or twice during any restart.
-                let is_cause = said.starts_with("Liveness probe failed")
+                let is_cause = message.starts_with("Liveness probe failed")
                     && event.count.unwrap_or(1) >= threshold
-                    && (Logged::Denied.is_in(said) || !needs_leader)
-                    && (fails_again || none_is_ready && view.is_within(PROBE_FAILED, time));
-                is_cause.then_some(said)
+                    && (Logged::Denied.is_in(message) || !needs_leader)
+                    && (fails_again || none_is_ready && view.is_within(PROBE_FAILURE_WINDOW, time));
+                is_cause.then_some(message)
             })
         })?;
     let port = view.servers.first()?.settings.server_port;
     let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});
     let mut container = json!({"name": view.objects.container.name, "livenessProbe": probe});
     let mut fix = String::new();
-    if Logged::Denied.is_in(said) {
+    if Logged::Denied.is_in(message) {
         fix = format!(
             "# ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial \
              management token and store it safely\n\
@@ -463,7 +468,7 @@ pub fn probe_kills_servers(view: &ClusterView) -> Option<Finding> {
     }
     fix += "# this probe needs neither a token nor a leader\n";
     fix += &view.patch_pods(&json!({"spec": {"containers": [container]}}));
-    Some(view.finding(said.trim(), fix))
+    Some(view.finding(message.trim(), fix))
 }
 
 /// Returns the node affinity of an unscheduled Pod's volume, if another server's volume has the

@@ -97,18 +97,18 @@ fn open_ports<'a>(
     view: &'a ClusterView,
     service: &'a Service,
 ) -> impl Iterator<Item = &'a ServicePort> {
-    let mut tunings = view.agents().flat_map(|(_, agent)| &agent.tuning);
-    let tuning = tunings.find(|tuning| tuning.is_open);
+    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
+    let runtime_config = configs.find(|runtime_config| runtime_config.is_open);
     let ports = service
         .spec
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
     ports.filter(move |port| {
-        let Some((tuning, target)) = tuning.zip(target(view, port)) else {
+        let Some((runtime_config, target)) = runtime_config.zip(target(view, port)) else {
             return false;
         };
         if selects_servers(view, service) {
-            tuning.ports_without_certificate.contains(&target)
+            runtime_config.ports_without_certificate.contains(&target)
         } else {
             // This port is specific to Consul, and client agents forward requests to the servers.
             target == HTTP_PORT

@@ -4,8 +4,8 @@
 //! recognize comments by default, and would pass a trailing one to the command as arguments.
 
 use super::check::Finding;
-use super::logged::LASTING;
-use crate::cluster::objects::own_claim;
+use super::logged::SETTLE_TIME;
+use crate::cluster::objects::dedicated_claim;
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{ClusterView, Server, Writes};
 use crate::kubectl::quoted;
@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 use std::path::Path;
 
 /// The comment that precedes every patch command.
-pub const IN_MANIFEST: &str = "change your manifest too, or the next kubectl apply may undo this";
+pub const UPDATE_MANIFEST_HINT: &str =
+    "change your manifest too, or the next kubectl apply may undo this";
 
 /// Comments out each line. Use this for destructive commands, so that pasting a whole fix is safe.
 pub fn commented_out(commands: &str) -> String {
@@ -136,11 +137,11 @@ impl ClusterView {
 
     /// Returns the command that runs the Consul CLI in the Pod of a reachable server.
     pub(super) fn consul_cli(&self, arguments: &str) -> String {
-        self.manage(self.answering(), &format!("consul {arguments}"))
+        self.manage(self.reachable_server(), &format!("consul {arguments}"))
     }
 
     /// Returns the name of the most up-to-date server, or else of any reachable one.
-    pub(super) fn answering(&self) -> &str {
+    pub(super) fn reachable_server(&self) -> &str {
         let server = self.best().or(self.agents().next());
         server.map_or("POD", |(server, _)| &server.name)
     }
@@ -178,7 +179,7 @@ impl ClusterView {
         }
         format!(
             "# some servers have just started, so first wait {} s\n{}",
-            LASTING.as_secs(),
+            SETTLE_TIME.as_secs(),
             self.rescue_command()
         )
     }
@@ -221,7 +222,7 @@ impl ClusterView {
         // A single quote would end the shell quoting, so use its JSON escape.
         let change = change.to_string().replace('\'', "\\u0027");
         let patch = self.kubectl(&format!("patch {object} -p '{change}'"));
-        format!("# {IN_MANIFEST}\n{patch}")
+        format!("# {UPDATE_MANIFEST_HINT}\n{patch}")
     }
 
     pub(super) fn publish_not_ready(&self, service: &str) -> String {
@@ -323,7 +324,7 @@ impl ClusterView {
     /// disk.
     pub(super) fn empty(&self, server: &str) -> String {
         let volume = self.objects.data_volume(&self.objects.pod_spec_of(server));
-        let claim = volume.and_then(|(_, volume)| own_claim(&volume, server));
+        let claim = volume.and_then(|(_, volume)| dedicated_claim(&volume, server));
         let claim = claim.map(|name| format!("pvc/{name} ")).unwrap_or_default();
         self.kubectl(&format!("delete --ignore-not-found {claim}pod/{server}"))
     }

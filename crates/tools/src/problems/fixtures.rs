@@ -2,7 +2,7 @@
 
 use super::{Check, Severity};
 pub use super::{Finding, examine};
-use crate::agent::Tuning;
+use crate::agent::RuntimeConfig;
 pub use crate::cluster::*;
 pub use crate::collect::{self, view_of};
 pub use crate::fixtures::*;
@@ -28,7 +28,7 @@ pub const LONG_AGO: &str = "2026-01-01T11:50:00Z";
 pub const JUST_NOW: &str = "2026-01-01T11:59:50Z";
 pub const TWO_MINUTES_AGO: &str = "2026-01-01T11:58:00Z";
 pub const RESCUE: &str = "convene rescue --namespace=default consul-server";
-pub const ATTACHES: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
+pub const ATTACH_FAILED: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
 
 /// Builds the view of a healthy cluster from its Kubernetes objects.
 pub fn running(
@@ -71,11 +71,11 @@ pub fn running(
         cluster_id: Some("one".to_owned()),
         raft: Some(raft.collect()),
         members: Some(members.collect()),
-        tuning: Some(Tuning {
+        runtime_config: Some(RuntimeConfig {
             is_open: true,
             ports_without_certificate: vec![8500],
             alive: Some(names.len()),
-            ..Tuning::default()
+            ..RuntimeConfig::default()
         }),
         ..Agent::default()
     };
@@ -165,8 +165,8 @@ pub fn agents(view: &mut ClusterView) -> impl Iterator<Item = &mut Agent> {
     servers.map(|server| known(&mut server.agent))
 }
 
-pub fn tuning(view: &mut ClusterView, number: usize) -> &mut Tuning {
-    agent(view, number).tuning.as_mut().unwrap()
+pub fn runtime_config(view: &mut ClusterView, number: usize) -> &mut RuntimeConfig {
+    agent(view, number).runtime_config.as_mut().unwrap()
 }
 
 pub fn pod(view: &mut ClusterView, number: usize, change: Value) {
@@ -190,12 +190,12 @@ pub fn lose_leader(view: &mut ClusterView) {
 pub fn waiting(server: &mut Server, since: &str, reason: Reason) {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": since});
     change_pod(server, &json!({"status": {"conditions": [condition]}}));
-    server.events = Known::Is(vec![convene_warns(reason)]);
+    server.events = Known::Is(vec![convene_warning(reason)]);
     server.probe = Some(reason.to_string());
     server.agent = Known::default();
 }
 
-pub fn convene_warns(reason: Reason) -> Event {
+pub fn convene_warning(reason: Reason) -> Event {
     typed(json!({
         "metadata": {}, "involvedObject": {}, "reason": reason.to_string(), "message": "m", "source": {"component": "convene"}
     }))
@@ -203,7 +203,7 @@ pub fn convene_warns(reason: Reason) -> Event {
 
 /// Enables ACLs with a default-deny policy.
 pub fn acls(view: &mut ClusterView) {
-    agents(view).for_each(|agent| agent.tuning.as_mut().unwrap().is_open = false);
+    agents(view).for_each(|agent| agent.runtime_config.as_mut().unwrap().is_open = false);
 }
 
 pub fn set_variable(view: &mut ClusterView, name: &str, value: &str) {
@@ -226,21 +226,21 @@ pub fn args(view: &mut ClusterView, args: &[&str]) {
         (None, Some(args.iter().map(ToString::to_string).collect()));
 }
 
-pub fn warning(said: &str) -> Event {
-    typed(json!({"metadata": {}, "involvedObject": {}, "message": said}))
+pub fn warning(message: &str) -> Event {
+    typed(json!({"metadata": {}, "involvedObject": {}, "message": message}))
 }
 
-/// Puts server 1 into CrashLoopBackOff, with `said` as its log.
-pub fn crash(view: &mut ClusterView, said: &str) {
+/// Puts server 1 into CrashLoopBackOff, with `message` as its log.
+pub fn crash(view: &mut ClusterView, message: &str) {
     let state = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 5m0s"}});
     container(view, state, json!({"terminated": {"exitCode": 1}}));
     view.servers[1].agent = Known::default();
-    log(view, said);
+    log(view, message);
 }
 
 /// Makes server 1 unschedulable.
-pub fn unscheduled(view: &mut ClusterView, said: &str) {
-    let condition = json!({"type": "PodScheduled", "status": "False", "message": said});
+pub fn unscheduled(view: &mut ClusterView, message: &str) {
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
     pod(view, 1, json!({"status": {"conditions": [condition]}}));
 }
 
@@ -259,22 +259,22 @@ pub fn cpu(view: &mut ClusterView, limit: &str) {
 }
 
 /// Makes server 1 log a line repeatedly, for over a minute and until now.
-pub fn log(view: &mut ClusterView, said: &str) {
-    log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], said);
+pub fn log(view: &mut ClusterView, message: &str) {
+    log_at(view, &["2026-01-01T11:58:40Z", JUST_NOW], message);
 }
 
-pub fn log_at(view: &mut ClusterView, times: &[&str], said: &str) {
+pub fn log_at(view: &mut ClusterView, times: &[&str], message: &str) {
     let at = |time: &&str| {
         let time = time.parse().unwrap();
-        let lines = said.lines().map(str::to_owned);
+        let lines = message.lines().map(str::to_owned);
         lines.map(move |text| LogLine { time, text })
     };
     view.servers[1].log = Known::Is(times.iter().flat_map(at).collect());
 }
 
-pub fn cleanup(view: &mut ClusterView, lets_convene_remove: bool) {
+pub fn cleanup(view: &mut ClusterView, convene_can_remove_peers: bool) {
     agent(view, 0).cleans_up = Some(true);
-    tuning(view, 0).lets_convene_remove = lets_convene_remove;
+    runtime_config(view, 0).convene_can_remove_peers = convene_can_remove_peers;
 }
 
 /// Sets the current and last state of server 1's container.
@@ -309,7 +309,7 @@ pub fn volume_on(view: &mut ClusterView, node: &str) {
     view.servers[1].node = None;
 }
 
-pub fn silence_all(view: &mut ClusterView) {
+pub fn make_all_unreachable(view: &mut ClusterView) {
     for server in &mut view.servers {
         server.agent = Known::default();
     }
@@ -330,7 +330,7 @@ pub fn severities(view: &ClusterView, reason: &str) -> Vec<Severity> {
 }
 
 /// Replaces a server's Pod with one created at `created`, whose container is waiting.
-pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &str, said: &str) {
+pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &str, message: &str) {
     let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": created});
     let container = json!({"name": "consul", "state": {"waiting": {"reason": reason}}});
     let change = json!({
@@ -338,7 +338,7 @@ pub fn replace(view: &mut ClusterView, number: usize, created: &str, reason: &st
         "status": {"phase": "Pending", "conditions": [ready], "containerStatuses": [container]},
     });
     pod(view, number, change);
-    let mut event = warning(said);
+    let mut event = warning(message);
     event.reason = Some("Failed".to_owned());
     let server = &mut view.servers[number];
     (server.events, server.agent) = (Known::Is(vec![event]), Known::default());

@@ -19,7 +19,7 @@ pub fn foreign_servers(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     let mut details = Vec::new();
-    for address in view.outside_peers() {
+    for address in view.external_peers() {
         // With `hostNetwork`, several Pods have the node's address.
         let pods: Vec<_> = (own.all_pods.seen().iter())
             .filter(|pod| !is_over(pod) && addresses(pod).contains(&address))
@@ -119,7 +119,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn raft_peers_are_foreign_only_if_no_manifest_looks_for_them() {
+    fn raft_peers_are_foreign_only_if_no_manifest_discovers_them() {
         for (own, flag, is_foreign) in [
             ("dns:consul", "--discover=dns:consul", true),
             ("k8s:app=consul", "-retry-join=consul-0.consul", true),

@@ -11,7 +11,7 @@ use convene_report::Reason;
 const REMOVE_ID: &str = "remove -node-id or node_id from the Consul configuration";
 
 pub fn waits_with_new_id(view: &ClusterView) -> Option<Finding> {
-    let waiting = view.names(|server| server.waits_because(Reason::NodeIdChanged));
+    let waiting = view.names(|server| server.is_waiting_for(Reason::NodeIdChanged));
     waiting.first()?;
     Some(view.finding(
         format!("the data of {} is untouched", waiting.join(", ")),
@@ -37,7 +37,7 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
     if !configured.is_empty() {
         let mut fix: Vec<_> = configured
             .iter()
-            .filter_map(|server| forget_id(view, server))
+            .filter_map(|server| remove_id_command(view, server))
             .collect();
         fix.push(removal.unwrap_or(format!(
             "{REMOVE_ID}, and restart the servers that are not voters"
@@ -60,7 +60,7 @@ pub fn same_node_id(view: &ClusterView) -> Option<Finding> {
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID there, so removing the flag is not enough.
-fn forget_id(view: &ClusterView, server: &Server) -> Option<String> {
+fn remove_id_command(view: &ClusterView, server: &Server) -> Option<String> {
     let is_saved = server.disk.get()?.node_id == server.settings.node_id;
     let file = quoted(&format!("{}/node-id", server.settings.data_dir));
     (is_saved && server.is_empty()).then(|| view.exec(&server.name, &format!("rm {file}")))
@@ -111,7 +111,7 @@ pub(super) mod tests {
             "NodeIdChanged",
             |view| all_waiting(view, Reason::NodeIdChanged),
             // The server has since started.
-            |view| view.servers[0].events = Known::Is(vec![convene_warns(Reason::NodeIdChanged)]),
+            |view| view.servers[0].events = Known::Is(vec![convene_warning(Reason::NodeIdChanged)]),
         ),
         (
             "NodeIdChanged",
@@ -133,14 +133,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_rescue_knows_that_a_new_id_has_lost_no_data() {
+    fn changed_node_id_is_a_known_cause() {
         let mut view = deploy_server(3);
         all_waiting(&mut view, Reason::NodeIdChanged);
         assert!(known_cause(&view, &view.servers[0]).is_some());
     }
 
     #[test]
-    fn only_a_server_without_data_gives_up_a_shared_id() {
+    fn duplicate_id_is_removed_only_from_empty_servers() {
         let mut view = deploy_server(3);
         set_ids(&mut view, ["a"; 3]);
         for number in 0..3 {

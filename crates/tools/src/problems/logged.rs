@@ -10,7 +10,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// How long a problem must persist before it is reported. Healthy servers show the same symptoms
 /// briefly during startup or shutdown, or until Consul's next retry, which comes every 30 s.
-pub const LASTING: SignedDuration = SignedDuration::from_secs(60);
+pub const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns when a Pod became not ready.
 pub fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
@@ -30,7 +30,7 @@ pub fn last_errors(view: &ClusterView) -> Vec<String> {
 
 impl ClusterView {
     pub(super) fn is_recent(&self, time: Timestamp) -> bool {
-        self.is_within(LASTING, time)
+        self.is_within(SETTLE_TIME, time)
     }
 
     /// Whether a server's Pod was created, or became ready or unready, less than a minute ago.
@@ -59,7 +59,7 @@ impl ClusterView {
     /// minute.
     pub(super) fn latest<'a>(&self, server: &'a Server, kind: Logged) -> Option<&'a LogLine> {
         let line = server
-            .unsolved()
+            .unresolved_log()
             .iter()
             .rfind(|line| kind.is_in(&line.text))?;
         self.is_recent(line.time).then_some(line)
@@ -69,7 +69,11 @@ impl ClusterView {
     /// minute and still is.
     pub(super) fn repeated(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
         self.servers.iter().find_map(|server| {
-            let mut lines = server.unsolved().iter().rev().filter(|line| is(&line.text));
+            let mut lines = server
+                .unresolved_log()
+                .iter()
+                .rev()
+                .filter(|line| is(&line.text));
             let last = lines.next().filter(|line| self.is_recent(line.time))?;
             // An older line could be about an earlier problem.
             lines.find(|line| last.time.duration_since(line.time).as_mins() == 1)?;
@@ -95,11 +99,11 @@ impl ClusterView {
 
     /// Like [`Self::refused`], for the servers. A Pod without a readiness probe is always ready, so
     /// while any server reports no leader, every unresolved line counts.
-    pub(super) fn refused_server(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
+    pub(super) fn server_join_error(&self, is: impl Fn(&str) -> bool) -> Option<&str> {
         if self.agents().all(|(server, _)| server.sees_leader()) {
             return self.refused(self.servers.iter().flat_map(|server| &server.pod), is);
         }
-        let mut lines = self.servers.iter().flat_map(Server::unsolved);
+        let mut lines = self.servers.iter().flat_map(Server::unresolved_log);
         Some(&lines.find(|line| is(&line.text))?.text)
     }
 }

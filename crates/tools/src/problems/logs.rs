@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::keys::KeySplit;
-use super::secrets::{GOSSIP_SECRET, key_shuts_out, mounts_gossip_secret};
+use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::runs_consul;
 use convene_consul::log::{self, Logged, is_about_gossip_key, sender};
@@ -29,7 +29,7 @@ pub fn wrong_datacenter(view: &ClusterView) -> Option<Finding> {
 /// clients, which do not affect quorum.
 pub(super) fn refused_member(view: &ClusterView, reason: Logged) -> Option<(&str, &str)> {
     view.servers.iter().find_map(|server| {
-        let line = view.refused_server(|line| {
+        let line = view.server_join_error(|line| {
             reason.is_in(line) && log::refused_member(line) == Some(&server.node_name)
         })?;
         Some((server.name.as_str(), line))
@@ -42,10 +42,10 @@ fn is_server(view: &ClusterView, address: IpAddr) -> bool {
 
 pub fn gossip_key_differs(view: &ClusterView) -> Option<Finding> {
     // This finding is more specific.
-    if key_shuts_out(view).is_some() {
+    if stale_key_blocks_join(view).is_some() {
         return None;
     }
-    let line = view.refused_server(|line| {
+    let line = view.server_join_error(|line| {
         is_about_gossip_key(line) && sender(line).is_none_or(|address| is_server(view, address))
     })?;
     let Some(split) = KeySplit::of(view) else {
@@ -177,7 +177,7 @@ pub fn token_unknown(view: &ClusterView) -> Option<Finding> {
         format!(
             "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",
             view.exec(
-                &format!("-it {}", view.answering()),
+                &format!("-it {}", view.reachable_server()),
                 &format!("sh -c '{create}'")
             )
         )

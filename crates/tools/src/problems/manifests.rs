@@ -1,8 +1,8 @@
 //! Checks of the StatefulSet and its PodDisruptionBudget.
 
 use super::check::Finding;
-use super::fixes::{IN_MANIFEST, commented_out};
-use super::setup::{Setup, keep_addresses, lacks_token, option};
+use super::fixes::{UPDATE_MANIFEST_HINT, commented_out};
+use super::setup::{Setup, has_stable_addresses, lacks_token, option};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::{is_temporary, words};
 use crate::kubectl::quoted;
@@ -22,7 +22,7 @@ const MIN_READY_SECONDS: i32 = 30;
 const VOTER_PROBES: [&str; 2] = ["/ready", "/serving"];
 /// The lowest acceptable CPU limit, in millicores. Below it, a throttled leader can miss
 /// heartbeats.
-const CPU_LIMIT: u32 = 1000;
+const MIN_CPU_MILLICORES: u32 = 1000;
 
 type Labels = BTreeMap<String, String>;
 
@@ -36,7 +36,7 @@ pub fn selects(selector: &Option<Labels>, labels: &Labels) -> bool {
 }
 
 /// Whether there is more than one server. Quorum checks do not apply to a single server.
-pub fn has_quorum(view: &ClusterView) -> bool {
+pub fn has_multiple_servers(view: &ClusterView) -> bool {
     view.servers.len() > 1
 }
 
@@ -47,7 +47,7 @@ pub fn updates_paused(view: &ClusterView) -> Option<Finding> {
 }
 
 /// Returns the command or the URL path of a probe.
-fn question(probe: &Option<Probe>) -> String {
+fn probe_target(probe: &Option<Probe>) -> String {
     let command = probe
         .iter()
         .filter_map(|probe| probe.exec.as_ref()?.command.as_ref())
@@ -65,21 +65,24 @@ fn question(probe: &Option<Probe>) -> String {
 /// Whether a probe fails without a leader. An HTTP probe of `/v1/status/leader` does not, because
 /// Consul always returns 200. Only an exec probe can inspect the response body.
 pub fn needs_leader(probe: &Option<Probe>) -> bool {
-    let question = question(probe);
+    let probe_target = probe_target(probe);
     let is_command = ["leader", "check ready", "check joined"]
         .iter()
-        .any(|word| question.contains(word));
-    let reads_answer = !question.starts_with("/v1/");
-    question.contains("operator")
-        || is_command && reads_answer
-        || VOTER_PROBES.contains(&question.as_str())
-        || question == "/joined"
+        .any(|word| probe_target.contains(word));
+    let reads_body = !probe_target.starts_with("/v1/");
+    probe_target.contains("operator")
+        || is_command && reads_body
+        || VOTER_PROBES.contains(&probe_target.as_str())
+        || probe_target == "/joined"
 }
 
 pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
     let is_parallel =
         view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
-    if is_parallel || !needs_leader(&view.objects.container.readiness_probe) || !has_quorum(view) {
+    if is_parallel
+        || !needs_leader(&view.objects.container.readiness_probe)
+        || !has_multiple_servers(view)
+    {
         return None;
     }
     // The field is immutable, so the StatefulSet must be replaced. Its Pods keep running.
@@ -95,8 +98,8 @@ pub fn ordered_start(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
-    let probe = question(&view.objects.container.readiness_probe);
-    let tells_vote = ["check ready", "operator"]
+    let probe = probe_target(&view.objects.container.readiness_probe);
+    let checks_voter = ["check ready", "operator"]
         .iter()
         .any(|word| probe.contains(word))
         || VOTER_PROBES.contains(&probe.as_str());
@@ -107,11 +110,11 @@ pub fn readiness_probe(view: &ClusterView) -> Option<Finding> {
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
     // A server with a per-Pod Service remains a voter across restarts.
-    let is_blind = lacks_token(view) && !keep_addresses(view);
+    let is_blind = lacks_token(view) && !has_stable_addresses(view);
     // With convene, an early restart is safe regardless of the probe: the next server waits until
     // the previous one is a voter again.
-    let is_guarded = tells_vote || view.has_marker != Some(false);
-    if waits || is_guarded && !is_blind || !has_quorum(view) {
+    let is_guarded = checks_voter || view.has_marker != Some(false);
+    if waits || is_guarded && !is_blind || !has_multiple_servers(view) {
         return None;
     }
     let fix = view.patch(
@@ -136,9 +139,9 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         .flatten()
         .find_map(|probe| probe.http_get.as_ref())?;
     let path = get.path.as_deref()?;
-    let asks_convene = (path == "/live" || VOTER_PROBES.contains(&path))
+    let targets_convene = (path == "/live" || VOTER_PROBES.contains(&path))
         && words(&view.objects.container).contains("convene");
-    if asks_convene && Setup::of(&view.objects).ends_early() {
+    if targets_convene && Setup::of(&view.objects).exits_before_agent() {
         return Some(view.finding(
             "with init or run --exec, no convene process remains to serve HTTP probes",
             "use exec probes with convene check, as in \
@@ -151,7 +154,7 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
     // The value may include an address.
     let opened = option(&view.objects, "probe-port").pop();
     let opened = opened.and_then(|value| value.rsplit(':').next()?.parse::<i32>().ok());
-    if let Some(opened) = opened.filter(|opened| asks_convene && *opened != port) {
+    if let Some(opened) = opened.filter(|opened| targets_convene && *opened != port) {
         return Some(view.finding(
             format!("the probe uses port {port}, but --probe-port is {opened}"),
             "use the same port in the probes and in --probe-port",
@@ -165,7 +168,7 @@ pub fn probe_port(view: &ClusterView) -> Option<Finding> {
         "env",
         &json!([{"name": settings[0], "value": port.to_string()}]),
     );
-    (asks_convene && !is_set).then(|| view.finding("", fix))
+    (targets_convene && !is_set).then(|| view.finding("", fix))
 }
 
 pub fn liveness_probe(view: &ClusterView) -> Option<Finding> {
@@ -187,7 +190,7 @@ pub fn cpu_limit(view: &ClusterView) -> Option<Finding> {
     let limit: u32 = limit.0.strip_suffix('m')?.parse().ok()?;
     let patch = view.patch_container("resources", &json!({"limits": {"cpu": "2"}}));
     let fix = view.chart_value_or("server.resources.limits.cpu: null", patch);
-    (limit < CPU_LIMIT).then(|| view.finding("", fix))
+    (limit < MIN_CPU_MILLICORES).then(|| view.finding("", fix))
 }
 
 pub fn host_network_dns(view: &ClusterView) -> Option<Finding> {
@@ -213,14 +216,14 @@ pub fn even_servers(view: &ClusterView) -> Option<Finding> {
         runs if runs > 1 && runs + 1 == replicas => runs,
         _ => replicas + 1,
     };
-    let scale = format!("# {IN_MANIFEST}\n{}", view.scale(odd));
+    let scale = format!("# {UPDATE_MANIFEST_HINT}\n{}", view.scale(odd));
     let fix = view.chart_value_or(&format!("server.replicas: {odd}"), scale);
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| view.finding("", fix))
 }
 
 /// Finds servers that have a PVC but write their data elsewhere, so that it only appears to be
 /// persistent.
-pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
+pub fn data_outside_volume(view: &ClusterView) -> Option<Finding> {
     let objects = &view.objects;
     let data = objects
         .data_directory()
@@ -246,7 +249,7 @@ pub fn data_beside_volume(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn data_not_persistent(view: &ClusterView) -> Option<Finding> {
-    if view.objects.keeps_data() || data_beside_volume(view).is_some() {
+    if view.objects.keeps_data() || data_outside_volume(view).is_some() {
         return None;
     }
     if view.objects.is_in_memory() {
@@ -280,7 +283,7 @@ fn keeps_data_in_memory(view: &ClusterView) -> Finding {
     ];
     let fix = format!(
         "{}\n{}\n# restore the data with consul snapshot restore",
-        view.save(view.answering()),
+        view.save(view.reachable_server()),
         commented_out(&steps.join("\n"))
     );
     view.finding("with -dev, Consul keeps all data only in memory", fix)
@@ -304,7 +307,11 @@ pub fn claims_deleted(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
-    let budgets = view.objects.budgets.get().filter(|_| has_quorum(view))?;
+    let budgets = view
+        .objects
+        .budgets
+        .get()
+        .filter(|_| has_multiple_servers(view))?;
     let labels = view.objects.pod_labels();
     let found: Vec<_> = budgets
         .iter()
@@ -320,17 +327,17 @@ pub fn disruption_budget(view: &ClusterView) -> Option<Finding> {
         // Prefer deleting one that was created imperatively, because `kubectl apply` would recreate
         // one from a manifest.
         let applied = "kubectl.kubernetes.io/last-applied-configuration";
-        let needless = found
+        let redundant = found
             .iter()
             .find(|object| !object.annotations().contains_key(applied));
-        let needless = needless.or(found.last())?.name_any();
+        let redundant = redundant.or(found.last())?.name_any();
         return Some(view.finding(
             format!(
                 "{} select the servers, and Kubernetes cannot evict a Pod that has several \
                  PodDisruptionBudgets",
                 names.join(" and ")
             ),
-            view.kubectl(&format!("delete poddisruptionbudget {needless}")),
+            view.kubectl(&format!("delete poddisruptionbudget {redundant}")),
         ));
     }
     let Some(budget) = found.first() else {

@@ -1,10 +1,10 @@
 //! Checks of the servers' Pods.
 
 use super::check::Finding;
-use super::crashes::{lacks_memory, last_words};
-use super::diagnosis::{forbidden_data, shared_nodes};
+use super::crashes::{exit_message, was_oom_killed};
+use super::diagnosis::{data_permission_error, shared_nodes};
 use super::fixes::commented_out;
-use super::logged::{LASTING, not_ready_since};
+use super::logged::{SETTLE_TIME, not_ready_since};
 use super::zones;
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{ClusterView, InitContainer, PodState, RaftRole, Server};
@@ -61,7 +61,7 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
     ),
 ];
 /// The scheduler's message for an unbound PVC.
-const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
+const UNBOUND_CLAIM: &str = "unbound immediate PersistentVolumeClaims";
 /// The annotation that marks the default StorageClass.
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 /// For each service mesh: its sidecar container's name, and the annotation and value that disable
@@ -79,9 +79,9 @@ pub const SIDECARS: [(&str, &str, &str); 3] = [
 pub fn not_running(view: &ClusterView) -> Option<Finding> {
     view.each("pod", |server| {
         // These findings are more specific.
-        if forbidden_data(view, server).is_some()
+        if data_permission_error(view, server).is_some()
             || shared_nodes(view, server).is_some()
-            || lacks_memory(view, server)
+            || was_oom_killed(view, server)
         {
             return None;
         }
@@ -91,7 +91,7 @@ pub fn not_running(view: &ClusterView) -> Option<Finding> {
             "volume node affinity conflict",
             "PersistentVolume's node affinity",
         ];
-        if why.contains(NO_VOLUME)
+        if why.contains(UNBOUND_CLAIM)
             && let Some(missing) = missing_class(view)
         {
             return Some(missing);
@@ -107,7 +107,7 @@ pub fn not_running(view: &ClusterView) -> Option<Finding> {
             find_node(view)
         } else if let Some((_, fix)) = KNOWN_ERRORS.iter().find(|(words, _)| why.contains(words)) {
             (*fix).to_owned()
-        } else if why.contains(NO_VOLUME) {
+        } else if why.contains(UNBOUND_CLAIM) {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, view.kubectl("describe pvc")));
         } else if lost_volume.iter().any(|words| why.contains(words)) && view.accepts_writes() {
@@ -276,25 +276,26 @@ fn why_waiting(
 ) -> Option<String> {
     let state = container.state.as_ref()?;
     // Between restarts, a crashing container can also be reported as terminated.
-    let ended = state.terminated.as_ref();
-    let ended = ended.filter(|ended| ended.exit_code != 0 && container.restart_count > 0);
+    let terminated = state.terminated.as_ref();
+    let terminated =
+        terminated.filter(|terminated| terminated.exit_code != 0 && container.restart_count > 0);
     let waiting = state.waiting.clone().unwrap_or_default();
     let reason = waiting
         .reason
         .as_deref()
-        .or(ended.map(|_| "CrashLoopBackOff"))?;
+        .or(terminated.map(|_| "CrashLoopBackOff"))?;
     if STARTING_REASONS.contains(&reason) {
         // These reasons are normal during a start. But a container can also have one of them
         // because a Secret or a ConfigMap is missing.
         let event = server.last_event()?;
-        let said = event.message.as_deref()?;
+        let message = event.message.as_deref()?;
         // Other missing things, such as a disk that is not attached yet, can still appear.
         let is_missing = missing_object(event).is_some()
-            || said.contains("\" not found") && !view.is_slow(server);
-        return (is_missing && !is_new).then(|| said.to_owned());
+            || message.contains("\" not found") && !view.is_slow(server);
+        return (is_missing && !is_new).then(|| message.to_owned());
     }
     // The previous exit does not explain why the next container cannot be created.
-    let last = ended
+    let last = terminated
         .or_else(|| container.last_state.as_ref()?.terminated.as_ref())
         .filter(|_| reason == "CrashLoopBackOff");
     let code = last
@@ -316,7 +317,7 @@ fn why_waiting(
         .flatten()
         .find(|text| !text.trim().is_empty())
         .unwrap_or_default();
-    let last_lines = last_words(&text);
+    let last_lines = exit_message(&text);
     Some(format!(
         "container {} is in {reason}{code}: {last_lines}",
         container.name
@@ -338,7 +339,7 @@ pub fn not_deleted(view: &ClusterView) -> Option<Finding> {
         let fix = commented_out(&format!(
             "# only if this node is powered off. Remove the taint when the node returns\n{taint}"
         ));
-        (late > LASTING).then(|| {
+        (late > SETTLE_TIME).then(|| {
             (
                 format!(
                     "stuck for {} min, because its node is unreachable",
@@ -385,7 +386,7 @@ pub fn not_ready(view: &ClusterView) -> Option<Finding> {
         } else {
             (why, view.logs(&server.name))
         };
-        (waited > LASTING).then(|| {
+        (waited > SETTLE_TIME).then(|| {
             (
                 format!("not ready for {} min. {why}", waited.as_mins()),
                 fix,
@@ -421,7 +422,7 @@ pub fn unprotected(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
-    let empty = view.names(|server| server.waits_because(Reason::ClusterMarkerExists));
+    let empty = view.names(|server| server.is_waiting_for(Reason::ClusterMarkerExists));
     if empty.is_empty() || empty.len() < view.servers.len() || view.has_marker == Some(false) {
         return None;
     }
@@ -439,7 +440,7 @@ pub fn volumes_empty(view: &ClusterView) -> Option<Finding> {
 pub fn marker_refused(view: &ClusterView) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();
-    let server = servers.find(|server| server.waits_because(reason))?;
+    let server = servers.find(|server| server.is_waiting_for(reason))?;
     let mut events = server.events.seen().iter();
     let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
     Some(Finding::new(

@@ -12,7 +12,7 @@ use serde_json::json;
 /// `encrypt` setting.
 pub(super) const GOSSIP_SECRET: &str = "consul-gossip";
 /// `consul-secure` repeats a warning on every reconciliation, at least every two minutes.
-const REPEATED: SignedDuration = SignedDuration::from_secs(150);
+const WARNING_REPEAT_WINDOW: SignedDuration = SignedDuration::from_secs(150);
 
 /// Reports a `SecretUnusable` warning from the log of `consul-secure`, which exits with the same
 /// reason if the problem keeps the servers from starting.
@@ -27,7 +27,7 @@ pub fn secure_warns(view: &ClusterView) -> Option<Finding> {
         "# correct the object as described in the message. consul-secure then reads it again\n{}",
         view.secure_log()
     );
-    (!is_ready(pod) || view.is_within(REPEATED, line.time))
+    (!is_ready(pod) || view.is_within(WARNING_REPEAT_WINDOW, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
 }
 
@@ -59,16 +59,16 @@ pub fn gossip_not_encrypted(view: &ClusterView) -> Option<Finding> {
 
 /// Finds a configured key that the servers ignore, because their volumes hold a different one.
 pub fn key_not_used(view: &ClusterView) -> Option<Finding> {
-    stale_keys(view).filter(|_| !is_shut_out(view))
+    stale_keys(view).filter(|_| !is_locked_out(view))
 }
 
 /// Finds an ignored key that a server with a new volume uses, so that this server cannot join.
-pub fn key_shuts_out(view: &ClusterView) -> Option<Finding> {
-    stale_keys(view).filter(|_| is_shut_out(view))
+pub fn stale_key_blocks_join(view: &ClusterView) -> Option<Finding> {
+    stale_keys(view).filter(|_| is_locked_out(view))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
-fn is_shut_out(view: &ClusterView) -> bool {
+fn is_locked_out(view: &ClusterView) -> bool {
     let disks = || view.servers.iter().filter_map(|server| server.disk.get());
     (view.servers.iter())
         .filter(|server| !server.sees_leader())
@@ -149,7 +149,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_old_key_on_the_volumes_is_found_before_it_shuts_a_server_out() {
+    fn stale_key_is_reported_before_it_blocks_a_join() {
         assert_eq!(reasons(&with_keyrings([&["new", "old"]; 3])), [""; 0]);
         for (keyrings, is_cause) in [
             ([&["old"][..], &["old"], &["old"]], false),

@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use super::exposure::target;
-use super::manifests::{has_quorum, needs_leader, selects};
-use super::setup::{self, Setup, keep_addresses, own_service};
+use super::manifests::{has_multiple_servers, needs_leader, selects};
+use super::setup::{self, Setup, has_stable_addresses, per_pod_service};
 use crate::cluster::ClusterView;
 use crate::cluster::objects::words;
 use crate::collect::pod::cluster_ips;
@@ -14,7 +14,7 @@ use kube::ResourceExt;
 use serde_json::json;
 use std::net::IpAddr;
 
-fn shows_not_ready(service: &Service) -> bool {
+fn publishes_not_ready(service: &Service) -> bool {
     service
         .spec
         .as_ref()
@@ -90,7 +90,7 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
     let own = objects.stateful_set.service_name.as_deref();
     let lookup = lookup(view);
     let name = match &lookup {
-        _ if !has_quorum(view) => return None,
+        _ if !has_multiple_servers(view) => return None,
         Lookup::Named(name) => name,
         Lookup::Likely => own?,
         Lookup::NoService => return None,
@@ -111,7 +111,8 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
             format!("create this Service, {headless}"),
         ),
         Some(service)
-            if shows_not_ready(service) || !needs_leader(&objects.container.readiness_probe) =>
+            if publishes_not_ready(service)
+                || !needs_leader(&objects.container.readiness_probe) =>
         {
             return None;
         }
@@ -137,7 +138,7 @@ pub fn headless_service(view: &ClusterView) -> Option<Finding> {
 
 pub fn server_service(view: &ClusterView) -> Option<Finding> {
     view.each("service", |server| {
-        let (service, pod) = (own_service(view, server)?, server.pod.as_ref()?);
+        let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
         if !selects(&service.spec.as_ref()?.selector, pod.labels()) && !is_terminating(pod) {
@@ -155,7 +156,7 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
         }
         let details = "the Service does not publish not-ready addresses, but a server can become \
                        ready only if its peers can reach it";
-        (!shows_not_ready(service))
+        (!publishes_not_ready(service))
             .then(|| (details.to_owned(), view.publish_not_ready(&server.name)))
     })
 }
@@ -163,7 +164,7 @@ pub fn server_service(view: &ClusterView) -> Option<Finding> {
 /// Finds a Service that still targets a default port that the servers no longer listen on.
 pub fn moved_port(view: &ClusterView) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
-    let moved = &server.settings.moved_ports;
+    let moved = &server.settings.overridden_ports;
     // A sidecar proxy may be listening on the default port.
     if view.objects.pod_spec.containers.len() > 1 {
         return None;
@@ -193,9 +194,9 @@ pub fn moved_port(view: &ClusterView) -> Option<Finding> {
 }
 
 pub fn server_address(view: &ClusterView) -> Option<Finding> {
-    let servers =
-        view.names(|server| server.service.get().is_some() && own_service(view, server).is_none());
-    if servers.is_empty() || !has_quorum(view) {
+    let servers = view
+        .names(|server| server.service.get().is_some() && per_pod_service(view, server).is_none());
+    if servers.is_empty() || !has_multiple_servers(view) {
         return None;
     }
     let fix = match Setup::of(&view.objects) {
@@ -209,7 +210,7 @@ pub fn server_address(view: &ClusterView) -> Option<Finding> {
                 .to_owned()
         }
         // convene makes such a server leave the cluster and rejoin at its new address.
-        _ if setup::convene_stops(&view.objects) => return None,
+        _ if setup::convene_handles_shutdown(&view.objects) => return None,
         _ => "add convene leave as the preStop hook, as in \
               deploy/examples/init-container-selector.yaml"
             .to_owned(),
@@ -225,7 +226,7 @@ pub fn service_not_advertised(view: &ClusterView) -> Option<Finding> {
         return None;
     }
     view.each("pod", |server| {
-        let (service, pod) = (own_service(view, server)?, server.pod.as_ref()?);
+        let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         let peers = &server.agent.get()?.peers;
         let is_peer = |address: &IpAddr| peers.iter().any(|peer| peer.ip() == *address);
         let of_service = cluster_ips(service);
@@ -264,8 +265,9 @@ fn add_convene(view: &ClusterView) -> String {
 
 pub fn pre_stop_leave(view: &ClusterView) -> Option<Finding> {
     let hook = setup::pre_stop(&view.objects)?;
-    let leaves = hook.contains("consul leave") && keep_addresses(view) && has_quorum(view);
-    let fix = if Setup::of(&view.objects).ends_early() {
+    let leaves =
+        hook.contains("consul leave") && has_stable_addresses(view) && has_multiple_servers(view);
+    let fix = if Setup::of(&view.objects).exits_before_agent() {
         "replace consul leave with convene leave, as in \
          deploy/examples/init-container-selector.yaml"
             .to_owned()
@@ -363,10 +365,10 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_service_must_follow_a_port_that_has_moved() {
+    fn service_must_target_overridden_port() {
         let mut view = deploy_server(3);
         for server in &mut view.servers {
-            server.settings.moved_ports = [(8600, 8653)].into();
+            server.settings.overridden_ports = [(8600, 8653)].into();
         }
         assert_eq!(reasons(&view), ["ServerService"]);
         let ports = json!({"spec": {"ports": [{"port": 8600, "targetPort": 8653}]}});

@@ -55,7 +55,7 @@ impl Setup {
 
     /// Whether convene exits before the agent starts. If so, it serves no HTTP probes and needs a
     /// preStop hook.
-    pub fn ends_early(self) -> bool {
+    pub fn exits_before_agent(self) -> bool {
         matches!(self, Self::Exec | Self::Init)
     }
 }
@@ -118,7 +118,7 @@ pub fn sources(objects: &Objects) -> Vec<String> {
 }
 
 /// Whether convene handles the server's shutdown.
-pub fn convene_stops(objects: &Objects) -> bool {
+pub fn convene_handles_shutdown(objects: &Objects) -> bool {
     match Setup::of(objects) {
         Setup::Plain => false,
         Setup::Run => true,
@@ -146,7 +146,7 @@ fn inherited(view: &ClusterView) -> Option<&[String]> {
 
 /// Returns a server's per-Pod Service, if the server uses it. A server without convene does not use
 /// a Service that selects convene's label, nor any Service if it advertises its Pod IP.
-pub fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
+pub fn per_pod_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
     let Some(pod) = &server.pod else {
         return Some(service);
@@ -164,10 +164,10 @@ pub fn own_service<'a>(view: &ClusterView, server: &'a Server) -> Option<&'a Ser
 }
 
 /// Whether every server keeps its address across restarts.
-pub fn keep_addresses(view: &ClusterView) -> bool {
+pub fn has_stable_addresses(view: &ClusterView) -> bool {
     view.servers
         .iter()
-        .all(|server| own_service(view, server).is_some())
+        .all(|server| per_pod_service(view, server).is_some())
 }
 
 pub fn variable_ignored(view: &ClusterView) -> Option<Finding> {
@@ -204,7 +204,8 @@ pub fn grace_period(view: &ClusterView) -> Option<Finding> {
     let actual = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
     let assumed = assumed_grace_period(objects)?;
     let is_short = actual < assumed.min(GRACE_PERIOD_S);
-    if !is_short || reads_pods(view) || !convene_stops(objects) || view.servers.len() < 2 {
+    if !is_short || reads_pods(view) || !convene_handles_shutdown(objects) || view.servers.len() < 2
+    {
         return None;
     }
     let fix = format!(
@@ -227,7 +228,7 @@ fn reads_pods(view: &ClusterView) -> bool {
 /// Returns the `--grace-period` that applies to shutdown, in seconds. `None` if the manifest does
 /// not reveal it.
 fn assumed_grace_period(objects: &Objects) -> Option<u64> {
-    let command = if Setup::of(objects).ends_early() {
+    let command = if Setup::of(objects).exits_before_agent() {
         split(&pre_stop(objects)?)
     } else {
         arguments(&objects.container)
@@ -252,9 +253,9 @@ pub fn lacks_token(view: &ClusterView) -> bool {
     }
     let needs_token = view.agents().any(|(server, agent)| {
         let denies = agent
-            .tuning
+            .runtime_config
             .as_ref()
-            .map_or(agent.is_denied, |tuning| !tuning.is_open);
+            .map_or(agent.is_denied, |runtime_config| !runtime_config.is_open);
         denies && !server.settings.has_default_token
     });
     let Some(inherited) = inherited(view) else {
@@ -284,7 +285,7 @@ pub fn token_missing(view: &ClusterView) -> Option<Finding> {
                        without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
     let mut fix = give_token(view);
-    if Setup::of(&view.objects).ends_early() {
+    if Setup::of(&view.objects).exits_before_agent() {
         details += "\n\
                     without agent:write, a server leaves on SIGINT. That leave can be \
                     interrupted, and with init or run --exec, no convene process remains to \

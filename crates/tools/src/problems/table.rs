@@ -1,7 +1,7 @@
 //! The table of all checks, and the functions that run them.
 
 use super::check::{Check, Finding, Kind, Need, Severity, Verdict};
-use super::logged::LASTING;
+use super::logged::SETTLE_TIME;
 use super::{
     Problem, agents, applications, auto_repair, backups, clients, coverage, crashes, diagnosis,
     exposure, foreign, identity, logs, manifests, pods, secrets, services, setup, wiring, zones,
@@ -93,7 +93,7 @@ checks! {
         "The servers are running, but have never bootstrapped a cluster.";
     WrongDatacenter Error Cause [Logs] logs::wrong_datacenter,
         "The servers are configured for different datacenters, so they cannot join each other.";
-    GossipKeyDiffers Error Cause [Files] secrets::key_shuts_out,
+    GossipKeyDiffers Error Cause [Files] secrets::stale_key_blocks_join,
         "The servers use a stale gossip key from their volumes. A server with a new volume uses \
          the configured key, so it cannot join.";
     GossipKeyDiffers Error Related [Logs] logs::gossip_key_differs,
@@ -126,17 +126,17 @@ checks! {
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
          override. A server with an empty disk would bootstrap a second cluster, so it cannot \
          start.";
-    DataNotPersistent Error Related [] manifests::data_beside_volume,
+    DataNotPersistent Error Related [] manifests::data_outside_volume,
         "The servers have persistent volumes, but store their data elsewhere. The data is lost \
          when their Pods are deleted.";
     OpenApi Error Later [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
     DiskNearlyFull Warning Related [Files] diagnosis::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.";
-    AuthorityEnds Warning Later [Files] diagnosis::authority_ends,
+    AuthorityEnds Warning Later [Files] diagnosis::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
-    CertificateEnds Warning Later [Files] diagnosis::certificate_ends,
+    CertificateEnds Warning Later [Files] diagnosis::certificate_expiring,
         "A server's certificate expires soon and has not been renewed.";
     NodeIdChanged Warning Related [Logs] identity::started_with_new_id,
         "`-node-id` has changed. If all node IDs change at the same time, the cluster may be \
@@ -271,7 +271,7 @@ pub fn examine(view: &ClusterView) -> Report {
     }
     let changing = view.changing().join(", ");
     if !changing.is_empty() {
-        let seconds = LASTING.as_secs();
+        let seconds = SETTLE_TIME.as_secs();
         report.not_checked.push(format!(
             "{changing} started or failed less than {seconds} s ago: run this again in {seconds} s"
         ));

@@ -34,7 +34,7 @@ const FIXES: &[&[Fix]] = &[
 ];
 
 /// Returns one view for each fault in `CASES` and `FIXES`.
-fn mistakes() -> impl Iterator<Item = ClusterView> {
+fn faulty_views() -> impl Iterator<Item = ClusterView> {
     let of_cases = CASES.concat().into_iter().map(|(_, change, _)| change);
     let of_fixes = FIXES.concat().into_iter().map(|(change, _)| change);
     of_cases
@@ -43,7 +43,7 @@ fn mistakes() -> impl Iterator<Item = ClusterView> {
 }
 
 #[test]
-fn fixes_have_the_real_names_and_words() {
+fn fixes_contain_expected_text() {
     for (change, expected) in FIXES.concat() {
         let view = changed(deploy_server(3), change);
         assert!(
@@ -56,7 +56,7 @@ fn fixes_have_the_real_names_and_words() {
 
 #[test]
 fn a_fix_that_is_pasted_whole_destroys_no_data() {
-    for view in mistakes() {
+    for view in faulty_views() {
         let mut destroys = vec!["pvc/", "delete configmap", "kubectl taint", " --yes"];
         if !view.objects.keeps_data() {
             destroys.extend(["delete pod", "patch statefulset"]);
@@ -70,12 +70,12 @@ fn a_fix_that_is_pasted_whole_destroys_no_data() {
 }
 
 #[test]
-fn a_shell_understands_each_fix() {
+fn every_fix_is_valid_shell_syntax() {
     let (mut script, special) = (
         String::new(),
         ['\'', '"', '`', ';', '&', '|', '(', '<', '>'],
     );
-    for (_, finding) in mistakes().flat_map(|view| findings(&view)) {
+    for (_, finding) in faulty_views().flat_map(|view| findings(&view)) {
         for line in finding.fix.lines() {
             let command = line.trim_start_matches("# ");
             if command.starts_with("kubectl") {
@@ -91,8 +91,8 @@ fn a_shell_understands_each_fix() {
         }
     }
     let checked = Command::new("sh").args(["-n", "-c", &script]).output();
-    let said = String::from_utf8(checked.unwrap().stderr).unwrap();
-    assert_eq!(said, "", "{script}");
+    let message = String::from_utf8(checked.unwrap().stderr).unwrap();
+    assert_eq!(message, "", "{script}");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn each_check_finds_its_case_and_no_other() {
 }
 
 #[test]
-fn what_another_fix_solves_has_no_fix_of_its_own() {
+fn secondary_symptoms_are_not_reported() {
     let mut view = deploy_server(3);
     log(
         &mut view,
@@ -143,7 +143,7 @@ fn what_another_fix_solves_has_no_fix_of_its_own() {
 }
 
 #[test]
-fn a_new_failure_is_told_at_once() {
+fn new_failure_is_reported_immediately() {
     let mut view = deploy_server(3);
     assert_eq!(examine(&view).not_checked, [""; 0]);
     all_waiting(&mut view, Reason::PeerUnknown);
@@ -151,14 +151,14 @@ fn a_new_failure_is_told_at_once() {
     assert!(
         examine(&view).not_checked[0].contains("consul-server-0, consul-server-1, consul-server-2")
     );
-    let mut silent = deploy_server(3);
-    silence_all(&mut silent);
-    assert!(examine(&silent).not_checked[0].contains("consul-server-0"));
+    let mut unreachable_view = deploy_server(3);
+    make_all_unreachable(&mut unreachable_view);
+    assert!(examine(&unreachable_view).not_checked[0].contains("consul-server-0"));
 }
 
 /// The leader of one cluster can take over the other's servers, so no fix may restart a server.
 #[test]
-fn while_there_are_two_clusters_nothing_else_may_happen() {
+fn two_clusters_suppresses_other_findings() {
     let mut view = deploy_server(3);
     agent(&mut view, 2).cluster_id = Some("other".to_owned());
     // Another check would restart the servers.
@@ -168,7 +168,7 @@ fn while_there_are_two_clusters_nothing_else_may_happen() {
 }
 
 #[test]
-fn hashicorps_chart_is_told_by_its_values() {
+fn fixes_for_hashicorps_chart_use_helm_values() {
     let mut view = hashicorp_chart();
     assert_eq!(
         reasons(&view),
@@ -205,7 +205,7 @@ fn hashicorps_chart_is_told_by_its_values() {
 }
 
 #[test]
-fn a_fix_names_the_cluster_that_the_person_has_chosen() {
+fn fixes_include_an_explicit_context() {
     let mut view = deploy_server(3);
     view.kubectl.context = Some("prod".to_owned());
     cleanup(&mut view, true);
@@ -230,8 +230,8 @@ fn the_output_in_the_runbook_is_up_to_date() {
 }
 
 #[test]
-fn a_check_without_its_facts_answers_unknown() {
-    let answer = |view: &ClusterView, reason: &str| {
+fn check_with_missing_inputs_is_unknown() {
+    let verdict = |view: &ClusterView, reason: &str| {
         CHECKS
             .iter()
             .find(|check| check.reason == reason)
@@ -254,10 +254,10 @@ fn a_check_without_its_facts_answers_unknown() {
     ];
     for (reason, hide) in hidden {
         let mut view = deploy_server(3);
-        assert!(matches!(answer(&view, reason), Verdict::No));
+        assert!(matches!(verdict(&view, reason), Verdict::No));
         hide(&mut view);
         assert!(
-            matches!(answer(&view, reason), Verdict::Unknown(_)),
+            matches!(verdict(&view, reason), Verdict::Unknown(_)),
             "{reason}"
         );
         assert_eq!(examine(&view).not_checked.len(), 1, "{reason}");
@@ -265,7 +265,7 @@ fn a_check_without_its_facts_answers_unknown() {
 }
 
 #[test]
-fn advice_for_later_waits_for_a_leader() {
+fn non_urgent_findings_are_hidden_during_an_outage() {
     let mut view = deploy_server(4);
     cpu(&mut view, "100m");
     assert_eq!(reasons(&view), ["EvenServers", "CpuLimit"]);
@@ -276,7 +276,7 @@ fn advice_for_later_waits_for_a_leader() {
 #[test]
 fn nothing_is_found_where_only_pods_and_services_can_be_read() {
     let mut view = deploy_server(3);
-    silence_all(&mut view);
+    make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
     view.objects.container.readiness_probe = None;
     assert_eq!(reasons(&view), [""; 0]);

@@ -144,7 +144,7 @@ fn diagnoses(view: &ClusterView, server: &Server) -> Vec<Diagnosis> {
     }
     let init_log = server.init.iter().flat_map(|init| &init.log);
     init_log
-        .chain(server.unsolved())
+        .chain(server.unresolved_log())
         .filter(|line| view.is_within(MAX_LOG_AGE, line.time))
         .filter_map(|line| Diagnosis::from_log_line(&line.text))
         .collect()

@@ -29,7 +29,7 @@ pub const CASES: &[Case] = &[
             view.servers[1].agent = Known::default();
             view.servers[2].agent = Known::default();
         },
-        silence_all,
+        make_all_unreachable,
     ),
     (
         "NoLeader",
@@ -116,10 +116,10 @@ pub const CASES: &[Case] = &[
     (
         "LocksWithClients",
         |view| {
-            tuning(view, 0).suspicion_mult = Some(30);
-            tuning(view, 0).alive = Some(4);
+            runtime_config(view, 0).suspicion_mult = Some(30);
+            runtime_config(view, 0).alive = Some(4);
         },
-        |view| tuning(view, 0).suspicion_mult = Some(30),
+        |view| runtime_config(view, 0).suspicion_mult = Some(30),
     ),
 ];
 
@@ -175,9 +175,9 @@ fn replaced_voter(view: &mut ClusterView, node: &str) {
 }
 
 fn consul(view: &mut ClusterView, version: &str, handshake_timeout: &str) {
-    let tuning = tuning(view, 1);
-    tuning.version = version.to_owned();
-    tuning.handshake_timeout = handshake_timeout.to_owned();
+    let runtime_config = runtime_config(view, 1);
+    runtime_config.version = version.to_owned();
+    runtime_config.handshake_timeout = handshake_timeout.to_owned();
 }
 
 fn lose_quorum(view: &mut ClusterView) {
@@ -187,7 +187,7 @@ fn lose_quorum(view: &mut ClusterView) {
 }
 
 #[test]
-fn an_expect_that_is_never_reached_is_named() {
+fn reports_unreachable_bootstrap_expect() {
     let mut view = deploy_server(3);
     never_bootstrapped(&mut view, 5);
     let findings = findings(&view);
@@ -198,7 +198,7 @@ fn an_expect_that_is_never_reached_is_named() {
 }
 
 #[test]
-fn for_ten_minutes_kubernetes_is_quoted_and_no_rescue_is_advised() {
+fn slow_pods_show_events_instead_of_suggesting_rescue() {
     for (created, is_advised) in [
         (JUST_NOW, false),
         (TWO_MINUTES_AGO, false),
@@ -207,7 +207,13 @@ fn for_ten_minutes_kubernetes_is_quoted_and_no_rescue_is_advised() {
         let mut view = deploy_server(3);
         lose_leader(&mut view);
         for number in 1..3 {
-            replace(&mut view, number, created, "ContainerCreating", ATTACHES);
+            replace(
+                &mut view,
+                number,
+                created,
+                "ContainerCreating",
+                ATTACH_FAILED,
+            );
         }
         assert_eq!(reasons(&view)[0], "QuorumLost");
         assert_eq!(advises(&view, RESCUE), is_advised, "{created}");

@@ -72,8 +72,8 @@ pub const CASES: &[Case] = &[
     ),
     (
         "CertificateRejected",
-        |view| disk(view, 1).certificate_end = JUST_NOW.parse().ok(),
-        |view| disk(view, 1).certificate_end = "2026-01-02T00:00:00Z".parse().ok(),
+        |view| disk(view, 1).certificate_expiry = JUST_NOW.parse().ok(),
+        |view| disk(view, 1).certificate_expiry = "2026-01-02T00:00:00Z".parse().ok(),
     ),
     (
         "CertificateEnds",
@@ -87,8 +87,8 @@ pub const CASES: &[Case] = &[
     ),
     (
         "AuthorityEnds",
-        |view| disk(view, 1).authority_end = "2026-03-31T00:00:00Z".parse().ok(),
-        |view| disk(view, 1).authority_end = "2026-04-02T00:00:00Z".parse().ok(),
+        |view| disk(view, 1).ca_expiry = "2026-03-31T00:00:00Z".parse().ok(),
+        |view| disk(view, 1).ca_expiry = "2026-04-02T00:00:00Z".parse().ok(),
     ),
     (
         "DataNotReadable",
@@ -182,7 +182,7 @@ fn probe_fails(view: &mut ClusterView, time: &str) {
 }
 
 #[test]
-fn a_wrong_certificate_costs_one_pod_of_a_cluster_that_works() {
+fn certificate_fix_restarts_one_pod_of_a_healthy_cluster() {
     let deleted = |view: &ClusterView| {
         let fix = findings(view).remove(0).1.fix;
         fix.split_once("delete pod ").unwrap().1.to_owned()
@@ -206,7 +206,7 @@ fn a_wrong_certificate_costs_one_pod_of_a_cluster_that_works() {
 }
 
 #[test]
-fn no_server_may_fail_beside_one_that_stores_nothing() {
+fn server_that_is_not_persisting_reduces_failure_tolerance() {
     let changes: [Change; 2] = [
         |view| view.servers[2].is_stalled = true,
         |view| view.servers[2].disk_wait = Some(10),
@@ -220,7 +220,7 @@ fn no_server_may_fail_beside_one_that_stores_nothing() {
 }
 
 #[test]
-fn a_closed_port_is_found_only_at_a_present_address() {
+fn closed_port_is_reported_only_for_a_current_address() {
     let mut view = deploy_server(3);
     vote_fails(&mut view, "10.244.0.22");
     assert_eq!(reasons(&view), ["NoLeader"]);
@@ -254,8 +254,8 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
     liveness(&mut view, &["consul", "operator", "raft", "list-peers"]);
     probe_fails(&mut view, JUST_NOW);
     assert_eq!(reasons(&view), ["LivenessProbe"]);
-    let said = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
-    known(&mut view.servers[1].events)[0].message = Some(said.to_owned());
+    let message = "Liveness probe failed: Unexpected response code: 403 (Permission denied)";
+    known(&mut view.servers[1].events)[0].message = Some(message.to_owned());
     assert_eq!(reasons(&view), ["ProbeKillsServers", "LivenessProbe"]);
     assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
 }
@@ -263,6 +263,6 @@ fn a_probe_that_needs_a_leader_is_a_cause_only_if_acls_refuse_it() {
 /// Gives server 1 a certificate that expires after `rest`, out of a total `lifetime`.
 fn certificate(view: &mut ClusterView, rest: &str, lifetime: &str) {
     let rest: k8s_openapi::jiff::SignedDuration = rest.parse().unwrap();
-    disk(view, 1).certificate_end = Some(view.now + rest);
+    disk(view, 1).certificate_expiry = Some(view.now + rest);
     disk(view, 1).certificate_lifetime = lifetime.parse().ok();
 }

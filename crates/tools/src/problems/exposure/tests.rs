@@ -18,7 +18,11 @@ fn load_balancer(view: &mut ClusterView) {
 fn with_service(mut spec: Value) -> ClusterView {
     let mut view = deploy_server(3);
     for agent in agents(&mut view) {
-        agent.tuning.as_mut().unwrap().ports_without_certificate = vec![9501];
+        agent
+            .runtime_config
+            .as_mut()
+            .unwrap()
+            .ports_without_certificate = vec![9501];
     }
     let port = json!({"name": "api", "containerPort": 9501});
     view.objects.container.ports = Some(vec![typed(port)]);
@@ -31,7 +35,7 @@ fn with_service(mut spec: Value) -> ClusterView {
 }
 
 #[test]
-fn a_service_is_judged_by_the_port_that_it_reaches() {
+fn service_exposure_depends_on_target_port() {
     let api = json!([{"port": 9501}]);
     let (balancer, ranges) = ("LoadBalancer", "loadBalancerSourceRanges");
     let web = json!({"app": "web"});
@@ -80,7 +84,7 @@ fn a_service_is_judged_by_the_port_that_it_reaches() {
 }
 
 #[test]
-fn an_ingress_is_open_unless_it_asks_for_a_login() {
+fn ingress_is_open_unless_it_requires_authentication() {
     let login = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
     let cases: [(Value, Value, &[Severity]); 4] = [
         (json!({"name": "ui"}), json!({}), &[Error]),

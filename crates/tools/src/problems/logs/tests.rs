@@ -140,7 +140,7 @@ fn same_id(view: &mut ClusterView, member: &str) {
 }
 
 #[test]
-fn a_refused_server_explains_why_it_is_not_ready() {
+fn join_error_explains_unready_server() {
     let found = |not_ready_since: &str| {
         let mut view = deploy_server(3);
         log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.0.2"));
@@ -152,7 +152,7 @@ fn a_refused_server_explains_why_it_is_not_ready() {
 }
 
 #[test]
-fn a_server_without_a_leader_knows_no_tokens() {
+fn unknown_token_is_ignored_without_a_leader() {
     let mut view = deploy_server(3);
     log(&mut view, UNKNOWN_TOKEN);
     assert_eq!(reasons(&view), ["TokenUnknown"]);
@@ -161,7 +161,7 @@ fn a_server_without_a_leader_knows_no_tokens() {
 }
 
 #[test]
-fn what_was_solved_before_the_leader_was_lost_is_not_reported() {
+fn errors_resolved_before_leader_loss_are_ignored() {
     let found = |last: &str| {
         let mut view = deploy_server(3);
         let lines = format!("{}\n{last}", refused("10.244.0.2"));
@@ -174,7 +174,7 @@ fn what_was_solved_before_the_leader_was_lost_is_not_reported() {
 }
 
 #[test]
-fn a_client_that_restarts_again_and_again_is_found() {
+fn reports_crash_looping_client_with_wrong_key() {
     let mut view = deploy_server(3);
     client_with_other_key(&mut view);
     log_at(&mut view, &[TWO_MINUTES_AGO], &refused("10.244.9.9"));
@@ -188,7 +188,7 @@ fn a_client_that_restarts_again_and_again_is_found() {
 }
 
 #[test]
-fn a_sidecar_without_any_secret_is_found_at_once_and_not_restarted() {
+fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
     let mut view = deploy_server(3);
     secure(&mut view);
     let sidecar = json!({"name": "consul", "args": ["consul", "agent"]});

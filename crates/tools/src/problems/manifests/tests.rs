@@ -212,7 +212,7 @@ fn script(view: &mut ClusterView, flags: &str) {
 }
 
 #[test]
-fn serving_is_judged_like_ready() {
+fn serving_probe_is_treated_like_ready() {
     for path in ["/ready", "/serving"] {
         let mut view = deploy_server(3);
         probes_by_http(&mut view, &json!([]));
@@ -244,7 +244,7 @@ fn consuls_image_keeps_no_data_without_arguments() {
 }
 
 #[test]
-fn data_beside_a_persistent_volume_is_an_error() {
+fn data_outside_the_persistent_volume_is_an_error() {
     let cases: [(&[&str], &[Severity]); 5] = [
         (&[r#"-hcl={"data_dir":"/tmp/consul"}"#], &[Error]),
         (&["-hcl", r#"data_dir = "/var/consul""#], &[Error]),

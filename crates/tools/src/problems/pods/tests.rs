@@ -7,7 +7,7 @@ pub const CASES: &[Case] = &[
         "ClusterMarkerRefused",
         |view| all_waiting(view, Reason::ClusterMarkerRefused),
         |view| {
-            view.servers[0].events = Known::Is(vec![convene_warns(Reason::ClusterMarkerRefused)])
+            view.servers[0].events = Known::Is(vec![convene_warning(Reason::ClusterMarkerRefused)])
         },
     ),
     (
@@ -163,9 +163,9 @@ pub const FIXES: &[Fix] = &[
 ];
 
 /// Makes server 1 wait for a volume mount, with the kubelet's Event.
-fn mounts(view: &mut ClusterView, said: &str) {
+fn mounts(view: &mut ClusterView, message: &str) {
     container_waits(view, "ContainerCreating");
-    let message = format!("MountVolume.SetUp failed for volume \"tls\" : {said}");
+    let message = format!("MountVolume.SetUp failed for volume \"tls\" : {message}");
     view.servers[1].events = Known::Is(vec![warning(&message)]);
 }
 
@@ -206,11 +206,11 @@ fn sidecar(view: &mut ClusterView, name: &str) {
 
 /// Records a `ConfigurationUnclear` Event for server 1.
 fn unclear(view: &mut ClusterView) {
-    view.servers[1].events = Known::Is(vec![convene_warns(Reason::ConfigurationUnclear)]);
+    view.servers[1].events = Known::Is(vec![convene_warning(Reason::ConfigurationUnclear)]);
 }
 
 #[test]
-fn a_claim_without_a_volume_is_told_by_its_storage_class() {
+fn unbound_pvc_fix_depends_on_storage_class() {
     let finding = |classes: Value, wanted: Value| {
         let mut view = deploy_server(3);
         unscheduled(
@@ -256,7 +256,7 @@ fn a_claim_without_a_volume_is_told_by_its_storage_class() {
 }
 
 #[test]
-fn a_crash_is_told_by_the_last_lines_of_the_agent() {
+fn crash_finding_quotes_last_log_lines() {
     let mut view = deploy_server(3);
     crash(
         &mut view,
@@ -272,14 +272,14 @@ fn a_crash_is_told_by_the_last_lines_of_the_agent() {
 #[test]
 fn the_line_that_names_the_cause_is_quoted() {
     let trace = "goroutine 1 [running]:\nmain.main()\n\t/consul/main.go:53 +0x1\nexit";
-    for said in [
+    for message in [
         format!("[ERROR] agent: earlier\npanic: CAUSE\n\n{trace}"),
         "[ERROR] agent: Error starting agent:\n  error=\n  | 1 error:\n  | CAUSE\n[INFO] a\nb\nc"
             .into(),
         format!("flag provided but not defined: -CAUSE\nUsage:\n{trace}"),
     ] {
         let mut view = deploy_server(3);
-        crash(&mut view, &said);
+        crash(&mut view, &message);
         let finding = findings(&view).remove(0).1;
         assert!(finding.message.ends_with("CAUSE"), "{finding:?}");
     }
@@ -291,7 +291,7 @@ fn the_line_that_names_the_cause_is_quoted() {
 }
 
 #[test]
-fn a_pod_that_the_leader_has_marked_is_within_reach() {
+fn pod_marked_by_fast_failover_is_still_running() {
     for (reason, is_within_reach) in [("ServerSilent", true), ("", false)] {
         let mut view = deploy_server(3);
         let conditions = json!([
@@ -309,8 +309,8 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
     for (number, reduces) in [(2, true), (1, false)] {
         let mut view = deploy_server(3);
         earlier_one_node(&mut view);
-        let said = "3 node(s) didn't match pod anti-affinity rules";
-        let condition = json!({"type": "PodScheduled", "status": "False", "message": said});
+        let message = "3 node(s) didn't match pod anti-affinity rules";
+        let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
         pod(
             &mut view,
             number,
@@ -322,7 +322,7 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
 }
 
 #[test]
-fn an_init_container_that_waits_is_told_by_its_last_line() {
+fn blocked_init_container_finding_quotes_last_log_line() {
     let mut view = deploy_server(3);
     waiting(&mut view.servers[1], LONG_AGO, Reason::PeerUnknown);
     let init = |name, id| json!({"name": name, "containerID": id, "state": {"running": {}}});
@@ -360,7 +360,7 @@ fn an_init_container_that_waits_is_told_by_its_last_line() {
 }
 
 #[test]
-fn a_low_port_is_not_taken_for_a_file() {
+fn privileged_port_error_is_not_mistaken_for_file_permissions() {
     let mut view = deploy_server(3);
     crash(&mut view, "listen udp 0.0.0.0:53: bind: permission denied");
     assert_eq!(reasons(&view), ["PodNotRunning"]);
@@ -371,20 +371,20 @@ fn a_low_port_is_not_taken_for_a_file() {
 fn only_a_new_pod_in_which_nothing_has_failed_is_slow() {
     let own = "failed for volume \"a\" : secret \"own\" not found";
     let of_secure = "failed for volume \"a\" : secret \"consul-gossip\" not found";
-    for (created, reason, said, is_slow) in [
-        (JUST_NOW, "ContainerCreating", ATTACHES, true),
-        (TWO_MINUTES_AGO, "ContainerCreating", ATTACHES, true),
+    for (created, reason, message, is_slow) in [
+        (JUST_NOW, "ContainerCreating", ATTACH_FAILED, true),
+        (TWO_MINUTES_AGO, "ContainerCreating", ATTACH_FAILED, true),
         (TWO_MINUTES_AGO, "PodInitializing", of_secure, true),
-        (LONG_AGO, "ContainerCreating", ATTACHES, false),
+        (LONG_AGO, "ContainerCreating", ATTACH_FAILED, false),
         (TWO_MINUTES_AGO, "ContainerCreating", own, false),
         (JUST_NOW, "ImagePullBackOff", "", false),
         (JUST_NOW, "CreateContainerConfigError", "", false),
     ] {
         let mut view = deploy_server(3);
         secure(&mut view);
-        replace(&mut view, 1, created, reason, said);
+        replace(&mut view, 1, created, reason, message);
         let found = view.is_slow(&view.servers[1]);
-        assert_eq!(found, is_slow, "{created} {reason} {said}");
+        assert_eq!(found, is_slow, "{created} {reason} {message}");
     }
 }
 
@@ -406,7 +406,7 @@ fn an_init_container_is_slow_unless_it_crashes_or_runs_convene() {
 }
 
 #[test]
-fn a_volume_is_given_up_only_after_ten_minutes_without_a_node() {
+fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
     for (created, is_advised) in [(TWO_MINUTES_AGO, false), (LONG_AGO, true)] {
         let mut view = deploy_server(3);
         replace(&mut view, 1, created, "ContainerCreating", "");
@@ -417,10 +417,10 @@ fn a_volume_is_given_up_only_after_ten_minutes_without_a_node() {
 }
 
 #[test]
-fn nobody_is_told_to_create_what_consul_secure_creates() {
+fn fix_waits_for_objects_that_consul_secure_creates() {
     let mut view = deploy_server(3);
-    let said = "failed for volume \"config\" : configmap \"consul-ca\" not found";
-    replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", said);
+    let message = "failed for volume \"config\" : configmap \"consul-ca\" not found";
+    replace(&mut view, 1, TWO_MINUTES_AGO, "PodInitializing", message);
     assert!(!advises(&view, "component=secure"));
     secure(&mut view);
     assert!(advises(&view, "component=secure"));

@@ -97,7 +97,7 @@ fn inherit(view: &mut ClusterView, name: &str) {
 }
 
 #[test]
-fn a_sidecar_with_consuls_image_is_not_taken_for_the_agent() {
+fn sidecar_with_consul_image_is_not_mistaken_for_the_agent() {
     let image = "hashicorp/consul:1.22.6";
     let mounts = json!([{"name": "data", "mountPath": "/data"}]);
     for sidecar in ["consul snapshot save backup", "consul snapshot agent"] {
@@ -224,7 +224,7 @@ fn a_service_for_applications_gives_plain_consul_no_address() {
 }
 
 #[test]
-fn a_bootstrap_flag_is_found_only_after_init_and_beside_other_servers() {
+fn bootstrap_flag_is_reported_only_with_init_and_multiple_replicas() {
     for (flags, is_found) in [
         ("-bootstrap", true),
         ("-bootstrap-expect=1", true),
@@ -246,7 +246,7 @@ fn a_bootstrap_flag_is_found_only_after_init_and_beside_other_servers() {
 }
 
 #[test]
-fn an_expect_above_the_replicas_is_named() {
+fn reports_expect_above_replicas() {
     for manifest in [RUN, INIT] {
         let mut view = example(manifest, &[ONE]);
         agents(&mut view).for_each(|agent| *agent = Agent::default());
@@ -273,12 +273,15 @@ fn ignored_variables_are_named_without_their_values() {
 }
 
 #[test]
-fn a_missing_token_is_found_with_and_without_the_persons_token() {
+fn missing_token_is_reported_with_and_without_a_user_token() {
     let cases: [(Change, bool); 6] = [
         (|_| (), true),
         // ACLs also hide the agent's config from the user.
         (
-            |view| agents(view).for_each(|agent| (agent.tuning, agent.is_denied) = (None, true)),
+            |view| {
+                agents(view)
+                    .for_each(|agent| (agent.runtime_config, agent.is_denied) = (None, true))
+            },
             true,
         ),
         (|view| inherit(view, "CONSUL_CACERT"), true),
@@ -317,7 +320,7 @@ fn without_a_token_a_rollout_needs_min_ready_seconds() {
 }
 
 #[test]
-fn the_fix_for_a_token_patches_each_container_and_offers_run_where_convene_ends_early() {
+fn token_fix_patches_each_container_and_suggests_run_for_init_and_exec() {
     let exec = [EXEC, BY_COMMAND, HOOK];
     for (manifest, changes, containers, offers_run) in [
         (RUN, &[][..], 1, false),

@@ -102,7 +102,13 @@ fn starting_or_missing_pods_are_no_wiring_mistake() {
     for reason in ["NoServerFound", "PeerUnreachable", "TooFewServers"] {
         let starting = new_cluster(example(RUN, &[]), JUST_NOW);
         let mut pending = new_cluster(example(RUN, &[]), LONG_AGO);
-        replace(&mut pending, 1, LONG_AGO, "ContainerCreating", ATTACHES);
+        replace(
+            &mut pending,
+            1,
+            LONG_AGO,
+            "ContainerCreating",
+            ATTACH_FAILED,
+        );
         for mut view in [starting, pending] {
             report(&mut view, reason);
             assert!(!reasons(&view).contains(&reason), "{reason}");
