@@ -62,7 +62,7 @@ async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Whether the agent was started with the stub HTTP API, and so dropped no entries during replay.
+/// Whether the agent was started with the stand-in API, and so dropped no entries during replay.
 fn has_stub_api(context: &Context) -> bool {
     RunningAgent::find(&context.data.path)
         .and_then(|agent| fs::read(format!("/proc/{}/environ", agent.pid)).ok())

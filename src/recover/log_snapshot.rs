@@ -7,7 +7,7 @@
 //! `convene rescue` (`snapshot-log.sh`) and the runbook's "Use saved data" follow the same steps
 //! but cannot share this code. The script runs in a container without convene, and the runbook's
 //! steps run on an archive, on a workstation that may not be Linux. This version needs no shell,
-//! and its stub HTTP API saves the memory of a third agent.
+//! and its stand-in API saves the memory of a third agent.
 
 use crate::server::cluster::peers_json::{self, SNAPSHOTS};
 use crate::server::context::Context;

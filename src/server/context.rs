@@ -119,8 +119,8 @@ impl Context {
         self.has_stable_address.store(is_stable, Relaxed);
     }
 
-    /// Whether the `advertised` address must be that of the per-Pod Service: convene chose it, and
-    /// it is not a Pod IP.
+    /// Whether the `advertised` address can be inferred to be that of the per-Pod Service: convene
+    /// chose it, and it is not a Pod IP.
     fn is_service_address(&self, advertised: IpAddr) -> bool {
         self.config.advertise == Advertise::Auto && !self.config.pod_ips.contains(&advertised)
     }

@@ -126,8 +126,8 @@ impl ClusterView {
         self.others.get(server)?.log_end
     }
 
-    /// Whether this server can restart now without costing quorum. With one or two voters every
-    /// restart costs it, so waiting helps only if another server is about to become a voter.
+    /// Whether this server can restart now without breaking quorum. With one or two voters every
+    /// restart breaks quorum, so it is allowed unless another server is about to become a voter.
     pub fn allow_restart(&self) -> bool {
         self.are_majority(&self.storing())
             || matches!(self.voters().len(), 1 | 2) && !self.has_joining()

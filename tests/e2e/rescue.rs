@@ -25,7 +25,8 @@ kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 -
   --from-literal=CONSUL_CACERT=/consul/config/ca.pem
 "#;
 
-/// Starts the servers and waits until each has the complete test state.
+/// Starts the servers, writes test data of every kind (the [`WholeState`]), and waits until each
+/// server has all of it.
 fn start(acls: Acls) -> (Servers, WholeState) {
     let servers = Servers::new(if acls == Acls::On { &["tls"] } else { &[] });
     if acls == Acls::On {
@@ -63,6 +64,8 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
     rescue(&servers, &state);
 
+    // Delete all data, so that an empty cluster forms, and restore the rescue's archive into it.
+    // The restore must remove the key `new`.
     servers.kubectl("delete pvc --all --wait=false");
     servers.kubectl("delete pod --all --force --grace-period=0");
     servers.formed(3);
@@ -93,6 +96,7 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
 #[test]
 fn servers_scaled_down_long_ago_rejoin_with_their_data() {
     let (servers, state) = start(Acls::Off);
+    // Take Raft snapshots, so that Consul drops no log entries when the servers restart.
     servers.snapshot_logs();
     // After a week offline, Consul refuses to start and advises deleting the data.
     let old = r#"echo '{"last_seen_unix":1700000000}' >/consul/data/server_metadata.json"#;

@@ -18,8 +18,8 @@ const VALUES: [&str; 3] = [
     "backup.enabled=true,backup.secret=bucket,client.enabled=true,components={openshift,external,locks,no-kubernetes-api,node-address}",
 ];
 
-/// Bases in `deploy/`, with component lists that together cover every change that a component
-/// makes.
+/// The kustomizations to render: a base in `deploy/`, and the components to add to it. Together
+/// they include every patch and resource of the components.
 const KUSTOMIZATIONS: [(&str, &[&str]); 13] = [
     ("server", &[]),
     (
@@ -92,7 +92,7 @@ fn rendered_manifests_pass_strict_validation() {
     }
     let file = servers.directory.path().join("all.json");
     std::fs::write(&file, Vec::from_iter(objects).join("\n")).unwrap();
-    // Cluster-scoped objects may be owned by another test.
+    // `--force-conflicts` is needed because another test may own the cluster-scoped objects.
     servers.kubectl(&format!(
         "apply --server-side --force-conflicts --dry-run=server --validate=strict -f {}",
         file.display()

@@ -1,7 +1,7 @@
 //! Adds convene to the Consul servers in a manifest: `convene inject`.
 //!
 //! Objects are edited as untyped JSON values, because typed structs would drop unknown fields. Only
-//! problem is missing gets added, so the command is idempotent.
+//! what is missing gets added, so the command is idempotent.
 
 // Reading a JSON value by index yields null instead of panicking, and a value's type is known
 // before it is modified. A mutable index inserts a missing key as null, so use one only for

@@ -165,8 +165,8 @@ pub async fn scaled_away(context: &Context, agent: &AgentClient) -> Option<Vec<S
     Some(peers.scaled_away(ordinals(&found)))
 }
 
-/// Returns the voters outside this StatefulSet, if its servers must leave for their sake. Returns
-/// an empty list otherwise, or if that cannot be determined.
+/// Returns the voters outside this StatefulSet, if their quorum shrinks when this StatefulSet's
+/// servers leave. Returns an empty list otherwise, or if that cannot be determined.
 pub async fn external_voters(context: &Context, agent: &AgentClient) -> Vec<RaftServer> {
     let Some(ordinal) = &context.config.ordinal else {
         return Vec::new();

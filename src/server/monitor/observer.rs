@@ -41,6 +41,7 @@ pub struct AgentObserver {
     pub disk: DiskWatcher,
     /// The wall-clock start of this run, for comparison with the timestamps of snapshots.
     pub started: SystemTime,
+    /// The monotonic start of this run. All times in the state are relative to it.
     clock: Instant,
     state: Mutex<MonitorState>,
 }
@@ -80,6 +81,7 @@ impl AgentObserver {
         state
     }
 
+    /// Returns a client for the local agent's HTTP API and server RPC port.
     pub fn local(&self) -> Local {
         let advertise = self.state().address.current();
         Local::new(&self.config, advertise)
@@ -166,8 +168,9 @@ impl AgentObserver {
     async fn query_leader(&self) {
         let result = self.config.agent_client.leader().await;
         let mut answer = answer_of(&result);
-        // Fall back to the server port only if the HTTP API's failure is specific to convene. An
-        // API that times out or refuses connections serves nobody, whatever the port reports.
+        // Fall back to the server RPC port only if the HTTP API may still work for other clients,
+        // as after a rate limit or a TLS error. An API that times out or refuses connections serves
+        // nobody, whatever the port reports.
         if answer.is_unknown()
             && self.config.role == Role::Server
             && let Some(report) = self.local().report().await
@@ -191,6 +194,8 @@ impl AgentObserver {
         self.state().record_voter_check(result);
     }
 
+    /// Checks whether this server can forward requests to the leader. Also detects that Consul has
+    /// dropped a live leader from its server lookup, for which the rules restart the agent.
     async fn query_forwarding(&self) {
         let agent = &self.config.agent_client;
         let error = match agent.reach_leader().await {
@@ -216,8 +221,9 @@ impl AgentObserver {
         self.state().record_forwarding(failure, is_leader_untracked);
     }
 
-    /// Whether the agent's gossip lists the leader as alive. If gossip is blocked, a restarted agent
-    /// would not find the leader either, and could not even serve stale reads.
+    /// Whether the agent's gossip lists the leader as alive. If not, gossip may be blocked and a
+    /// restart would do harm: the agent would still not find the leader, and could no longer serve
+    /// stale reads.
     async fn is_leader_alive(&self) -> bool {
         let leader = self.state().agent.answer().leader().map(|it| it.ip());
         let servers = self.config.agent_client.servers().await;

@@ -42,8 +42,9 @@ use std::time::Duration;
 const REACT_AFTER: Duration = Duration::from_secs(5);
 /// How long a single server may take to elect itself. With Consul's defaults it needs about 7 s.
 const SINGLE_SERVER_ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a log may stay stalled after space was freed. With Consul's default timing, an election
-/// takes up to 10 s, and so does the leader's backoff after a failed write.
+/// How long a log may stay stalled after space was freed, before its WAL segment is assumed to be
+/// sealed and the agent is restarted. With Consul's default timing, an election takes up to 10 s,
+/// and so does the leader's backoff after a failed write.
 const SEALED_AFTER: Duration = Duration::from_secs(15);
 /// How long an agent may fail to reach a healthy cluster before it is restarted. Gossip can take
 /// almost this long to accept a server at a new address.

@@ -81,7 +81,7 @@ impl Monitor {
         let failures = [discovery.hints(config), discovery.failures].concat();
         let failures = failures.join("; ");
         if let Some(cause) = cause {
-            // This reason always has the field, with or without a diagnosis.
+            // Log the `failures` field for `NoServerFound` only, to match the message below.
             let failures = (cause.reason == Reason::NoServerFound).then_some(failures);
             warn!(reason = %cause.reason, failures, "{cause}");
         } else if addresses.is_empty() {

@@ -105,7 +105,7 @@ pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> 
     stats.ok()?.log_end().map(|(_, index)| index)
 }
 
-/// How far a server has applied its log.
+/// Returns the latest indexes in a server's state store, which show how far it has applied its log.
 pub async fn data_end(agent: &AgentClient, server: SocketAddr) -> Option<DataEnd> {
     let request = async { Connection::connect(agent, server).await?.data_end().await };
     timeout(ANSWER_TIMEOUT, request).await.ok()?.ok()

@@ -37,14 +37,18 @@ impl StandIn {
         let bound = if config.binds_ipv6() { "::" } else { "0.0.0.0" };
         Ok(Self {
             address: listener.local_addr().map_err(no_port)?,
+            // `Duration::MAX` disables the connection timeout.
             task: tokio::spawn(serve(listener, Duration::MAX, move |path| {
                 respond(path, bound)
             })),
         })
     }
 
-    /// Opens a stand-in for an ordinary server start. Returns `None` if another process could
-    /// inherit its address and mistake it for the real API.
+    /// Opens a stand-in for an ordinary server start.
+    ///
+    /// The agent finds the stand-in through `CONSUL_HTTP_ADDR`, which a wrapper, a watch or a
+    /// script check would inherit and mistake for the real API. Returns `None` if the command may
+    /// run any of those, for a client, or if no port can be bound.
     pub async fn for_start(command: &AgentCommand, config: &Config) -> Option<Self> {
         if config.role == Role::Client || command.runs_other_programs() {
             report_absence(config);

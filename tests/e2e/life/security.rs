@@ -119,7 +119,7 @@ fn change_and_roll_back(life: &mut Lifecycle) {
         "roll back to three servers",
         Disruption::BriefPause,
         |life| {
-            // The revision of security step 3.
+            // The Helm revision that security step 3 created.
             let revision = [("REVISION", "4")];
             life.servers
                 .run_block("runbook.md", "A bad rollout", "helm rollback", &revision);

@@ -15,7 +15,8 @@ pub enum Violation {
     Destroyed,
     /// 1: The forced leader lacks a write that another disk has.
     ForcedStaleData,
-    /// 1: A step shows a loss without abandoning a disk, or forces a leader without showing a loss.
+    /// 1: The plan warns of data loss for a step that abandons no disk, or forces a leader without
+    /// such a warning.
     WrongLoss,
     /// 2: Disks that can come back on their own could elect a second leader.
     Rival,
@@ -39,7 +40,9 @@ pub enum Violation {
 /// when all servers restart.
 #[derive(Debug, Clone, Copy)]
 pub struct Forecast {
+    /// The damage that occurs along the way, if any.
     pub harm: Option<Harm>,
+    /// Whether a write succeeds after the faults clear, and after the restart.
     works: [bool; 2],
 }
 
@@ -90,6 +93,7 @@ impl RescueWorld {
         })
     }
 
+    /// Attempts a write, and returns whether it was acknowledged.
     fn works(&mut self) -> bool {
         let before = self.acknowledged.len();
         self.write(ALL);
@@ -100,8 +104,9 @@ impl RescueWorld {
         (self.acknowledged.iter()).all(|write| self.servers.iter().any(|it| it.has(*write)))
     }
 
-    /// Whether a server lacks writes, all of which exist only on PVCs that are beyond the replica
-    /// count, no newer than its own disk, and not among its voters.
+    /// Whether server `at` lacks acknowledged writes, but only ones that a rescue cannot know
+    /// about. Those exist only on PVCs that are beyond the replica count, were created no later
+    /// than this server's first start, and are not voters in its Raft configuration.
     pub fn lacks_only_unlisted(&self, at: usize) -> bool {
         let disk = &self.servers[at].disk;
         let unlisted = Vec::from_iter((self.replicas..SERVERS).filter(|it| {
@@ -126,6 +131,8 @@ impl RescueWorld {
         })
     }
 
+    /// Whether server `at` would vote for `candidate` in the place of the Raft peer `peer`, whose
+    /// node ID or address it has.
     fn votes_as(&self, at: usize, peer: &Peer, candidate: &SimDisk) -> bool {
         let server = &self.servers[at];
         let address = if self.setup.keeps_addresses {

@@ -72,6 +72,7 @@ pub fn convene_path<'a>(container: &'a Value, subcommand: &str) -> Option<&'a st
     })
 }
 
+/// Whether a container or an `exec` action runs `convene <subcommand>`.
 pub fn calls(container: &Value, subcommand: &str) -> bool {
     convene_path(container, subcommand).is_some()
 }

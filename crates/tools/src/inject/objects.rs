@@ -1,5 +1,6 @@
-//! Builds the objects that convene needs alongside a StatefulSet. They are those of
-//! `deploy/server` under other names, which an integration test verifies.
+//! Builds the RBAC objects, per-Pod Services and PodDisruptionBudget that convene needs alongside a
+//! StatefulSet. An integration test verifies that they match `deploy/server`, apart from their
+//! names.
 
 use convene_kubernetes::pod::REACHABLE;
 use convene_kubernetes::stateful_set::marker_name;
@@ -12,7 +13,8 @@ const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 /// Builds the objects for one StatefulSet.
 pub struct ObjectBuilder<'a> {
     pub stateful_set: &'a str,
-    /// The Pods to cover, which may be more than the current replicas.
+    /// The names of the Pods that get a per-Pod Service and are listed in the Role. There may be
+    /// more than the current replicas, to allow scaling up.
     pub pods: Vec<String>,
     /// The PVCs that these Pods mount.
     pub claims: Vec<String>,
@@ -41,6 +43,7 @@ impl ObjectBuilder<'_> {
     pub fn role(&self) -> Value {
         const LEASES: &str = "coordination.k8s.io";
         let set = [self.stateful_set.to_owned()];
+        // The names of the cluster marker (a ConfigMap) and of the restart lock (a Lease).
         let marker = [marker_name(self.stateful_set)];
         let lock = [format!("{}-restart", self.stateful_set)];
         let rules = [
@@ -75,7 +78,8 @@ impl ObjectBuilder<'_> {
         })
     }
 
-    /// Returns the per-Pod Services.
+    /// Returns the per-Pod Services. Each also selects on the [`REACHABLE`] label, which a server
+    /// sets to `false` when it shuts down.
     pub fn services(&self) -> impl Iterator<Item = Value> {
         self.pods.iter().map(|pod| {
             json!({

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// The environment variable that enables convene's HTTP probes. Users also set it to declare that a
 /// script which `inject` cannot read already calls convene.
 pub const PROBE_PORT: &str = "CONVENE_PROBE_PORT";
-/// The end of the path of the config file that `convene init` writes.
+/// The config file that `convene init` writes, relative to the data directory.
 pub const AGENT_CONFIG: &str = "convene/agent.json";
 /// The prefix for a container's command.
 const RUN: [&str; 3] = [CONVENE, "run", "--"];
@@ -36,10 +36,12 @@ pub enum Placement {
     Command(Vec<&'static str>),
     /// convene goes in front of the agent in the inline script.
     Script(ScriptEdit),
+    /// The container runs Bitnami's default command, which [`BITNAMI_SCRIPT`] replaces.
     Bitnami,
     /// Without arguments, Consul's image runs `agent -dev`, which persists nothing.
     NoArguments,
-    /// The user must edit the script that this text describes.
+    /// The agent is started by a script that `inject` cannot edit, so the user has to. Holds the
+    /// script's path or a description, for the error message.
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
     NoSigterm,
@@ -77,7 +79,8 @@ impl Placement {
         Self::in_command(container, &command)
     }
 
-    /// Recognizes the agent's container in a Pod whose init container runs `convene init`.
+    /// Like [`Self::find`], for a Pod whose init container runs `convene init`. The agent's command
+    /// then needs no `convene run`, so at most a missing `exec` is added.
     fn after_init(container: &Value, command: &[&str]) -> Option<Self> {
         if let Some(found) = Self::in_script(container, script::exec_agent, Self::AddExec) {
             return Some(found);

@@ -62,7 +62,7 @@ struct Invocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flow {
     Last,
-    /// Other commands follow, if only the `fi` of a conditional.
+    /// Other commands follow, even if that is only the `fi` of a conditional.
     Followed,
     /// It runs in a pipeline, a subshell or the background, so even `exec` keeps the shell.
     Forked,

@@ -155,7 +155,8 @@ impl<'a> ServerSet<'a> {
 
     /// Returns the container that runs `convene init` for this agent.
     fn init_container(&self) -> Option<&'a Value> {
-        // Another container with Consul's image, such as a backup sidecar, is not that agent.
+        // `convene init` is attributed only to the Pod's main container, not to another one with
+        // Consul's image, such as a backup sidecar.
         init_container(&self.set["spec"]["template"]["spec"])
             .filter(|_| self.form == Form::Init && self.is_main_container())
     }

@@ -389,7 +389,8 @@ impl Blocker {
         })
     }
 
-    /// Overrides how long to wait, and what is needed if the wait times out.
+    /// Sets how many seconds the rescue waits for this blocker to clear, and the [`Needs`] that
+    /// determines the exit code if it does not.
     pub(super) fn with_timeout(self, seconds: i64, needs: Needs) -> Self {
         Self {
             needs,

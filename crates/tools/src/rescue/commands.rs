@@ -25,7 +25,7 @@ const AGENT_PID: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")
 const AND: &str = " &&\n       ";
 /// The container name in a helper Pod, which mounts a server's volume.
 const HELPER_CONTAINER: &str = "rescue";
-/// The deadlines of a helper Pod in seconds: for changing a file, and for saving the data.
+/// How long a helper Pod may run: for changing a file, and (below) for saving the data.
 const CHANGE_DEADLINE_SECS: u32 = 60;
 const SAVE_DEADLINE_SECS: u32 = 3600;
 /// Writes the `raft` directory to stdout as a tar archive. It is not compressed, because `gzip` is

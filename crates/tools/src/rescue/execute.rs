@@ -27,8 +27,8 @@ const MAX_ATTEMPTS: usize = 5;
 /// The exit code of `kubectl exec` when the container terminates, which is expected after a command
 /// kills the agent.
 const KILLED: i32 = 137;
-/// The exit code of `snapshot-log.sh` when it could not start an agent, and so never tried the
-/// copy.
+/// The exit code of `snapshot-log.sh` when it could not start an additional agent, and so never
+/// tried to recover the copy of the log.
 const NO_SECOND_AGENT: i32 = 69;
 /// How long a download may stall before it is considered over. A corrupt archive has no end marker
 /// to wait for.

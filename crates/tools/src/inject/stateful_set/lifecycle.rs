@@ -1,4 +1,5 @@
-//! Configures the probes and the preStop hook of the agent's container for its form.
+//! Configures the probes and the preStop hook of the agent's container, depending on how the Pod
+//! runs convene (its [`Form`]).
 
 use super::{ServerSet, liveness};
 use crate::inject::form::{Form, calls, flag, pre_stop, variable, words};

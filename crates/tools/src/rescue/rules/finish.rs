@@ -216,9 +216,11 @@ pub fn untracked(situation: &Situation) -> RuleResult {
     })))
 }
 
-/// Creates a management token, through a reset file on the leader's disk, if none was provided.
-/// Consul's DNS keeps returning a replaced server, and ACLs prevent checking for that. Not needed
-/// with convene, which cleans up after lost servers itself.
+/// After forcing a leader or adopting data, creates a management token if ACLs deny requests and
+/// the operator provided none. It uses the ACL reset file on the leader's disk.
+///
+/// The token is needed to find stale catalog entries of replaced servers, which Consul's DNS would
+/// keep returning. A leader that runs convene removes those itself, so it is skipped.
 pub fn reset_token(situation: &Situation) -> RuleResult {
     let is_denied = situation.view.leader().is_some_and(|leader| {
         !leader.uses_convene() && leader.agent.get().is_some_and(|agent| agent.is_denied)

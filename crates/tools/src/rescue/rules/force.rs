@@ -119,7 +119,8 @@ fn space_blocker(chosen: &Server) -> Option<Blocker> {
 }
 
 /// Returns a step that checks the preconditions of `convene recover` before intact data is moved
-/// aside. Skipped while data declared lost is still in place, because that command would count it.
+/// aside. Skipped while data that was declared lost is still in place, because `convene recover`
+/// would treat that data as intact.
 fn check_recovery(
     situation: &Situation,
     chosen: &Server,

@@ -56,7 +56,8 @@ fn rejected_key_split<'a>(situation: &Situation<'a>) -> Option<KeySplit<'a>> {
     is_refused.then_some(split)
 }
 
-/// Joins isolated servers to the hub, which is the server with the best data.
+/// Joins isolated servers to the hub: the server with the most current data, or else the first one
+/// whose agent responds.
 pub fn join(situation: &Situation) -> RuleResult {
     let view = situation.view;
     let Some((hub, _)) = view.best().or(view.agents().next()) else {

@@ -18,7 +18,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         .iter()
         .filter(|server| server.revision.is_some())
         .partition(|server| server.revision == rollout.newest);
-    // The last change may be the rescue's own.
+    // Never roll back the rescue's own correction of `bootstrap_expect`.
     if new.iter().all(|server| situation.is_declared_lost(server))
         || new.iter().any(|server| view.votes(server))
         || situation.history.has_milestone(Milestone::Expect)

@@ -1,4 +1,5 @@
-//! The input to every rule: the view, the request and the history.
+//! The input to every rescue rule: the observed cluster state, the operator's options, and what
+//! this rescue has done so far.
 
 use crate::cluster::loss::Data;
 use crate::cluster::{ClusterView, PodState, Server, Voter, names};
@@ -46,6 +47,7 @@ impl<'a> Situation<'a> {
         }
     }
 
+    /// Returns whether a server's data is present, lost or unknown, taking `--lost` into account.
     pub fn data(&self, server: &Server) -> Data {
         self.view.data(server, &self.declared_lost)
     }
@@ -68,8 +70,8 @@ impl<'a> Situation<'a> {
             .collect()
     }
 
-    /// Returns the servers with data that this run has not saved yet, including those with a Raft
-    /// directory whose agent does not report data.
+    /// Returns the servers whose data this run has not backed up yet. This includes a server whose
+    /// agent is down or unresponsive, if its disk has a Raft directory.
     pub fn unsaved(&self) -> Vec<&'a Server> {
         self.view
             .all()
@@ -101,8 +103,9 @@ impl<'a> Situation<'a> {
         is_majority(present.count(), voters.len())
     }
 
-    /// Sets the loss of a step that starts the servers in `unread`. If there is no leader, they
-    /// will take part in an election before their logs have been compared.
+    /// Marks a step that starts servers as possibly losing writes, unless the cluster accepts
+    /// writes. Those servers will take part in an election before their logs have been compared.
+    /// `unread` holds their names, formatted for the message, and is empty if there are none.
     pub fn with_start_risk(&self, step: RescueStep, unread: &str) -> RescueStep {
         if unread.is_empty() || self.view.accepts_writes() {
             return step;
@@ -112,7 +115,8 @@ impl<'a> Situation<'a> {
         )))
     }
 
-    /// Whether enough time for an election has passed since the last leader or action.
+    /// Whether [`ELECTION_TIMEOUT`] has passed since a leader was last seen and since the last
+    /// action.
     pub fn is_election_over(&self) -> bool {
         let since = self.history.leader_seen_at.max(self.history.last_action_at);
         !self.view.is_within(ELECTION_TIMEOUT, since)
@@ -195,6 +199,8 @@ impl<'a> Situation<'a> {
             "Restore access to their data.".to_owned()
         };
         let blocker = Blocker::needs_operator(problem, advice);
+        // A running server may still respond, so wait for it. If even its disk could not be
+        // inspected, report a lack of access rather than a decision for the operator.
         let mut unresponsive = unknown
             .iter()
             .filter(|server| server.state == PodState::Running && !server.is_empty());

@@ -74,7 +74,8 @@ pub fn save_stopped(situation: &Situation, steps: &[RescueStep]) -> Vec<RescueSt
 fn starts_unread(view: &ClusterView, action: &Action, server: &Server) -> bool {
     match action {
         _ if view.accepts_writes() => false,
-        // A single server meets no other log, and is saved as soon as it is running.
+        // A single server has no peer that could overwrite its log, and is saved as soon as it is
+        // running.
         Action::Scale(replicas @ 2..) => {
             (view.first_ordinal..view.first_ordinal + replicas).contains(&server.ordinal)
         }
