@@ -70,9 +70,10 @@ impl<'a> WaitReporter<'a> {
         let path = path.display();
         let command = match &config.namespace {
             None => format!("touch {path}"),
-            // convene's image has no `touch`.
+            // convene's image has no `touch`. The `restricted` profile would refuse to run busybox
+            // in a Pod without `runAsUser`.
             Some(namespace) if config.container == Container::Init => format!(
-                "kubectl debug --namespace={namespace} {} --profile=restricted --image=busybox \
+                "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
                  --target=INIT_CONTAINER -- touch /proc/1/root{path}",
                 config.pod_name
             ),
@@ -83,7 +84,7 @@ impl<'a> WaitReporter<'a> {
         };
         format!(
             ". To end this wait and start the agent now, which can lose writes but forms no new \
-             cluster, run: {command}"
+             cluster (see docs/runbook.md#a-pod-waits), run: {command}"
         )
     }
 
