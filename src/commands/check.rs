@@ -25,11 +25,14 @@ use k8s_openapi::api::core::v1::Pod;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
-/// How long the whole probe may take. Kubernetes ends a probe after 5 s.
+/// The default time budget of a probe, which fits into a `timeoutSeconds` of 5.
 const TIMEOUT: Duration = Duration::from_secs(4);
+const CONFIRM_TIMED_OUT: &str = "timed out recording that the server is ready; the next probe \
+    retries. If this persists, raise the readiness probe's timeoutSeconds";
 /// How long the Kubernetes API may take to return a token. The probe then continues without one.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to record that the server is ready, if it runs without `convene run`.
@@ -54,8 +57,9 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
                 // If this fails or takes too long, the next probe tries again.
-                let _ =
-                    timeout_at(begun + TIMEOUT, confirm(config, state.unwrap_or_default())).await;
+                confirm(config, state.unwrap_or_default(), begun)
+                    .await
+                    .unwrap_or_else(|_| warn!("{CONFIRM_TIMED_OUT}"));
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -145,40 +149,89 @@ async fn rejoin(config: Config) {
     }
 }
 
-async fn confirm(config: Config, state: State) {
+/// Releases the restart lock and records that the server is ready, within the time budget of the
+/// probe that started at `begun`. After a failure, the next probe starts over.
+async fn confirm(config: Config, state: State, begun: Instant) -> Result<(), Elapsed> {
     let is_recent =
         DataDir::open(&config.data_dir).is_ok_and(|data| data.state_is_recent(CONFIRM_INTERVAL));
-    // A ready server has a leader, which cancels a `convene recover` at once.
+    // A ready server has a leader, so a pending `convene recover` must be cancelled immediately.
     let is_done = state.in_cluster && !state.restarting && state.recovery.is_none();
     if config.role == Role::Client || is_done && is_recent {
-        return;
+        return Ok(());
     }
-    let Ok(context) = Context::new(config).await else {
-        return;
+    let Ok(context) = timeout_at(begun + TIMEOUT, Context::new(config)).await? else {
+        return Ok(());
     };
-    // `convene run` holds this lock, and itself records that the server is ready.
+    // `convene run` holds this lock and records readiness itself.
     let Ok(Some(_lock)) = context.data.try_lock() else {
-        return;
+        return Ok(());
     };
-    // A Pod that is being deleted stays ready while `convene leave` runs, and must keep the restart
-    // lock meanwhile.
-    if may_be_deleted(&context).await {
-        return;
-    }
-    match confirm_ready(&context).await {
+    let own_pod = context.kube.get::<Pod>(&context.config.pod_name);
+    let budget = match timeout_at(begun + TIMEOUT, own_pod).await? {
+        Ok(Some(own)) if !pod::is_terminating(&own) => time_budget(&own),
+        // Without RBAC permissions there is no restart lock.
+        Err(error) if error.is_forbidden() => TIMEOUT,
+        // A terminating Pod stays ready while `convene leave` runs, and must keep the restart lock.
+        _ => return Ok(()),
+    };
+    match timeout_at(begun + budget, confirm_ready(&context)).await? {
         Ok(()) => context.data.touch_state(),
         Err(error) => warn!(
             "could not record yet that the server is ready: {}; the next probe tries again",
             chain(&error)
         ),
     }
+    Ok(())
 }
 
-/// Whether this Pod is being deleted, or the Kubernetes API fails. Without the right to ask, there
-/// is no restart lock to keep.
-async fn may_be_deleted(context: &Context) -> bool {
-    match context.kube.get::<Pod>(&context.config.pod_name).await {
-        Ok(found) => found.is_none_or(|found| pod::is_terminating(&found)),
-        Err(error) => !error.is_forbidden(),
+/// Returns how long `check ready` may run in this Pod: 1 s less than the shortest timeout of the
+/// probes that run it, but at least [`TIMEOUT`]. With a fixed budget, a slow API server or a
+/// throttled CPU would make every probe time out at the same step.
+fn time_budget(pod: &Pod) -> Duration {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let seconds = containers
+        .flat_map(|it| [&it.startup_probe, &it.readiness_probe, &it.liveness_probe])
+        .flatten()
+        .filter_map(|probe| {
+            let command = probe.exec.as_ref()?.command.as_ref()?.join(" ");
+            command
+                .contains("check ready")
+                .then_some(probe.timeout_seconds?)
+        })
+        .min();
+    let seconds = seconds
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .unwrap_or_default();
+    Duration::from_secs(seconds.saturating_sub(1)).max(TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn time_budget_follows_the_shortest_check_ready_probe() {
+        let probe = |command: &str, seconds: i32| json!({"exec": {"command": Vec::from_iter(command.split(' '))}, "timeoutSeconds": seconds});
+        let ready = |seconds| probe("/convene/convene check ready", seconds);
+        for (readiness, startup, expected) in [
+            (Value::Null, Value::Null, 4),
+            (ready(1), Value::Null, 4),
+            (ready(5), Value::Null, 4),
+            (ready(30), Value::Null, 29),
+            (ready(30), ready(10), 9),
+            (ready(30), probe("convene check live", 5), 29),
+            (probe("./ready.sh", 30), Value::Null, 4),
+            (
+                json!({"httpGet": {"port": 8510}, "timeoutSeconds": 30}),
+                Value::Null,
+                4,
+            ),
+        ] {
+            let container =
+                json!({"name": "consul", "readinessProbe": readiness, "startupProbe": startup});
+            let pod = serde_json::from_value(json!({"spec": {"containers": [container]}})).unwrap();
+            assert_eq!(time_budget(&pod).as_secs(), expected, "{container}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use crate::common::commands::init;
 use crate::common::fake_agent::{ALONE, agent, fake};
 use crate::common::mock_agent::{healthy, serve_agent};
+use crate::common::setup::{MARKER, one, set_probe_timeout};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -288,6 +289,32 @@ fn a_healthy_voter_is_ready_while_the_kubernetes_api_hangs() {
     // Kubernetes waits 5 s for the answer to a probe. Without the API, the probe takes as long as
     // this machine is slow.
     assert!(took[1] < took[0] + Duration::from_secs(5), "{took:?}");
+}
+
+/// Writing the cluster marker takes 5 s, as behind a slow admission webhook.
+#[test]
+fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
+    for (timeout_seconds, is_recorded) in [(5, false), (60, true)] {
+        let (kubernetes, mut server) = one();
+        let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
+        assert_eq!(init(&mut server, &ALONE, &command), 0);
+        serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
+        set_probe_timeout(&kubernetes, &server, timeout_seconds);
+        let slow = kubernetes.at(SocketAddr::new(new_ip(), 6443), |api, request| {
+            if request.method != "GET" && request.path.contains("/configmaps") {
+                std::thread::sleep(Duration::from_secs(5));
+            }
+            Some(api.answer(request))
+        });
+        server.in_kubernetes(&slow);
+        // On a busy machine, a probe can time out before it has read its Pod.
+        server.until("a probe that reaches the write", || {
+            probe_says(&server, 0, "ready");
+            (!is_recorded || kubernetes.get(MARKER)["data"]["formed"] == "true").then_some(())
+        });
+        let restarting = &server.json("convene/state.json")["restarting"];
+        assert_eq!(*restarting, !is_recorded, "{timeout_seconds}");
+    }
 }
 
 #[test]

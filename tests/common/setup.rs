@@ -71,6 +71,14 @@ pub fn start(server: &mut Server, consul: &Path) {
     start_with(server, consul, &[], &[]);
 }
 
+/// Gives a server's Pod a `convene check ready` probe with this `timeoutSeconds`.
+pub fn set_probe_timeout(kubernetes: &Kubernetes, server: &Server, seconds: u32) {
+    let command = ["convene", "check", "ready"];
+    let probe = json!({"exec": {"command": command}, "timeoutSeconds": seconds});
+    let spec = json!({"containers": [{"name": "consul", "readinessProbe": probe}]});
+    kubernetes.apply(&format!("pods/{}", server.name), json!({"spec": spec}));
+}
+
 pub fn scale(kubernetes: &Kubernetes, replicas: u32) {
     kubernetes.apply(SET, json!({"spec": {"replicas": replicas}}));
 }

@@ -6,7 +6,8 @@ use crate::common::cluster::{
 };
 use crate::common::fake_agent::ALONE;
 use crate::common::setup::{
-    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale, start,
+    LOCK, MARKER, SET, delete, delete_all, form, formed, installed, owners, scale,
+    set_probe_timeout, start,
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -495,7 +496,9 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
         (true, true, false, None, true),
         (true, true, true, None, false),
     ] {
-        let (_kubernetes, [mut server]) = installed(GRACE_PERIOD);
+        let (kubernetes, [mut server]) = installed(GRACE_PERIOD);
+        // On a busy machine, the default of 4 s is not enough to record readiness.
+        set_probe_timeout(&kubernetes, &server, 120);
         let mut command = server.consul(&consul, &["-server"]);
         command.extend(more.map(str::to_owned));
         command.extend(has_acls.then(acls));
