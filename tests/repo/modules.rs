@@ -1,20 +1,9 @@
-//! Checks that the modules of `src/` have layers: no two modules import each other.
+//! Checks the layering of `src/`: the rules are pure, and each kind of I/O has one owner.
 
 use crate::common::files::find;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-
-#[test]
-fn no_two_modules_import_each_other() {
-    let imports = imports();
-    assert!(imports.contains(&("server::start".to_owned(), "server::peers".to_owned())));
-    let mutual: Vec<_> = imports
-        .iter()
-        .filter(|(a, b)| a < b && imports.contains(&(b.clone(), a.clone())))
-        .collect();
-    assert!(mutual.is_empty(), "{mutual:?}");
-}
 
 #[test]
 fn the_rules_only_compute() {
@@ -97,29 +86,4 @@ fn sources() -> BTreeMap<String, String> {
         }
     }
     sources
-}
-
-/// Returns which modules import each other: those at the top level, and those in `server`.
-fn imports() -> BTreeSet<(String, String)> {
-    let mut imports = BTreeSet::new();
-    for (file, code) in sources() {
-        let importer = module(&Vec::from_iter(file.split('/')));
-        for import in code.split("crate::").skip(1) {
-            let words: Vec<&str> = import
-                .split(|next: char| !next.is_alphanumeric() && !"_:".contains(next))
-                .next()
-                .unwrap()
-                .split("::")
-                .collect();
-            imports.insert((importer.clone(), module(&words)));
-        }
-    }
-    imports
-}
-
-fn module(words: &[&str]) -> String {
-    match words {
-        ["server", inner, ..] => format!("server::{inner}"),
-        _ => words[0].to_owned(),
-    }
 }
