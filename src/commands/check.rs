@@ -1,10 +1,10 @@
-//! `convene check ready|live|joined`, for an exec probe. It prints the result and the reason in one
-//! line. Exit code 0 for yes, 1 for no.
+//! `convene check ready|live|joined`, used as an exec probe. Prints the result and its reason on
+//! one line, and exits with 0 if the check passes or 1 if it fails.
 //!
-//! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock,
-//! and records that the server is ready (`server::cluster::confirm`). It does that after each
-//! start, and then every five minutes. If a server sees no leader, `check ready` makes it join the
-//! others (`server::rejoin`), and logs any wiring mistake that it finds (`server::wiring`).
+//! If Consul runs without `convene run`, a successful `check ready` also releases the restart lock
+//! and records readiness (`server::cluster::confirm`), after each start and then every five
+//! minutes. If a server reports no leader, `check ready` joins it to its peers (`server::rejoin`)
+//! and logs any wiring mistake (`server::wiring`).
 
 use super::started;
 use crate::cli::CheckArgs;
@@ -41,7 +41,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(300);
 pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let begun = Instant::now();
     let (mut config, state) = started(&args.data_dir)?;
-    // With ACLs, Consul says only for a token whether this server votes.
+    // With ACLs, Consul reports voter status only to requests that carry a token.
     if args.what == Probe::Ready
         && config.chart_secret().is_some()
         && let Ok(Ok(context)) = timeout(TOKEN_TIMEOUT, Context::new(config.clone())).await
@@ -56,7 +56,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
         Ok(line) => {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
-                // If this fails or takes too long, the next probe tries again.
+                // After a failure or timeout, the next probe retries.
                 confirm(config, state.unwrap_or_default(), begun)
                     .await
                     .unwrap_or_else(|_| warn!("{CONFIRM_TIMED_OUT}"));
@@ -106,7 +106,8 @@ async fn answer(what: Probe, observer: &AgentObserver) -> Result<String, Failure
     Ok(line)
 }
 
-/// The age of Consul's files says how long the log has stood still.
+/// Whether the Raft log is stalled behind the leader's. The modification time of Consul's files
+/// shows how long it has not advanced.
 async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bool {
     let is_still = || {
         let age = data.last_raft_write().and_then(|time| time.elapsed().ok());
@@ -115,7 +116,7 @@ async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bo
     if !is_still() {
         return false;
     }
-    // A healthy server must not wait for a silent follower.
+    // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
     let leaders = port::report(&local.agent, leader, port::ANSWER_TIMEOUT).await;
     if local.report().await.and_then(|own| own.log_end) >= leaders.and_then(|it| it.log_end) {
         return false;
@@ -124,7 +125,7 @@ async fn is_left_behind(local: &Local, leader: SocketAddr, data: &DataDir) -> bo
     if view.position() != Position::Behind || !view.majority_keeps_up() {
         return false;
     }
-    // An idle cluster may have got a write just now.
+    // An idle cluster may have just received a write, so allow time for replication.
     sleep(REPLICATION_TIME).await;
     is_still()
 }
@@ -133,7 +134,7 @@ async fn rejoin(config: Config) {
     let Ok(context) = Context::new(config).await else {
         return;
     };
-    // `convene run` holds this lock, and searches itself.
+    // `convene run` holds this lock and runs discovery itself.
     let Ok(Some(_lock)) = context.data.try_lock() else {
         return;
     };
