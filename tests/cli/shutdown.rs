@@ -48,8 +48,11 @@ impl Terminating {
             counter.fetch_add(usize::from(request.path.ends_with(NAME)), SeqCst);
             Some(api.answer(request))
         });
+        // A snapshot of another test in the shared temporary directory would mask a stall.
+        let temp_dir = server.file("").display().to_string();
         server
             .in_kubernetes(&counting)
+            .set("TMPDIR", &temp_dir)
             .set("CONSUL_HTTP_ADDR", &address.to_string());
         let this = Self {
             kubernetes,

@@ -15,6 +15,8 @@ pub struct Observation {
     pub down: Servers,
     /// The recent snapshots in this server's data directory.
     pub snapshots: Vec<Snapshot>,
+    /// Whether Consul's temporary directory holds a snapshot that is being saved or restored.
+    pub has_temp_snapshot: bool,
 }
 
 /// What is known about the other servers of this StatefulSet.

@@ -7,10 +7,9 @@ use super::{POLL_INTERVAL, Shutdown};
 use crate::server::cluster::remove::scaled_away;
 use crate::server::context::Context;
 use crate::server::gossip;
-use crate::server::observe::{port, replicas};
+use crate::server::observe::{port, replicas, temp_snapshot};
 use crate::server::peers::discover;
 use crate::server::view::{ClusterView, Commits, Replicas, Servers};
-use crate::volume::Snapshot;
 use convene_consul::Member;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_kubernetes::{Error, pod};
@@ -44,13 +43,20 @@ impl Shutdown<'_> {
             self.pending_leave(&cluster),
             self.down_voters(&cluster)
         );
+        let oldest = SystemTime::now() - MAX_SNAPSHOT_AGE;
         Observation {
             cluster,
             siblings,
             pending_leave,
             is_uninstalled,
             down,
-            snapshots: self.recent_snapshots(),
+            snapshots: self
+                .context
+                .data
+                .snapshots_since(oldest)
+                .unwrap_or_default(),
+            has_temp_snapshot: self.looks_for_stall()
+                && temp_snapshot::size(&std::env::temp_dir(), oldest).is_some(),
         }
     }
 
@@ -73,12 +79,6 @@ impl Shutdown<'_> {
             .iter()
             .map(async |voter| (!port::accepts(*voter).await).then_some(*voter));
         join_all(probes).await.into_iter().flatten().collect()
-    }
-
-    fn recent_snapshots(&self) -> Vec<Snapshot> {
-        let oldest = SystemTime::now() - MAX_SNAPSHOT_AGE;
-        let snapshots = self.context.data.snapshots_since(oldest);
-        snapshots.unwrap_or_default()
     }
 
     async fn cluster(&self) -> ClusterView {

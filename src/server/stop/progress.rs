@@ -156,8 +156,7 @@ impl ShutdownProgress {
         if !cluster.allow_restart() && (self.last_lag.is_some() || !cluster.behind().is_empty()) {
             self.last_lag = Some(now);
         }
-        self.stall
-            .update(cluster, &observed.down, &observed.snapshots, now);
+        self.stall.update(&observed, now);
         self.observed = observed;
     }
 

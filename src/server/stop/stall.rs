@@ -9,8 +9,8 @@
 //! - Another server that leads and is blocked. A follower cannot tell a hung disk from a snapshot
 //!   restore there, and restarting the follower would fix neither.
 
-use crate::server::view::{ClusterView, Commits, Servers};
-use crate::volume::Snapshot;
+use super::observation::Observation;
+use crate::server::view::Commits;
 use convene_consul::rpc::LogEnd;
 use std::time::Duration;
 
@@ -43,22 +43,15 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Records an observation. `down` lists the voters that accept no connections, and `snapshots`
-    /// the recent snapshots in this server's data directory.
-    pub fn update(
-        &mut self,
-        cluster: &ClusterView,
-        down: &Servers,
-        snapshots: &[Snapshot],
-        now: Duration,
-    ) {
+    pub fn update(&mut self, observed: &Observation, now: Duration) {
+        let cluster = &observed.cluster;
         self.is_stalled = false;
         let Some(own_end) = cluster.log_end else {
             return;
         };
         let own_stall = Unchanged::track(&mut self.own_log, own_end, now);
-        match cluster.commits(down) {
-            Commits::StalledAt(end) if !is_snapshot_in_progress(snapshots, end.min(own_end)) => {
+        match cluster.commits(&observed.down) {
+            Commits::StalledAt(end) if !is_snapshot_in_progress(observed, end.min(own_end)) => {
                 let stall = Unchanged::track(&mut self.majority_log, end, now);
                 self.is_stalled = if cluster.leads() {
                     stall >= LEADER_TIMEOUT
@@ -79,8 +72,10 @@ impl StallDetector {
 
 /// Whether a snapshot is incomplete, or lies beyond `end`. An ordinary snapshot covers only
 /// committed entries, so one beyond the stalled log is still being restored or installed.
-fn is_snapshot_in_progress(snapshots: &[Snapshot], end: LogEnd) -> bool {
-    snapshots
-        .iter()
-        .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > end)
+fn is_snapshot_in_progress(observed: &Observation, end: LogEnd) -> bool {
+    observed.has_temp_snapshot
+        || observed
+            .snapshots
+            .iter()
+            .any(|snapshot| snapshot.is_partial || (snapshot.term, snapshot.index) > end)
 }

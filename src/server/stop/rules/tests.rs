@@ -596,7 +596,9 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         .into_iter()
         .chain((0..15).map(|round| (round * 8, trickles)))
         .collect();
-    let cases: [(_, &[_]); 9] = [
+    let uploading: Change = |it| it.has_temp_snapshot = true;
+    let cases: [(_, &[_]); 10] = [
+        ("snapshot upload", &[idle, sick, (0, uploading)]),
         ("idle follower", &[idle, (0, ONE_IS_DOWN), (0, down)]),
         (
             "idle leader",
