@@ -1,6 +1,6 @@
 //! Tests servers with per-Pod Services in a cluster with ACLs, where convene has no token.
 
-use crate::common::cluster::{start_with, until_all_ready, until_ready};
+use crate::common::cluster::{start_with, until_ready};
 use crate::common::commands::{init, start_agent};
 use crate::common::fake_agent::write_file;
 use crate::common::setup::{delete, installed, scale};
@@ -34,7 +34,7 @@ fn only_a_scale_down_leaves_under_run_exec_and_init() {
     let command = with_init.consul(&consul, &["-server", ACLS]);
     assert_eq!(init(with_init, &[], &command), 0);
     start_agent(with_init, &command);
-    until_all_ready(&servers);
+    servers.iter().for_each(until_ready);
 
     let [first, with_run, with_init, with_exec] = &mut servers;
     let peers = || first.get("/v1/status/peers").as_array().unwrap().len();
