@@ -14,7 +14,7 @@ use support::rpc::serve_peer;
 use support::server::{Server, new_ip};
 
 /// How Consul refuses a token that it does not know, and one that lacks a right.
-const UNKNOWN: &str = "ACL not found";
+const UNKNOWN_TOKEN: &str = "ACL not found";
 
 const DENIED: &str = "Permission denied";
 
@@ -27,17 +27,17 @@ fn server() -> (Server, SocketAddr) {
 }
 
 #[track_caller]
-fn says(server: &mut Server, what: &str, code: i32, begin: &str) {
+fn assert_check(server: &mut Server, what: &str, code: i32, prefix: &str) {
     let before = server.output().len();
     server.spawn(server.convene(["check", what]));
     assert_eq!(server.end(), code, "{what}: {}", server.output());
     let line = server.output().split_off(before);
-    assert!(line.starts_with(begin), "{what}: {line}");
+    assert!(line.starts_with(prefix), "{what}: {line}");
 }
 
 #[test]
 fn a_server_is_ready_as_a_healthy_voter() {
-    for (path, key, value, code, begin) in [
+    for (path, key, value, code, prefix) in [
         ("/v1/status/leader", "", json!("127.0.0.1:8300"), 0, "ready"),
         ("/v1/status/leader", "", json!(""), 1, "NoLeader"),
         (
@@ -63,25 +63,25 @@ fn a_server_is_ready_as_a_healthy_voter() {
         ),
     ] {
         let (mut server, address) = server();
-        let mut answers = healthy(&server);
-        *answers[path].pointer_mut(key).unwrap() = value;
-        serve_agent(address, answers);
-        says(&mut server, "ready", code, begin);
+        let mut responses = healthy(&server);
+        *responses[path].pointer_mut(key).unwrap() = value;
+        serve_agent(address, responses);
+        assert_check(&mut server, "ready", code, prefix);
     }
 }
 
 #[test]
 fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
-    for (own, leaders, code, begin) in [
-        (UNKNOWN, None, 1, "NotCaughtUp"),
-        (UNKNOWN, Some(DENIED), 1, "NotCaughtUp"),
+    for (local, on_leader, code, prefix) in [
+        (UNKNOWN_TOKEN, None, 1, "NotCaughtUp"),
+        (UNKNOWN_TOKEN, Some(DENIED), 1, "NotCaughtUp"),
         // The token does not exist yet, or lacks rights. No wait would change that.
-        (UNKNOWN, Some(UNKNOWN), 0, "ready"),
+        (UNKNOWN_TOKEN, Some(UNKNOWN_TOKEN), 0, "ready"),
         (DENIED, Some(DENIED), 0, "ready"),
     ] {
         let server = started();
-        serve_with_acls(&server, healthy(&server), own, leaders);
-        probe_says(&server, code, begin);
+        serve_with_acls(&server, healthy(&server), local, on_leader);
+        assert_ready_probe(&server, code, prefix);
     }
 }
 
@@ -89,21 +89,21 @@ fn a_server_is_not_ready_while_only_its_leader_knows_the_token() {
 #[test]
 fn a_server_with_acls_is_ready_beside_a_leader_without() {
     let server = started();
-    let answers = healthy(&server);
+    let responses = healthy(&server);
     serve(SocketAddr::new(server.ip, 8500), move |request| {
         Some(match request.path.as_str() {
-            "/v1/agent/self" => (403, json!(UNKNOWN)),
+            "/v1/agent/self" => (403, json!(UNKNOWN_TOKEN)),
             "/v1/acl/token/self" => (500, json!("rpc error making call: ACL support disabled")),
-            path => (200, answers[path].clone()),
+            path => (200, responses[path].clone()),
         })
     });
-    probe_says(&server, 0, "ready");
+    assert_ready_probe(&server, 0, "ready");
 }
 
 #[test]
 fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
     // Where the server's own log ends, and where the leader's does. `None` if nothing answers.
-    for (own, leaders, code, begin) in [
+    for (local, on_leader, code, prefix) in [
         (Some(8), Some(9), 1, "NotCaughtUp"),
         (Some(9), Some(9), 0, "ready"),
         // What is unknown must not keep a server unready for ever.
@@ -112,15 +112,15 @@ fn without_a_token_a_server_is_ready_when_it_has_received_the_log() {
         (Some(8), None, 0, "ready"),
     ] {
         let (server, leader) = (started(), new_ip());
-        for (ip, log_end) in [(server.ip, own), (leader, leaders)] {
-            if let Some(log_end) = log_end {
-                serve_log(ip, log_end);
+        for (ip, last_index) in [(server.ip, local), (leader, on_leader)] {
+            if let Some(last_index) = last_index {
+                serve_log(ip, last_index);
             }
         }
-        let mut answers = healthy(&server);
-        answers["/v1/status/leader"] = json!(format!("{leader}:8300"));
-        serve_with_acls(&server, answers, DENIED, Some(DENIED));
-        probe_says(&server, code, begin);
+        let mut responses = healthy(&server);
+        responses["/v1/status/leader"] = json!(format!("{leader}:8300"));
+        serve_with_acls(&server, responses, DENIED, Some(DENIED));
+        assert_ready_probe(&server, code, prefix);
     }
 }
 
@@ -132,39 +132,39 @@ fn started() -> Server {
     server
 }
 
-/// Simulates an agent with ACLs. `own` is how it refuses the token, and `leaders` how its leader
+/// Simulates an agent with ACLs. `local` is how it refuses the token, and `on_leader` how its leader
 /// does.
 fn serve_with_acls(
     server: &Server,
-    answers: Value,
-    own: &'static str,
-    leaders: Option<&'static str>,
+    responses: Value,
+    local: &'static str,
+    on_leader: Option<&'static str>,
 ) {
     serve(SocketAddr::new(server.ip, 8500), move |request| {
-        let refusal = match request.path.as_str() {
-            "/v1/agent/self" => Some(own),
-            "/v1/operator/raft/configuration" => leaders,
+        let error = match request.path.as_str() {
+            "/v1/agent/self" => Some(local),
+            "/v1/operator/raft/configuration" => on_leader,
             _ => None,
         };
-        Some(match refusal {
-            Some(refusal) => (403, json!(refusal)),
-            None => (200, answers[&request.path].clone()),
+        Some(match error {
+            Some(error) => (403, json!(error)),
+            None => (200, responses[&request.path].clone()),
         })
     });
 }
 
 /// Checks the result of `convene check ready`, beside the server's own process.
 #[track_caller]
-fn probe_says(server: &Server, code: i32, begin: &str) {
-    let answer = server.convene(["check", "ready"]).output().unwrap();
-    assert_eq!(answer.status.code(), Some(code), "{answer:?}");
-    assert!(answer.stdout.starts_with(begin.as_bytes()), "{answer:?}");
+fn assert_ready_probe(server: &Server, code: i32, prefix: &str) {
+    let output = server.convene(["check", "ready"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    assert!(output.stdout.starts_with(prefix.as_bytes()), "{output:?}");
 }
 
 /// A server beside a leader whose log ends at entry 9.
 struct Follower {
     server: Server,
-    answers: Arc<Mutex<Value>>,
+    responses: Arc<Mutex<Value>>,
     /// The agent's server port. After a restart, it is another socket.
     port: Option<TcpListener>,
 }
@@ -172,18 +172,18 @@ struct Follower {
 impl Follower {
     fn new() -> Self {
         let (server, address) = server();
-        let mut answers = healthy(&server);
-        answers["/v1/status/leader"] = json!(leader(9));
+        let mut responses = healthy(&server);
+        responses["/v1/status/leader"] = json!(leader(9));
         let bound = format!("tcp://{}:8300", server.ip);
-        answers["/v1/agent/self"]["DebugConfig"] = json!({"RPCBindAddr": bound});
-        let answers = Arc::new(Mutex::new(answers));
-        let served = Arc::clone(&answers);
+        responses["/v1/agent/self"]["DebugConfig"] = json!({"RPCBindAddr": bound});
+        let responses = Arc::new(Mutex::new(responses));
+        let served = Arc::clone(&responses);
         serve(address, move |request| {
             Some((200, served.lock().unwrap()[&request.path].clone()))
         });
         let mut this = Self {
             server,
-            answers,
+            responses,
             port: None,
         };
         this.restart();
@@ -201,54 +201,54 @@ impl Follower {
     /// Checks the result while the agent has applied its log up to `index`, with `pending` batches in its
     /// queue.
     #[track_caller]
-    fn says(&mut self, index: u64, pending: u64, code: i32, begin: &str) {
+    fn assert_check(&mut self, index: u64, pending: u64, code: i32, prefix: &str) {
         let raft = json!({"commit_index": "9", "applied_index": index.to_string(), "fsm_pending": pending.to_string()});
-        self.answers.lock().unwrap()["/v1/agent/self"]["Stats"]["raft"] = raft;
-        says(&mut self.server, "ready", code, begin);
+        self.responses.lock().unwrap()["/v1/agent/self"]["Stats"]["raft"] = raft;
+        assert_check(&mut self.server, "ready", code, prefix);
     }
 }
 
 /// Returns the address of a new leader whose log ends at this entry.
-fn leader(log_end: u64) -> String {
+fn leader(last_index: u64) -> String {
     let ip = new_ip();
-    serve_log(ip, log_end);
+    serve_log(ip, last_index);
     format!("{ip}:8300")
 }
 
 /// Serves the port of a server whose log ends at this entry.
-fn serve_log(ip: IpAddr, log_end: u64) {
-    let raft = json!({"last_log_term": "1", "last_log_index": log_end.to_string()});
+fn serve_log(ip: IpAddr, last_index: u64) {
+    let raft = json!({"last_log_term": "1", "last_log_index": last_index.to_string()});
     serve_peer(ip, json!({"/v1/agent/self": {"Stats": {"raft": raft}}}));
 }
 
 #[test]
 fn a_server_is_ready_when_it_has_applied_the_log_once_after_its_start() {
     let mut follower = Follower::new();
-    follower.says(8, 0, 1, "NotCaughtUp");
+    follower.assert_check(8, 0, 1, "NotCaughtUp");
     // The entries have left the log, but are still in the queue.
-    follower.says(9, 1, 1, "NotCaughtUp");
-    follower.says(9, 0, 0, "ready");
+    follower.assert_check(9, 1, 1, "NotCaughtUp");
+    follower.assert_check(9, 0, 0, "ready");
     // From now on, no load makes the server unready.
-    follower.says(8, 5, 0, "ready");
-    follower.answers.lock().unwrap()["/v1/status/leader"] = json!(leader(100));
-    follower.says(9, 5, 0, "ready");
+    follower.assert_check(8, 5, 0, "ready");
+    follower.responses.lock().unwrap()["/v1/status/leader"] = json!(leader(100));
+    follower.assert_check(9, 5, 0, "ready");
 
     follower.restart();
-    follower.says(9, 0, 1, "NotCaughtUp");
+    follower.assert_check(9, 0, 1, "NotCaughtUp");
     // A new leader may have a longer log.
-    follower.answers.lock().unwrap()["/v1/status/leader"] = json!(leader(200));
-    follower.says(100, 0, 1, "NotCaughtUp");
+    follower.responses.lock().unwrap()["/v1/status/leader"] = json!(leader(200));
+    follower.assert_check(100, 0, 1, "NotCaughtUp");
     // Under constant load, the queue is never empty.
-    follower.says(1000, 2, 0, "ready");
+    follower.assert_check(1000, 2, 0, "ready");
 }
 
 #[test]
 fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
-    const VOTES: &str = "/v1/operator/raft/configuration";
+    const RAFT_CONFIG: &str = "/v1/operator/raft/configuration";
     let mut follower = Follower::new();
-    let listed = follower.answers.lock().unwrap()[VOTES].clone();
+    let listed = follower.responses.lock().unwrap()[RAFT_CONFIG].clone();
     let (removed, fails) = (json!({"Servers": []}), Value::Null);
-    for (restarts, votes, applied, code, begin) in [
+    for (restarts, votes, applied, code, prefix) in [
         (false, &listed, 8, 1, "NotCaughtUp"),
         (false, &fails, 9, 1, "AgentUnavailable"),
         (false, &listed, 9, 0, "ready"),
@@ -261,8 +261,8 @@ fn a_failed_call_keeps_only_readiness_that_was_proved_for_this_start() {
         if restarts {
             follower.restart();
         }
-        follower.answers.lock().unwrap()[VOTES] = votes.clone();
-        follower.says(applied, 0, code, begin);
+        follower.responses.lock().unwrap()[RAFT_CONFIG] = votes.clone();
+        follower.assert_check(applied, 0, code, prefix);
     }
 }
 
@@ -271,7 +271,7 @@ fn a_volume_that_cannot_be_written_keeps_no_server_from_being_ready() {
     let mut follower = Follower::new();
     // Nobody can write a file with the name of a directory.
     std::fs::create_dir_all(follower.server.data.join("convene/log-applied.json")).unwrap();
-    follower.says(8, 0, 0, "ready");
+    follower.assert_check(8, 0, 0, "ready");
 }
 
 #[test]
@@ -282,9 +282,9 @@ fn a_healthy_voter_is_ready_while_the_kubernetes_api_hangs() {
         if hangs {
             server.in_kubernetes(&Kubernetes::hang(SocketAddr::new(new_ip(), 6443)));
         }
-        let begun = Instant::now();
-        says(&mut server, "ready", 0, "ready");
-        begun.elapsed()
+        let start = Instant::now();
+        assert_check(&mut server, "ready", 0, "ready");
+        start.elapsed()
     });
     // Kubernetes waits 5 s for the answer to a probe. Without the API, the probe takes as long as
     // this machine is slow.
@@ -309,7 +309,7 @@ fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
         server.in_kubernetes(&slow);
         // On a busy machine, a probe can time out before it has read its Pod.
         server.until("a probe that reaches the write", || {
-            probe_says(&server, 0, "ready");
+            assert_ready_probe(&server, 0, "ready");
             (!is_recorded || kubernetes.get(MARKER)["data"]["formed"] == "true").then_some(())
         });
         let restarting = &server.json("convene/state.json")["restarting"];
@@ -319,26 +319,26 @@ fn a_longer_probe_timeout_lets_a_slow_api_server_record_readiness() {
 
 #[test]
 fn a_leader_and_a_living_server_make_an_agent_joined() {
-    for (status, code, begin) in [(1, 0, "joined"), (4, 1, "NoServerAlive")] {
+    for (status, code, prefix) in [(1, 0, "joined"), (4, 1, "NoServerAlive")] {
         let (mut server, address) = server();
-        let mut answers = healthy(&server);
-        answers["/v1/agent/members"][0]["Status"] = json!(status);
-        serve_agent(address, answers);
-        says(&mut server, "joined", code, begin);
+        let mut responses = healthy(&server);
+        responses["/v1/agent/members"][0]["Status"] = json!(status);
+        serve_agent(address, responses);
+        assert_check(&mut server, "joined", code, prefix);
     }
 }
 
 #[test]
 fn only_a_hanging_agent_is_not_live() {
     let (mut server, address) = server();
-    says(&mut server, "live", 0, "live");
-    says(&mut server, "ready", 1, "AgentUnavailable");
+    assert_check(&mut server, "live", 0, "live");
+    assert_check(&mut server, "ready", 1, "AgentUnavailable");
     // From now on, the agent accepts connections but does not answer.
     accept(address, std::mem::forget);
-    says(&mut server, "live", 1, "AgentHangs");
+    assert_check(&mut server, "live", 1, "AgentHangs");
     let (mut server, address) = self::server();
     serve_agent(address, json!({}));
-    says(&mut server, "live", 0, "live");
+    assert_check(&mut server, "live", 0, "live");
 }
 
 #[test]
@@ -349,8 +349,8 @@ fn the_address_of_a_service_is_for_applications() {
     assert_eq!(init(&mut server, &ALONE, &command), 0);
     serve_agent(SocketAddr::new(server.ip, 8500), healthy(&server));
     for what in ["ready", "joined"] {
-        let answer = server.convene(["check", what]).output().unwrap();
-        assert!(answer.status.success(), "{answer:?}");
+        let output = server.convene(["check", what]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 }
 
@@ -359,12 +359,12 @@ fn the_agent_of_another_server_is_a_configuration_error() {
     let mut server = fake("");
     let command = [agent(&server), vec![format!("-client={}", server.ip)]].concat();
     let address = SocketAddr::new(server.ip, 8500);
-    let mut answers = healthy(&server);
-    answers["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
-    serve_agent(address, answers);
+    let mut responses = healthy(&server);
+    responses["/v1/agent/self"]["Config"]["NodeName"] = json!("consul-server-1");
+    serve_agent(address, responses);
     // Before `convene init`, `check` accepts an agent with any name.
     server.set("CONSUL_HTTP_ADDR", &address.to_string());
-    says(&mut server, "ready", 0, "ready");
+    assert_check(&mut server, "ready", 0, "ready");
     assert_eq!(init(&mut server, &ALONE, &command), 0);
     // `check live` still succeeds. If it failed, Kubernetes would restart the container, which
     // would not help.
@@ -376,7 +376,7 @@ fn the_agent_of_another_server_is_a_configuration_error() {
             .status
             .success()
     );
-    says(&mut server, "ready", 64, "{");
+    assert_check(&mut server, "ready", 64, "{");
     assert!(
         server.logged("AgentNotLocal").unwrap()["message"]
             .as_str()

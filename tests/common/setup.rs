@@ -1,4 +1,4 @@
-//! Servers of a StatefulSet in the simulated Kubernetes API.
+//! Sets up a StatefulSet of servers in the mock Kubernetes API.
 
 use super::cluster::{start_with, until_all_ready};
 use super::fake_agent::fake;
@@ -19,7 +19,7 @@ pub fn api() -> Kubernetes {
     Kubernetes::start(SocketAddr::new(new_ip(), 6443))
 }
 
-/// Creates a StatefulSet with a PersistentVolumeClaim for each server. No server runs yet.
+/// Creates a StatefulSet with a PVC for each server. The servers are not started.
 pub fn stateful_set<const N: usize>(
     kubernetes: &Kubernetes,
     name: &str,
@@ -36,7 +36,7 @@ pub fn stateful_set<const N: usize>(
     servers
 }
 
-/// Returns a new API with the StatefulSet `consul-server`, and its servers, which do not run yet.
+/// Starts a mock API server with the StatefulSet `consul-server`. The servers are not started.
 pub fn installed<const N: usize>(grace_period: &str) -> (Kubernetes, [Server; N]) {
     let kubernetes = api();
     let servers = stateful_set(&kubernetes, "consul-server", grace_period);
@@ -52,7 +52,7 @@ pub fn one() -> (Kubernetes, Server) {
     (kubernetes, server)
 }
 
-/// Returns a StatefulSet of three real servers, which are ready.
+/// Returns a StatefulSet of three ready servers with real agents.
 pub fn formed(consul: &Path, grace_period: &str) -> (Kubernetes, [Server; 3]) {
     let (kubernetes, mut servers) = installed(grace_period);
     form(&mut servers, consul, &[]);
@@ -89,7 +89,7 @@ pub fn delete(kubernetes: &Kubernetes, server: &mut Server) {
     assert_eq!(server.stop(), 0);
 }
 
-/// Deletes the Pods of these servers at once, and waits until the servers have stopped.
+/// Deletes the Pods of these servers simultaneously, and waits until the servers have exited.
 pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [Server]) {
     for server in servers.iter() {
         kubernetes.terminate(&server.name);
@@ -97,7 +97,7 @@ pub fn delete_all(kubernetes: &Kubernetes, servers: &mut [Server]) {
     stop_all(servers);
 }
 
-/// Stops servers at once, and waits until they have stopped.
+/// Sends SIGTERM to all servers, and waits until they have exited.
 pub fn stop_all(servers: &mut [Server]) {
     for server in servers.iter() {
         server.signal(Signal::SIGTERM);
@@ -107,7 +107,7 @@ pub fn stop_all(servers: &mut [Server]) {
     }
 }
 
-/// Returns the names of the claims that keep the cluster marker, sorted.
+/// Returns the sorted names of the PVCs that own the cluster marker.
 pub fn owners(kubernetes: &Kubernetes) -> Vec<String> {
     let marker = kubernetes.get(MARKER);
     let owners = marker["metadata"]["ownerReferences"].as_array().unwrap();

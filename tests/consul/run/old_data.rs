@@ -1,4 +1,4 @@
-//! Tests real servers that start empty or with old data while other servers are down.
+//! Tests real servers that start empty or with stale data while other servers are down.
 
 use super::pods::TOKEN;
 use crate::common::cluster::{
@@ -28,8 +28,8 @@ fn replace_pod(kubernetes: &Kubernetes, server: &mut Server) {
     kubernetes.pod(&server.name, server.ip);
 }
 
-/// Returns the keys in a server's own data, even if the server is not the leader. Those of the
-/// whole state do not count.
+/// Returns the KV keys in a server's local state, using a stale read. Omits the keys written by
+/// `store_whole_state`.
 fn keys(server: &Server) -> Vec<String> {
     let keys = server.get("/v1/kv/?keys&stale");
     keys.as_array()
@@ -40,13 +40,13 @@ fn keys(server: &Server) -> Vec<String> {
         .collect()
 }
 
-/// Waits until a server's own data has exactly this key.
+/// Waits until this is the only key in a server's local state.
 fn until_only_key(server: &Server, key: &str) {
     server.until(key, || (keys(server) == [key]).then_some(()));
 }
 
-/// Replaces a server's PersistentVolumeClaim, so that its data is lost.
-fn lose(kubernetes: &Kubernetes, server: &mut Server) {
+/// Kills a server and replaces its PVC with an empty one.
+fn lose_volume(kubernetes: &Kubernetes, server: &mut Server) {
     server.kill();
     server.wipe();
     kubernetes.claim(&server.name, &server.data);
@@ -69,17 +69,17 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
     };
     // The first server keeps running.
     for server in [&mut second, &mut last] {
-        lose(&kubernetes, server);
+        lose_volume(&kubernetes, server);
         start(server, &consul);
     }
     all_vote([&first, &second, &last]);
     assert!(kubernetes.events().contains(&"DataLost".to_owned()));
 
-    // All servers stop, and the agent of the second one fails at its first start.
+    // All servers stop, and the second server's agent fails on its first start.
     first.kill();
     [&mut second, &mut last]
         .into_iter()
-        .for_each(|server| lose(&kubernetes, server));
+        .for_each(|server| lose_volume(&kubernetes, server));
     let fails = ["sh", "-c", "exit 7", "sh"].map(str::to_owned).to_vec();
     let command = [fails, second.consul(&consul, &["-server"])].concat();
     second.run(&[], &command);
@@ -91,7 +91,7 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
 
     // The last server is scaled down, and never comes back.
     [&mut first, &mut last].into_iter().for_each(Server::kill);
-    lose(&kubernetes, &mut second);
+    lose_volume(&kubernetes, &mut second);
     scale(&kubernetes, 2);
     kubernetes.delete("pods/consul-server-2");
     for server in [&mut first, &mut second] {
@@ -109,17 +109,17 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
 
 #[test]
 #[ignore = "needs consul"]
-fn after_start_now_a_server_without_its_disk_has_its_old_vote() {
+fn start_now_restores_the_node_id_of_an_empty_server() {
     let consul = consul_binary();
     let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     let state = first.store_whole_state();
     first.assert_has(&state);
     let id = fs::read(second.data.join("node-id")).unwrap();
     last.kill();
-    lose(&kubernetes, &mut second);
+    lose_volume(&kubernetes, &mut second);
     first.until_no_leader();
     start(&mut second, &consul);
-    second.until("the offer", || {
+    second.until("the start-now hint", || {
         (second.count_naming("NoLeader", "start-now") > 0).then_some(())
     });
     fs::write(second.data.join("convene/start-now"), "").unwrap();
@@ -128,11 +128,11 @@ fn after_start_now_a_server_without_its_disk_has_its_old_vote() {
     second.assert_has(&state);
 }
 
-/// The recovery begins a new cluster, also if the Kubernetes API fails while its server starts.
-/// Otherwise the other servers could return with their data, and elect a leader without it.
+/// A recovery must assign a new cluster ID even if the Kubernetes API is failing when the server
+/// starts. Otherwise the other servers could return with their data and elect their own leader.
 #[test]
 #[ignore = "needs consul"]
-fn a_recovery_is_recorded_as_soon_as_the_api_answers() {
+fn recovery_is_recorded_as_soon_as_the_api_responds() {
     let consul = consul_binary();
     let (kubernetes, [mut first, mut others @ ..]) = formed(&consul, GRACE_PERIOD);
     let id = || kubernetes.get(MARKER)["data"]["id"].clone();
@@ -153,11 +153,11 @@ fn a_recovery_is_recorded_as_soon_as_the_api_answers() {
     first.until("the new ID", || (id() != before).then_some(()));
 }
 
-/// All servers are uninstalled, and installed again with fewer volumes. So all Services have new
-/// addresses.
+/// All servers are uninstalled and reinstalled with some volumes missing, so every per-Pod Service
+/// has a new address.
 #[test]
 #[ignore = "needs consul"]
-fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
+fn servers_with_lost_data_are_recognized_behind_new_services() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let names = servers.each_ref().map(|server| server.name.clone());
@@ -166,7 +166,7 @@ fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
     for lost in [1, 2] {
         servers.iter_mut().for_each(Server::kill);
         for server in &mut servers[3 - lost..] {
-            lose(&kubernetes, server);
+            lose_volume(&kubernetes, server);
         }
         for server in &mut servers {
             server.ip = new_ip();
@@ -176,7 +176,7 @@ fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
             start(server, &consul);
         }
         for server in &servers {
-            server.until("its return", || {
+            server.until("the server to rejoin", || {
                 (server.count("Ready") == 1 + lost && server.voters() == names).then_some(())
             });
             until_only_key(server, "kept");
@@ -186,21 +186,21 @@ fn servers_whose_data_is_lost_are_recognized_behind_new_services() {
 
 #[test]
 #[ignore = "needs consul"]
-fn volumes_that_moved_to_new_claims_lead_again() {
+fn volumes_moved_to_new_pvcs_elect_a_leader() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
     servers[0].put("kept", "x");
-    // Each server must know the claims of the others.
+    // Each server must have recorded its peers' PVCs.
     for server in &servers {
         until_only_key(server, "kept");
-        server.until("all claims", || {
+        server.until("all PVCs", || {
             let claims = server.json("convene/state.json")["claims"].clone();
             (claims.as_object()?.len() == 3).then_some(())
         });
     }
     servers.iter_mut().for_each(Server::kill);
-    // Two volumes move. They could also be older copies, so a person must decide.
+    // Two volumes move to new PVCs. They could also be stale copies, so the operator must decide.
     for server in &servers[1..] {
         kubernetes.claim(&server.name, &server.data);
     }
@@ -212,9 +212,9 @@ fn volumes_that_moved_to_new_claims_lead_again() {
         (!servers[0].get("/v1/agent/self").is_null()).then_some(())
     });
     let recover = |server: &Server, arguments: &[&str]| {
-        let ended = server.convene([&["recover"], arguments].concat()).output();
-        let ended = ended.unwrap();
-        assert!(ended.status.success(), "{ended:?}");
+        let output = server.convene([&["recover"], arguments].concat()).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{output:?}");
     };
     let others = format!("--stopped={},{}", servers[1].name, servers[2].name);
     recover(&servers[0], &[&others]);
@@ -224,7 +224,7 @@ fn volumes_that_moved_to_new_claims_lead_again() {
     servers.iter().for_each(|server| until_voters(server, 3));
     servers.iter_mut().for_each(Server::kill);
 
-    // The claim template gets another name. The old claims remain, but nobody uses them.
+    // The volume claim template is renamed. The old PVCs remain, but are unused.
     let mounts: Vec<Value> = servers
         .iter()
         .map(|server| json!({"name": "storage", "mountPath": server.data}))
@@ -249,14 +249,14 @@ fn volumes_that_moved_to_new_claims_lead_again() {
 /// The first server has the latest write. Its volume is not mounted, so it looks empty too.
 #[test]
 #[ignore = "needs consul"]
-fn a_volume_that_is_mounted_late_keeps_its_writes() {
+fn late_mounted_volume_keeps_its_writes() {
     let consul = consul_binary();
     let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
     first.put("latest", "x");
     first.kill();
-    lose(&kubernetes, &mut second);
-    // As with a marker from a backup, only one of the claims owns the marker.
+    lose_volume(&kubernetes, &mut second);
+    // Only one PVC owns the marker, as when the marker is restored from a backup.
     let owners = kubernetes.get(MARKER)["metadata"]["ownerReferences"].clone();
     let own = json!({"metadata": {"ownerReferences": [owners[2]]}});
     kubernetes.apply(MARKER, own);
@@ -266,7 +266,7 @@ fn a_volume_that_is_mounted_late_keeps_its_writes() {
         start(server, &consul);
     }
     for server in [&second, &first] {
-        server.until("two answers", || {
+        server.until("two NoLeader warnings", || {
             (server.count("NoLeader") >= 2).then_some(())
         });
     }
@@ -281,7 +281,7 @@ fn a_volume_that_is_mounted_late_keeps_its_writes() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_volume_of_an_earlier_cluster_is_archived() {
+fn volume_of_an_earlier_cluster_is_archived() {
     let consul = consul_binary();
     let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     (0..20).for_each(|number| first.put(&format!("old-{number}"), "x"));
@@ -292,7 +292,7 @@ fn a_volume_of_an_earlier_cluster_is_archived() {
             owners(&kubernetes),
             ["data-consul-server-0", "data-consul-server-1"]
         );
-        lose(&kubernetes, server);
+        lose_volume(&kubernetes, server);
     }
     kubernetes.delete(MARKER);
     [&mut first, &mut second]
@@ -310,7 +310,7 @@ fn a_volume_of_an_earlier_cluster_is_archived() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_without_data_waits_while_the_api_server_starts() {
+fn empty_server_waits_while_the_api_server_starts() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     sort_leader_first(&mut servers);
@@ -321,14 +321,19 @@ fn a_server_without_data_waits_while_the_api_server_starts() {
     b.wipe();
     kubernetes.starts();
     start(b, &consul);
-    b.until("its first call", || (kubernetes.failed() > 0).then_some(()));
+    b.until("the first API request", || {
+        (kubernetes.failed() > 0).then_some(())
+    });
     kubernetes.recover();
     start(c, &consul);
-    b.until("its wait", || {
+    b.until("the server to wait", || {
         b.logged("ClusterMarkerExists")
             .or_else(|| b.logged("NoLeader"))
     });
-    assert!(b.get("/v1/status/peers").is_null(), "its agent runs");
+    assert!(
+        b.get("/v1/status/peers").is_null(),
+        "the agent must not be running"
+    );
     start(a, &consul);
     until_voters(a, 3);
     until_only_key(c, "acknowledged");
@@ -336,7 +341,7 @@ fn a_server_without_data_waits_while_the_api_server_starts() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
+fn server_removed_while_down_does_not_vote() {
     let consul = consul_binary();
     let (kubernetes, [first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
@@ -345,8 +350,8 @@ fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
     until_voters(&first, 1);
     (0..200).for_each(|number| first.put(&number.to_string(), "x"));
     scale(&kubernetes, 3);
-    // convene decides that the second server joins, and then starts this wrapper. The wrapper
-    // starts the agent only when the file `open` exists.
+    // convene decides that the second server joins, then runs this wrapper, which holds the agent
+    // back until the file `open` exists.
     let gate = "touch \"$0/waits\"; until [ -e \"$0/open\" ]; do sleep 0.05; done; exec \"$@\"";
     let directory = second.file("");
     let words = ["sh", "-c", gate, directory.to_str().unwrap()]
@@ -376,7 +381,7 @@ fn a_server_that_was_removed_while_it_was_down_does_not_vote() {
 
 #[test]
 #[ignore = "needs consul"]
-fn servers_that_never_found_each_other_form_a_cluster_behind_convene() {
+fn servers_that_never_joined_form_a_cluster_under_convene() {
     let consul = consul_binary();
     let (mut servers, options) = three();
     for server in &mut servers {
@@ -394,7 +399,7 @@ fn servers_that_never_found_each_other_form_a_cluster_behind_convene() {
 
 #[test]
 #[ignore = "needs consul"]
-fn an_old_or_damaged_server_metadata_file_keeps_no_server_from_starting() {
+fn stale_or_corrupt_server_metadata_does_not_block_the_start() {
     let consul = consul_binary();
     let mut server = Server::new("consul-server-0");
     for (start, note) in [
@@ -413,7 +418,7 @@ fn an_old_or_damaged_server_metadata_file_keeps_no_server_from_starting() {
 
 #[test]
 #[ignore = "needs consul"]
-fn ready_servers_turn_the_cleanup_off_and_remove_scaled_down_voters() {
+fn ready_servers_disable_dead_server_cleanup_and_remove_scaled_down_voters() {
     let consul = consul_binary();
     let (kubernetes, [first, second, mut last]) = formed(&consul, GRACE_PERIOD);
     last.kill();
@@ -449,22 +454,23 @@ fn ready_servers_turn_the_cleanup_off_and_remove_scaled_down_voters() {
         (first.get(path)["CleanupDeadServers"] == false).then_some(())
     });
 
-    // Autopilot may not have removed the lost server in time. Two dead voters of four are too many.
+    // Autopilot may not have removed the lost server yet. Two dead voters out of four would lose
+    // quorum.
     let path = "/v1/agent/force-leave/consul-server-2";
     first.until("three voters", || {
         request(address, "PUT", path, "")?;
         (first.voters() == ["consul-server-0", "consul-server-1", "consul-server-3"]).then_some(())
     });
 
-    // Scale down a server that does not run, and so cannot leave by itself.
+    // Scale down a server that is not running and so cannot leave.
     fourth.kill();
     scale(&kubernetes, 2);
-    second.until("the end of dead voters", || {
+    second.until("the removal of dead voters", || {
         (second.voters() == ["consul-server-0", "consul-server-1"]).then_some(())
     });
 }
 
-/// Returns the agent's setting that turns on ACLs. No token has rights but the management token.
+/// Returns the agent flag that enables ACLs. Only the management token has any permissions.
 fn acls() -> String {
     format!(
         r#"-hcl=acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{TOKEN}" }} }}"#
@@ -472,7 +478,7 @@ fn acls() -> String {
 }
 
 /// Whether autopilot removes dead servers.
-fn cleans_up(server: &Server, consul: &Path) -> bool {
+fn cleans_up_dead_servers(server: &Server, consul: &Path) -> bool {
     let read = Command::new(consul)
         .args(["operator", "autopilot", "get-config"])
         .env("CONSUL_HTTP_ADDR", format!("{}:8500", server.ip))
@@ -521,7 +527,11 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
                 (checked.status.success() && is_recorded).then_some(())
             });
             let case = (has_acls, has_token, has_tls, more, options);
-            assert_eq!(cleans_up(&server, &consul), expected, "{case:?}");
+            assert_eq!(
+                cleans_up_dead_servers(&server, &consul),
+                expected,
+                "{case:?}"
+            );
             server.kill();
         }
     }
@@ -529,17 +539,17 @@ fn autopilot_removes_dead_servers_where_convene_cannot() {
 
 #[test]
 #[ignore = "needs consul"]
-fn with_acls_and_no_token_a_server_that_lost_its_disk_votes_again() {
+fn server_with_a_lost_disk_votes_again_with_acls_and_no_token() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = installed::<3>(GRACE_PERIOD);
     form(&mut servers, &consul, &[&acls()]);
     let [.., last] = &mut servers;
-    lose(&kubernetes, last);
+    lose_volume(&kubernetes, last);
     start_with(last, &consul, &[], &[&acls()]);
     until_returned(last);
 }
 
-/// Copies a file, or a directory with all files.
+/// Copies a file or a directory tree.
 pub fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.unwrap().success());
@@ -547,7 +557,7 @@ pub fn copy(from: &Path, to: &Path) {
 
 #[test]
 #[ignore = "needs consul"]
-fn restored_volumes_lead_again() {
+fn restored_volumes_elect_a_leader() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     let state = servers[0].store_whole_state();
@@ -582,42 +592,43 @@ fn restored_volumes_lead_again() {
 
 #[test]
 #[ignore = "needs consul"]
-fn a_session_without_a_node_check_survives_a_killed_server() {
+fn session_without_a_node_check_survives_a_killed_server() {
     let consul = consul_binary();
     let (_kubernetes, [first, _second, mut last]) = formed(&consul, GRACE_PERIOD);
     let create = |body: &str| {
         let address = SocketAddr::new(last.ip, 8500);
-        let (status, answer) = request(address, "PUT", "/v1/session/create", body).unwrap();
-        assert_eq!(status, 200, "{answer}");
-        serde_json::from_str::<Value>(&answer).unwrap()["ID"].clone()
+        let (status, response) = request(address, "PUT", "/v1/session/create", body).unwrap();
+        assert_eq!(status, 200, "{response}");
+        serde_json::from_str::<Value>(&response).unwrap()["ID"].clone()
     };
     let (kept, lost) = (create(r#"{"NodeChecks": [], "TTL": "600s"}"#), create("{}"));
     last.kill();
     let sessions = || {
-        // Otherwise a new leader answers before it has applied its whole log.
+        // Without a consistent read, a new leader could respond before it has applied its whole
+        // log.
         let sessions = first.get("/v1/session/list?consistent");
         let ids = sessions.as_array().into_iter().flatten();
         ids.map(|session| session["ID"].clone()).collect::<Vec<_>>()
     };
-    first.until("the end of the other session", || {
+    first.until("the other session's invalidation", || {
         let sessions = sessions();
         (!sessions.is_empty() && !sessions.contains(&lost)).then_some(())
     });
     assert_eq!(sessions(), [kept]);
 }
 
-/// convene must still read the files of its earlier versions. Each directory `format-…` has a
-/// volume, a cluster marker and a restart lock of one version.
+/// convene must still read the state written by earlier versions. Each `format-…` fixture holds one
+/// version's volume, cluster marker and restart lock.
 #[test]
 #[ignore = "needs consul"]
-fn earlier_formats_open_whole() {
+fn earlier_state_formats_load_without_loss() {
     let consul = consul_binary();
     for format in ["format-1", "format-2", "format-3"] {
-        opens_whole(&consul, format);
+        assert_format_loads(&consul, format);
     }
 }
 
-fn opens_whole(consul: &Path, format: &str) {
+fn assert_format_loads(consul: &Path, format: &str) {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let json = |name: &str| {
         let text = fs::read_to_string(files.join(format).join(name)).unwrap();
@@ -653,7 +664,7 @@ fn opens_whole(consul: &Path, format: &str) {
     assert_eq!(
         kubernetes.get(LOCK)["spec"],
         json("lease.json")["spec"],
-        "another server restarts"
+        "another server holds the lock"
     );
     for field in ["node_name", "claim_uid", "in_cluster"] {
         assert!(!old[field].is_null(), "{field}");
@@ -667,12 +678,11 @@ fn opens_whole(consul: &Path, format: &str) {
 
 #[test]
 #[ignore = "needs consul"]
-fn servers_that_stop_while_they_are_scaled_to_one_leave_it_a_leader() {
+fn scale_to_one_during_a_full_restart_keeps_a_leader() {
     let consul = consul_binary();
     let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
     servers[0].put("a", "x");
-    // Scale to one server and replace all Pods at the same time, as a single `kubectl apply` can
-    // do.
+    // Scale to one server and replace all Pods at the same time, as a single `kubectl apply` can.
     scale(&kubernetes, 1);
     delete_all(&kubernetes, &mut servers);
     let [first, ..] = &mut servers;
@@ -682,13 +692,13 @@ fn servers_that_stop_while_they_are_scaled_to_one_leave_it_a_leader() {
     until_only_key(first, "a");
 }
 
-/// If all servers left at the same time, the last voters could not be removed from the cluster, and
-/// would still take their own data for old.
+/// If all servers left at the same time, the last voters could not be removed from the cluster, yet
+/// they would consider their own data stale.
 #[test]
 #[ignore = "needs consul"]
-fn servers_without_services_that_restart_at_the_same_time_find_a_leader() {
+fn servers_without_services_elect_a_leader_after_a_simultaneous_restart() {
     let consul = consul_binary();
-    // The grace period is too short for one restart after the other.
+    // The grace period is too short for sequential restarts.
     let (kubernetes, mut servers) = installed::<3>("20s");
     for server in &servers {
         kubernetes.delete(&format!("services/{}", server.name));
